@@ -146,6 +146,24 @@ fn a_create_in_progress_is_retried_when_the_active_controller_dies() {
 }
 
 #[test]
+fn a_create_goes_to_the_next_leader_when_the_active_controller_loses_power() {
+    // A single controller is its own successor.
+    for controllers in [1, 3] {
+        let (mut cluster, active) = TestCluster::running(controllers, 1);
+        cluster.call(broker(1), &create_topics_request(&["before"])).unwrap();
+        cluster.lose_power(active);
+        let request = create_topics_request(&["orders"]);
+        let (conn, correlation) = cluster.start_request(broker(1), &request);
+        if controllers == 1 {
+            cluster.start(active);
+        }
+        let response = cluster.receive(conn).expect("a response before the attempt times out");
+        let response = decode(request.key(), 7, correlation, &response);
+        assert_eq!(first_topic_error(&response), ErrorCode::None);
+    }
+}
+
+#[test]
 fn a_create_without_an_active_controller_times_out() {
     let (mut cluster, active) = TestCluster::running(1, 1);
     cluster.kill(active);

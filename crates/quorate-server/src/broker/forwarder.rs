@@ -13,7 +13,7 @@ use quorate_protocol::messages::{Request, Response};
 use quorate_replica::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
 use quorate_replica::io::{Address, Input, Output};
 use quorate_replica::responder::Responder;
-use quorate_types::{ErrorCode, MonoTime, NodeId, VersionRange};
+use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
 
 /// The pause between two attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -62,6 +62,8 @@ pub(super) struct RequestForwarder {
     channels: BTreeMap<OutboundChannel, ConnectionPool>,
     requests: BTreeMap<u64, PendingRequest>,
     last_request_id: u64,
+    /// The last epoch of the quorum whose leader was known.
+    leader_epoch: Epoch,
 }
 
 impl RequestForwarder {
@@ -81,6 +83,7 @@ impl RequestForwarder {
             channels: channels.into_iter().map(pool).collect(),
             requests: BTreeMap::new(),
             last_request_id: 0,
+            leader_epoch: Epoch::default(),
         }
     }
 
@@ -98,6 +101,19 @@ impl RequestForwarder {
         let expires = timeout.map(|timeout| now + timeout);
         let pending = PendingRequest { channel, to, request, origin, expires, due: Some(now) };
         self.requests.insert(self.last_request_id, pending);
+    }
+
+    /// The quorum has a leader in that epoch. If the epoch is new, attempts in progress are repeated on new
+    /// connections: an earlier leader that has lost power neither responds nor closes its connections.
+    pub(super) fn on_leader_known(&mut self, now: MonoTime, epoch: Epoch) {
+        if std::mem::replace(&mut self.leader_epoch, epoch) == epoch {
+            return;
+        }
+        for (channel, pool) in &mut self.channels {
+            if *channel != OutboundChannel::ReplicaFetch {
+                pool.close_all(now);
+            }
+        }
     }
 
     /// Sends due requests and returns the results of finished ones. `address_of` returns the current

@@ -191,10 +191,11 @@ impl BrokerNode {
     /// Sends due requests and processes finished ones. Returns whether there were any.
     fn run_forwarder(&mut self, now: Now) -> bool {
         let controller = self.quorum().leader_address().map(|(_, address)| address);
-        if let Some(address) = &controller
-            && let Some(offered) = self.forwarder.controller_api_versions(address)
-        {
-            self.apis.set_controller_apis(offered);
+        if let Some(address) = &controller {
+            self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch());
+            if let Some(offered) = self.forwarder.controller_api_versions(address) {
+                self.apis.set_controller_apis(offered);
+            }
         }
         let (image, listener) = (&self.observer.published_image, &self.listener);
         let address_of = |to| match to {

@@ -208,6 +208,12 @@ impl TestCluster {
         self.cut_connections(id);
     }
 
+    /// Ends the process of a machine without closing its connections. Frames on them are lost.
+    pub fn lose_power(&mut self, id: NodeId) {
+        self.machine(id).end_process();
+        self.peers.retain(|(from, _), (to, _)| *from != id && *to != id);
+    }
+
     /// Shuts down the process of a machine.
     pub fn stop(&mut self, id: NodeId) {
         let incarnation = self.machine(id).incarnation;

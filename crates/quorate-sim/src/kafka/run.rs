@@ -20,7 +20,7 @@ use crate::violation::{CheckResult, Violation};
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the cluster may take to recover after the last fault.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the cluster then runs with forged vote requests as the only fault.
 const FORGED_VOTES_TIME: Duration = Duration::from_millis(300);
