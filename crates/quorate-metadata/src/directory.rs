@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use quorate_protocol::batch::BatchView;
+use quorate_storage::LogFiles;
+pub use quorate_storage::StorageError;
+pub use quorate_storage::vfs::OsVfs;
 use quorate_storage::vfs::Vfs;
-use quorate_storage::{LogFiles, StorageError};
 use quorate_types::{ControlRecord, Offset, OffsetAndEpoch, VoterSet};
 
 use crate::{InvalidRecords, LoadedSnapshot, Loader, MetadataImage, SnapshotLoader, decode_batch};
@@ -16,8 +18,7 @@ const SNAPSHOT_CHUNK_BYTES: u64 = 1024 * 1024;
 ///
 /// ```no_run
 /// use std::path::Path;
-/// use quorate_metadata::directory::StoredMetadata;
-/// use quorate_storage::vfs::OsVfs;
+/// use quorate_metadata::directory::{OsVfs, StoredMetadata};
 ///
 /// let found = StoredMetadata::read(&OsVfs, Path::new("/var/lib/kafka"))?;
 /// for topic in found.image.topics().iter() {

@@ -11,7 +11,7 @@
 //! - [`control`]: Raft's control records;
 //! - [`batch`]: record batches, version 2;
 //! - [`snapshot`]: snapshot files;
-//! - [`json`]: records as JSON.
+//! - `json`, with the feature of that name: records as JSON.
 //!
 //! Malformed input never causes a panic, and decoding allocates at most eight times the input's
 //! size plus 16 KiB. Unknown error codes, enum values and tagged fields are preserved.
@@ -64,6 +64,7 @@ extern crate self as quorate_protocol;
 pub mod batch;
 pub mod codec;
 pub mod control;
+#[cfg(feature = "json")]
 pub mod json;
 pub mod messages;
 pub mod records;

@@ -7,8 +7,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_protocol::batch::{BatchError, BatchView, MAX_BATCH_BYTES};
 
 use crate::error::{IoContext, StorageError};
-use crate::log::scan::read_chunk;
-use crate::vfs::{OpenMode, Vfs, VfsFile};
+use crate::vfs::{OpenMode, Vfs, VfsFile, read_chunk};
 
 /// Reads the batches of a segment or a snapshot, which can be much larger than the memory, until the end of
 /// the file or the first invalid batch. Checksums are not verified.

@@ -16,6 +16,8 @@
 //! - [`QuorumState`] and [`MetaProperties`] are small files.
 //! - [`format()`] formats a directory.
 //!
+//! Of these, only [`LogFiles`] is available without the default feature `write`.
+//!
 //! Opening a log repairs everything that a crash can cause, and reports it. Any other damage is an error
 //! that names the file, the position and what to do. [`MetadataLog::verify`] checks a log without changing
 //! it.
@@ -46,27 +48,39 @@
 //! ```
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
+#![cfg_attr(not(feature = "write"), allow(dead_code, reason = "helpers of the writing modules"))]
 
 mod batch_reader;
 mod error;
 pub mod file_names;
+#[cfg(feature = "write")]
 mod format;
+#[cfg(feature = "write")]
 mod log;
 mod log_files;
+#[cfg(feature = "write")]
 mod meta_properties;
+#[cfg(feature = "write")]
 pub mod properties;
+#[cfg(feature = "write")]
 mod quorum_state;
+#[cfg(feature = "write")]
 mod recovered_state;
 mod snapshot_file;
 pub mod vfs;
 
 pub use batch_reader::BatchReader;
 pub use error::{ParseError, StorageError};
+#[cfg(feature = "write")]
 pub use format::{FormatSpec, format};
+#[cfg(feature = "write")]
 pub use log::{LogConfig, LogReader, MetadataLog, Retention, RetentionCleaner};
 pub use log_files::LogFiles;
+#[cfg(feature = "write")]
 pub use meta_properties::MetaProperties;
+#[cfg(feature = "write")]
 pub use quorum_state::QuorumState;
+#[cfg(feature = "write")]
 pub use recovered_state::{RecoveredState, RecoveredVote, RepairNote, VoteLoss};
 pub use snapshot_file::{PartialSnapshot, SnapshotEntries, SnapshotFile, SnapshotInfo};
 

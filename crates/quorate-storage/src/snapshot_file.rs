@@ -9,8 +9,7 @@ use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader};
 use quorate_types::OffsetAndEpoch;
 
 use crate::error::{IoContext, StorageError};
-use crate::log::scan::read_chunk;
-use crate::vfs::{OpenMode, Vfs, VfsFile};
+use crate::vfs::{OpenMode, Vfs, VfsFile, read_chunk};
 
 /// The size of a read when a whole snapshot is read.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;

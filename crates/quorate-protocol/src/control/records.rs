@@ -3,10 +3,10 @@
 use quorate_types::Uuid;
 
 use crate::codec::{Fields, Message, UnknownTags};
-use crate::json::ToJson;
 
 /// The body of the control record that begins a leader's epoch (KIP-595).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(versions = 0..=1, flexible = 0)]
 pub struct LeaderChangeMessage {
     /// The version of the record.
@@ -22,7 +22,8 @@ pub struct LeaderChangeMessage {
 }
 
 /// A voter.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct LeaderChangeVoter {
     /// The voter's id.
     pub voter_id: i32,
@@ -34,7 +35,8 @@ pub struct LeaderChangeVoter {
 }
 
 /// The body of the control record that begins a snapshot (KIP-630).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(versions = 0, flexible = 0)]
 pub struct SnapshotHeaderRecord {
     /// The version of the record.
@@ -46,7 +48,8 @@ pub struct SnapshotHeaderRecord {
 }
 
 /// The body of the control record that ends a snapshot (KIP-630).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(versions = 0, flexible = 0)]
 pub struct SnapshotFooterRecord {
     /// The version of the record.
@@ -56,7 +59,8 @@ pub struct SnapshotFooterRecord {
 }
 
 /// The body of the control record that sets `kraft.version` (KIP-853).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(versions = 0, flexible = 0)]
 pub struct KRaftVersionRecord {
     /// The version of the record.
@@ -68,7 +72,8 @@ pub struct KRaftVersionRecord {
 }
 
 /// The body of the control record that sets the voters (KIP-853).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(versions = 0, flexible = 0)]
 pub struct VotersRecord {
     /// The version of the record.
@@ -80,7 +85,8 @@ pub struct VotersRecord {
 }
 
 /// A voter.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct VoterData {
     /// The voter's id.
     pub voter_id: i32,
@@ -95,7 +101,8 @@ pub struct VoterData {
 }
 
 /// A listener of a voter.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct VoterEndpoint {
     /// The listener's name.
     pub name: String,
@@ -108,7 +115,8 @@ pub struct VoterEndpoint {
 }
 
 /// A range of `kraft.version`s.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct KRaftVersionFeature {
     /// The lowest supported level.
     pub min_supported_version: i16,

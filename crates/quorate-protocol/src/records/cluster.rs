@@ -3,10 +3,10 @@
 use quorate_types::{Uuid, VersionRange};
 
 use crate::codec::{Fields, Message, UnknownTags};
-use crate::json::ToJson;
 
 /// A broker registers, for the first time or again.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 0, versions = 0..=4, flexible = 0)]
 pub struct RegisterBrokerRecord {
     /// The broker's id.
@@ -42,7 +42,8 @@ pub struct RegisterBrokerRecord {
 }
 
 /// A listener of a broker or a controller, in registrations and their records.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct Listener {
     /// The listener's name.
     pub name: String,
@@ -57,7 +58,8 @@ pub struct Listener {
 }
 
 /// The supported levels of a feature.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct Feature {
     /// The feature's name.
     pub name: String,
@@ -82,7 +84,8 @@ impl Feature {
 }
 
 /// A broker is unregistered.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 1, versions = 0, flexible = 0)]
 pub struct UnregisterBrokerRecord {
     /// The broker's id.
@@ -94,7 +97,8 @@ pub struct UnregisterBrokerRecord {
 }
 
 /// A broker's registration changes; fields without a value stay as they are.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 17, versions = 0..=3, flexible = 0)]
 pub struct BrokerRegistrationChangeRecord {
     /// The broker's id.
@@ -119,7 +123,8 @@ pub struct BrokerRegistrationChangeRecord {
 }
 
 /// A broker is fenced (no longer written).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 7, versions = 0, flexible = 0)]
 pub struct FenceBrokerRecord {
     /// The broker's id.
@@ -131,7 +136,8 @@ pub struct FenceBrokerRecord {
 }
 
 /// A broker is unfenced (no longer written).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 8, versions = 0, flexible = 0)]
 pub struct UnfenceBrokerRecord {
     /// The broker's id.
@@ -143,7 +149,8 @@ pub struct UnfenceBrokerRecord {
 }
 
 /// A controller registers (KIP-919).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 27, versions = 0, flexible = 0)]
 pub struct RegisterControllerRecord {
     /// The controller's id.
@@ -161,7 +168,8 @@ pub struct RegisterControllerRecord {
 }
 
 /// A controller is unregistered (from metadata.version 4.4-IV2 on).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 29, versions = 0, flexible = 0)]
 pub struct UnregisterControllerRecord {
     /// The controller's id.

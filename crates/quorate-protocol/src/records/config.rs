@@ -1,10 +1,10 @@
 //! Configs, client quotas, feature levels and the next producer id.
 
 use crate::codec::{Fields, Message, UnknownTags};
-use crate::json::ToJson;
 
 /// A config is set or deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 4, versions = 0, flexible = 0)]
 pub struct ConfigRecord {
     /// The resource type: 2 topic, 4 broker, 8 broker logger, 16 client metrics, 32 group.
@@ -20,7 +20,8 @@ pub struct ConfigRecord {
 }
 
 /// A client quota is set or removed.
-#[derive(Debug, Clone, PartialEq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 14, versions = 0, flexible = 0)]
 pub struct ClientQuotaRecord {
     /// The entity: one element for each entity type.
@@ -36,7 +37,8 @@ pub struct ClientQuotaRecord {
 }
 
 /// One component of an entity.
-#[derive(Debug, Clone, PartialEq, Eq, Fields, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 pub struct EntityData {
     /// `user`, `client-id` or `ip`.
     pub entity_type: String,
@@ -47,7 +49,8 @@ pub struct EntityData {
 }
 
 /// The level of a feature is set.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 12, versions = 0, flexible = 0)]
 pub struct FeatureLevelRecord {
     /// The feature's name.
@@ -59,7 +62,8 @@ pub struct FeatureLevelRecord {
 }
 
 /// A block of producer ids is allocated.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 15, versions = 0, flexible = 0)]
 pub struct ProducerIdsRecord {
     /// The broker that requested the block.
@@ -74,7 +78,8 @@ pub struct ProducerIdsRecord {
 }
 
 /// The state of a migration from ZooKeeper; ignored.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 21, versions = 0, flexible = 0)]
 pub struct ZkMigrationStateRecord {
     /// The state of the migration; not used any more.

@@ -48,10 +48,8 @@ pub use transaction::{
 };
 
 use quorate_types::VersionRange;
-use serde_core::Serializer;
 
 use crate::codec::{DecodeError, DecodeErrorKind, EncodeError, Message, Reader, Sink, Wire};
-use crate::json::ToJson;
 
 macro_rules! metadata_records {
     ($($(#[$doc:meta])* $variant:ident($body:ident) = $key:literal,)*) => {
@@ -109,8 +107,13 @@ macro_rules! metadata_records {
             }
         }
 
-        impl ToJson for MetadataRecord {
-            fn serialize<S: Serializer>(&self, version: i16, into: S) -> Result<S::Ok, S::Error> {
+        #[cfg(feature = "json")]
+        impl crate::json::ToJson for MetadataRecord {
+            fn serialize<S: serde_core::Serializer>(
+                &self,
+                version: i16,
+                into: S,
+            ) -> Result<S::Ok, S::Error> {
                 match self {
                     $(MetadataRecord::$variant(body) => body.serialize(version, into),)*
                 }

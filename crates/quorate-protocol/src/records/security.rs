@@ -4,10 +4,10 @@ use bytes::Bytes;
 use quorate_types::{ScramCredential, ScramMechanism, Uuid};
 
 use crate::codec::{Message, UnknownTags};
-use crate::json::ToJson;
 
 /// An ACL is created.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 18, versions = 0, flexible = 0)]
 pub struct AccessControlEntryRecord {
     /// The ACL's id.
@@ -34,7 +34,8 @@ pub struct AccessControlEntryRecord {
 }
 
 /// An ACL is deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 19, versions = 0, flexible = 0)]
 pub struct RemoveAccessControlEntryRecord {
     /// The ACL's id.
@@ -44,7 +45,8 @@ pub struct RemoveAccessControlEntryRecord {
 }
 
 /// A user's SCRAM credential is set.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 11, versions = 0, flexible = 0)]
 pub struct UserScramCredentialRecord {
     /// The user's name.
@@ -79,7 +81,8 @@ impl UserScramCredentialRecord {
 }
 
 /// A user's SCRAM credential is deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 22, versions = 0, flexible = 0)]
 pub struct RemoveUserScramCredentialRecord {
     /// The user's name.
@@ -91,7 +94,8 @@ pub struct RemoveUserScramCredentialRecord {
 }
 
 /// A delegation token is created or renewed.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 10, versions = 0, flexible = 0)]
 pub struct DelegationTokenRecord {
     /// The token's owner, as `type:name`.
@@ -113,7 +117,8 @@ pub struct DelegationTokenRecord {
 }
 
 /// A delegation token is deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 26, versions = 0, flexible = 0)]
 pub struct RemoveDelegationTokenRecord {
     /// The token's id.

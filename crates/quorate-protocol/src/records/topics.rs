@@ -3,10 +3,10 @@
 use quorate_types::Uuid;
 
 use crate::codec::{Message, UnknownTags};
-use crate::json::ToJson;
 
 /// A topic is created.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 2, versions = 0, flexible = 0)]
 pub struct TopicRecord {
     /// The topic's name.
@@ -18,7 +18,8 @@ pub struct TopicRecord {
 }
 
 /// The whole state of a partition.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 3, versions = 0..=2, flexible = 0)]
 pub struct PartitionRecord {
     /// The partition's number.
@@ -61,7 +62,8 @@ pub struct PartitionRecord {
 }
 
 /// A partition changes; fields without a value stay as they are.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 5, versions = 0..=2, flexible = 0)]
 pub struct PartitionChangeRecord {
     /// The partition's number.
@@ -102,7 +104,8 @@ pub struct PartitionChangeRecord {
 }
 
 /// A topic is deleted, with its partitions and configs.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 9, versions = 0, flexible = 0)]
 pub struct RemoveTopicRecord {
     /// The topic's id.
@@ -112,7 +115,8 @@ pub struct RemoveTopicRecord {
 }
 
 /// The eligible leader replicas of one topic or of all topics are cleared (KIP-966).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 28, versions = 0, flexible = 0)]
 pub struct ClearElrRecord {
     /// The topic's name; empty for all topics.

@@ -1,10 +1,10 @@
 //! Transactions (KIP-868) and no-ops.
 
 use crate::codec::{Message, UnknownTags};
-use crate::json::ToJson;
 
 /// Begins a transaction, whose records take effect together (KIP-868).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 23, versions = 0, flexible = 0)]
 pub struct BeginTransactionRecord {
     /// The transaction's name; null if it has none.
@@ -15,7 +15,8 @@ pub struct BeginTransactionRecord {
 }
 
 /// Commits a transaction (KIP-868).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 24, versions = 0, flexible = 0)]
 pub struct EndTransactionRecord {
     /// Unknown tagged fields.
@@ -23,7 +24,8 @@ pub struct EndTransactionRecord {
 }
 
 /// Aborts a transaction, whose records have no effect (KIP-868).
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 25, versions = 0, flexible = 0)]
 pub struct AbortTransactionRecord {
     /// The reason for the abort; null if none is given.
@@ -34,7 +36,8 @@ pub struct AbortTransactionRecord {
 }
 
 /// Has no effect but advances the log.
-#[derive(Debug, Clone, PartialEq, Eq, Message, ToJson)]
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[cfg_attr(feature = "json", derive(crate::json::ToJson))]
 #[message(key = 20, versions = 0, flexible = 0)]
 pub struct NoOpRecord {
     /// Unknown tagged fields.

@@ -7,7 +7,7 @@ mod open_log;
 mod reader;
 mod recovery;
 mod retention;
-pub(crate) mod scan;
+mod scan;
 mod shared_log;
 mod snapshots;
 mod sparse_index;

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use quorate_protocol::batch::{BatchHeader, BatchView, MAX_BATCH_BYTES, split_batches};
 use quorate_types::{Offset, OffsetAndEpoch};
 
-use super::scan::read_chunk;
 use super::shared_log::SharedLogState;
 use crate::error::{IoContext, StorageError};
 use crate::file_names;
 use crate::snapshot_file::{SnapshotFile, SnapshotInfo};
-use crate::vfs::{Vfs, VfsFile};
+use crate::vfs::{Vfs, VfsFile, read_chunk};
 
 /// The minimum size of a read, which covers the distance from an index entry to the requested batch.
 const READ_BYTES_MIN: u64 = 64 * 1024;

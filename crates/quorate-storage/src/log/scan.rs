@@ -2,13 +2,12 @@
 
 use std::io;
 
-use bytes::Bytes;
 use quorate_protocol::batch::{
     BATCH_HEADER_BYTES, BatchError, BatchHeader, BatchView, split_batches,
 };
 use quorate_types::{Offset, OffsetAndEpoch};
 
-use crate::vfs::{VfsFile, read_full};
+use crate::vfs::{VfsFile, read_chunk};
 
 /// The size of a read.
 const SCAN_CHUNK_BYTES: u64 = 1024 * 1024;
@@ -130,14 +129,6 @@ fn parse_plausible_header(bytes: &[u8], min_offset: Offset) -> Option<BatchHeade
 fn is_valid_batch(file: &dyn VfsFile, position: u64, size: u64) -> io::Result<bool> {
     let bytes = read_chunk(file, position, size)?;
     Ok(BatchView::new(bytes).is_ok_and(|batch| batch.verify_crc().is_ok()))
-}
-
-/// Reads `len` bytes, or fewer at the end of the file.
-pub(crate) fn read_chunk(file: &dyn VfsFile, position: u64, len: u64) -> io::Result<Bytes> {
-    let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
-    let read = read_full(file, position, &mut bytes)?;
-    bytes.truncate(read);
-    Ok(Bytes::from(bytes))
 }
 
 fn trailing_bytes_error(left: u64) -> BatchError {

@@ -5,10 +5,11 @@ use std::io;
 use quorate_protocol::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 
-use super::scan::{read_chunk, scan_batches};
+use super::scan::scan_batches;
 use super::shared_log::Segment;
 use super::sparse_index::SparseIndex;
 use crate::error::{IoContext, StorageError};
+use crate::vfs::read_chunk;
 
 /// A segment after a truncation.
 #[derive(Debug)]

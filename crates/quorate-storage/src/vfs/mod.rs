@@ -15,6 +15,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_types::planted::{Bug, planted};
 
 pub use mem::{Crash, MemVfs};
@@ -124,6 +125,14 @@ pub fn read_full(file: &dyn VfsFile, position: u64, buffer: &mut [u8]) -> io::Re
         }
     }
     Ok(read)
+}
+
+/// Reads `len` bytes, or fewer at the end of the file.
+pub(crate) fn read_chunk(file: &dyn VfsFile, position: u64, len: u64) -> io::Result<Bytes> {
+    let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
+    let read = read_full(file, position, &mut bytes)?;
+    bytes.truncate(read);
+    Ok(Bytes::from(bytes))
 }
 
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.

@@ -87,7 +87,7 @@ impl Vfs for OsVfs {
 /// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It belongs to the
 /// open file and not to the process: it is held until this file is closed, even if the process opens and
 /// closes the same file elsewhere.
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "write"))]
 fn try_lock_file(file: &File) -> io::Result<()> {
     use nix::fcntl::{FcntlArg, fcntl};
     use nix::libc;
@@ -104,6 +104,13 @@ fn try_lock_file(file: &File) -> io::Result<()> {
         Err(nix::Error::EAGAIN | nix::Error::EACCES) => Err(io::ErrorKind::WouldBlock.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The lock of the standard library is no substitute, because it does not exclude a running node.
+#[cfg(all(target_os = "linux", not(feature = "write")))]
+fn try_lock_file(_: &File) -> io::Result<()> {
+    let text = "locking a file needs the feature `write` of quorate-storage";
+    Err(io::Error::new(io::ErrorKind::Unsupported, text))
 }
 
 /// Locks a file exclusively. The lock conflicts only with that of other processes of this program.

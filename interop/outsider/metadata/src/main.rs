@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use quorate_metadata::directory::StoredMetadata;
-use quorate_storage::vfs::OsVfs;
+use quorate_metadata::directory::{OsVfs, StoredMetadata};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = std::env::args()
