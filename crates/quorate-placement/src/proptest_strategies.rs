@@ -62,8 +62,8 @@ pub fn any_request() -> impl Strategy<Value = (TopicDescription, PlacementSpec, 
 /// Clusters with an unfenced broker, and a request for at least one partition that they can fulfil.
 pub fn possible_request()
 -> impl Strategy<Value = (TopicDescription, PlacementSpec, Vec<UsableBroker>)> {
-    (0..10i32, 1..60i32, 0..20usize, brokers()).prop_map(
-        |(start_partition, partitions, more_replicas, mut brokers)| {
+    (0..10i32, 1..60i32, prop_oneof![1..=5usize, 1..=20usize], brokers()).prop_map(
+        |(start_partition, partitions, replicas, mut brokers)| {
             match brokers.first_mut() {
                 Some(first) => first.fenced = false,
                 None => brokers.push(UsableBroker::new(0, None)),
@@ -71,7 +71,7 @@ pub fn possible_request()
             let spec = PlacementSpec {
                 start_partition,
                 partitions,
-                replication_factor: 1 + (more_replicas % brokers.len()) as i16,
+                replication_factor: replicas.min(brokers.len()) as i16,
             };
             with_topic(spec, brokers)
         },
@@ -110,14 +110,17 @@ mod tests {
 
     #[test]
     fn failures_shrink_to_two_brokers_and_one_partition() {
-        let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
-        let failure = runner.run(&possible_request(), |(_, spec, _)| {
-            prop_assert!(spec.replication_factor < 2);
-            Ok(())
-        });
-        let Err(TestError::Fail(_, (_, spec, brokers))) = failure else {
-            panic!("{failure:?}");
-        };
-        assert_eq!((spec.partitions, spec.replication_factor, brokers.len()), (1, 2, 2));
+        for _ in 0..500 {
+            let mut runner =
+                TestRunner::new(Config { failure_persistence: None, ..Config::default() });
+            let failure = runner.run(&possible_request(), |(_, spec, _)| {
+                prop_assert!(spec.replication_factor < 2);
+                Ok(())
+            });
+            let Err(TestError::Fail(_, (_, spec, brokers))) = failure else {
+                panic!("{failure:?}");
+            };
+            assert_eq!((spec.partitions, spec.replication_factor, brokers.len()), (1, 2, 2));
+        }
     }
 }
