@@ -41,6 +41,19 @@ fn voter_changes_and_snapshots_violate_no_invariant() {
 }
 
 #[test]
+fn lost_repeated_and_late_messages_violate_no_invariant() {
+    for scope in [
+        "voters=2 epochs=2 timeouts=1 appends=1 losses=1 duplicates=1 late-messages=1",
+        "voters=3 settled epochs=1 appends=1 losses=1 duplicates=1 late-messages=1",
+        "voters=3 settled epochs=2 timeouts=1 losses=1",
+    ] {
+        assert!(check(scope).commits > 0, "{scope}");
+    }
+    let scope = "voters=2 observers=1 dynamic settled epochs=1 voter-changes=1 duplicates=1";
+    assert!(check(scope).voter_changes > 0);
+}
+
+#[test]
 fn truncations_violate_no_invariant() {
     let coverage = check("voters=3 settled epochs=2 appends=1 peer-downs=2");
     assert!(coverage.truncations > 0);

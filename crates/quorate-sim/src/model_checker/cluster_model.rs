@@ -97,7 +97,7 @@ impl ClusterModel {
         self.smallest_hash(state, |renaming| self.hash_state(state, renaming))
     }
 
-    /// [`Cluster::fingerprint`] with the committed log and the earlier leaders.
+    /// [`ClusterModel::fingerprint`] with the committed log and the earlier leaders.
     pub fn fingerprint_with_past(&self, state: &ClusterState) -> u64 {
         self.smallest_hash(state, |renaming| {
             let names = &self.transitions.renamings[renaming];
@@ -241,6 +241,10 @@ impl ClusterModel {
             CallPhase::Pending(_) => return Ok(None),
         };
         if let Message::Request(rpc::Request::ApiVersions) = self.transitions.message(request) {
+            if !next.calls[at].has_caller() {
+                next.calls.remove(at);
+                return Ok(Some(next));
+            }
             return self.end_call(next, at, self.api_versions_response);
         }
         let caller = if from == CRASHED_CALLER { NO_CALLER } else { from };
