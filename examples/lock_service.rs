@@ -78,9 +78,8 @@ impl StateMachine for Locks {
             tx.push(Change::Freed(name.clone()))?;
             return Ok(Response::Released);
         };
-        let (ends_ms, token) = (now.saturating_add(*ttl_ms), tx.next_offset());
-        let lease = Lease { owner: owner.clone(), expires_at_ms: ends_ms, token };
-        tx.push(Change::Held(name.clone(), lease))?;
+        let (expires_at_ms, token) = (now.saturating_add(*ttl_ms), tx.next_offset());
+        tx.push(Change::Held(name.clone(), Lease { owner: owner.clone(), expires_at_ms, token }))?;
         Ok(Response::Granted { token })
     }
 }

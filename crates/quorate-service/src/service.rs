@@ -146,6 +146,7 @@ impl<S: StateMachine> Service<S> {
     ///
     /// # Panics
     /// Outside of a tokio runtime.
+    #[doc(alias = "add_voter")]
     pub async fn join(
         service: S,
         peer: &Peers,
