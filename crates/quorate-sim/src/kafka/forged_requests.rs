@@ -26,7 +26,7 @@ use crate::violation::{CheckResult, Violation};
 /// The attacker's machine, which does not belong to the cluster.
 const ATTACKER: NodeId = NodeId(666);
 
-/// How long all must have followed a leader until it is stable. Meanwhile earlier forged requests arrive.
+/// How long all must have followed a leader until it is stable.
 const STABLE_TIME: Duration = Duration::from_millis(100);
 
 /// The topic of the metadata log.
@@ -53,6 +53,10 @@ impl Simulation<KafkaCluster> {
     /// If that takes longer than `within`.
     pub fn wait_until_leader_is_stable(&mut self, within: Duration) -> CheckResult {
         let until = self.now + within;
+        // Forged requests from the time of a slow network can still be in flight.
+        if let Some(arrival) = self.net.last_request_arrival(ATTACKER) {
+            self.run_until(arrival.max(self.now))?;
+        }
         while self.now < until {
             let before = self.common_leader();
             self.run_for(STABLE_TIME)?;

@@ -11,6 +11,9 @@ use quorate_sim::interruption::{Interruption, InterruptionKind};
 use quorate_sim::kafka::{RunOptions, RunReport, run as run_seed};
 use serde_json::json;
 
+/// The number of histories between two lines of progress.
+const PROGRESS_INTERVAL: u64 = 2_000;
+
 #[derive(Args)]
 pub struct RunArgs {
     /// The first seed.
@@ -90,6 +93,11 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             totals.events += report.counts.events;
             if !only_failures || report.violation.is_some() {
                 print_report(&report, options, args.json);
+            }
+            let SeedTotals { histories, violations, .. } = *totals;
+            if histories.is_multiple_of(PROGRESS_INTERVAL) {
+                let seconds = start.elapsed().as_secs();
+                eprintln!("after {seconds} s: {histories} histories, {violations} violations");
             }
         }
     };
