@@ -76,3 +76,4 @@ mod snapshot_files;
 mod snapshot_trigger;
 pub mod snapshots;
 pub mod startup;
+mod unconfirmed_responses;

@@ -14,7 +14,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use quorate_engine::{
     self as engine, AppendError, Batch, CommandError, CommandId, Controller, Engine, EngineConfig,
-    EngineError, Log, StateMachine,
+    EngineError, Log, Priority, StateMachine,
 };
 use quorate_protocol::batch::{BatchView, MAX_BATCH_BYTES, data_batch_size};
 use quorate_protocol::messages::Response;
@@ -28,6 +28,7 @@ use crate::connection_pool::ConnIdAllocator;
 use crate::io::Now;
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use crate::snapshots::SnapshotContent;
+use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// Bytes of committed batches that are applied per round: some thousand records.
 const APPLY_BYTES: usize = 128 * 1024;
@@ -152,8 +153,9 @@ pub enum ReplicaEvent<C: Controller> {
 pub struct Replica<C: Codec> {
     /// The replica's part in the quorum.
     pub quorum: Quorum,
-    /// The engine, which runs the controller.
+    /// The engine, which runs the controller. Commands go through [`Replica::submit`].
     pub engine: Engine<C::Controller>,
+    unconfirmed_responses: UnconfirmedResponses<<C::Controller as Controller>::Response>,
     snapshot_loader: Option<C::SnapshotLoader>,
     published_end: Offset,
     /// Whether everything is published that was committed when this node started.
@@ -182,6 +184,7 @@ impl<C: Codec> Replica<C> {
         Ok(Replica {
             quorum: Quorum::new(quorum, recovered, rng.fork(), now, conn_ids)?,
             engine: Engine::new(controller, rng.fork(), engine),
+            unconfirmed_responses: UnconfirmedResponses::new(),
             snapshot_loader: None,
             published_end: Offset::ZERO,
             is_loaded: false,
@@ -189,6 +192,24 @@ impl<C: Codec> Replica<C> {
             has_more_committed: false,
             events: VecDeque::new(),
         })
+    }
+
+    /// Queues a command; see [`Engine::submit`]. Exactly one [`ReplicaEvent::CommandResponse`] follows.
+    ///
+    /// With [`Priority::Admin`] the controller's responses are linearizable: one without records waits until a
+    /// majority has confirmed that this replica still leads. A [`CommandError`] and the responses of other
+    /// priorities do not wait, so they may come from a replaced leader.
+    pub fn submit(
+        &mut self,
+        id: CommandId,
+        priority: Priority,
+        command: <C::Controller as Controller>::Command,
+        expires_at: Option<MonoTime>,
+    ) {
+        if priority == Priority::Admin {
+            self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
+        }
+        self.engine.submit(id, priority, command, expires_at);
     }
 
     /// Begins a round: handles expired timers.
@@ -250,6 +271,7 @@ impl<C: Codec> Replica<C> {
                     self.engine.update_high_watermark(offset);
                     // Clients get their responses before the followers learn of the commit.
                     self.process_engine_outputs(now);
+                    self.push_confirmed_responses();
                     ReplicaEvent::HighWatermark(offset)
                 }
                 QuorumEvent::Leader { epoch, leader, epoch_start } => {
@@ -258,11 +280,17 @@ impl<C: Codec> Replica<C> {
                         None if planted(Bug::ControllerNotDeposed) => {}
                         None => self.engine.step_down(),
                     }
+                    for id in self.unconfirmed_responses.drain() {
+                        let result = Err(CommandError::NotActive);
+                        self.events.push_back(ReplicaEvent::CommandResponse { id, result });
+                    }
                     ReplicaEvent::Leader { epoch, leader }
                 }
                 // `apply_committed` continues reading.
                 QuorumEvent::ReadReady => continue,
                 QuorumEvent::ReadConfirmed { upto, end } => {
+                    self.unconfirmed_responses.on_read_confirmed(upto);
+                    self.push_confirmed_responses();
                     ReplicaEvent::ReadConfirmed { upto, end }
                 }
                 QuorumEvent::SnapshotWritten(id) => ReplicaEvent::SnapshotWritten(id),
@@ -273,6 +301,13 @@ impl<C: Codec> Replica<C> {
             self.events.push_back(event);
         }
         any
+    }
+
+    fn push_confirmed_responses(&mut self) {
+        let stable_end = self.engine.stable_end();
+        while let Some((id, response)) = self.unconfirmed_responses.pop_confirmed(stable_end) {
+            self.events.push_back(ReplicaEvent::CommandResponse { id, result: Ok(response) });
+        }
     }
 
     /// Applies the next committed batches on a standby. Returns whether there were any.
@@ -318,7 +353,12 @@ impl<C: Codec> Replica<C> {
                     continue;
                 }
                 engine::Output::Response { id, result } => {
-                    ReplicaEvent::CommandResponse { id, result }
+                    let stable_end = self.engine.stable_end();
+                    let begin_read = || self.quorum.begin_linearizable_read(now);
+                    match self.unconfirmed_responses.on_result(id, result, stable_end, begin_read) {
+                        Some(result) => ReplicaEvent::CommandResponse { id, result },
+                        None => continue,
+                    }
                 }
                 engine::Output::Active { epoch } => ReplicaEvent::Active { epoch },
                 engine::Output::Inactive { .. } => ReplicaEvent::Inactive,

@@ -457,3 +457,43 @@ fn a_disconnected_client_does_not_affect_others() {
     assert!(cluster.run_until(TIMEOUT, |cluster| cluster.has_topic(active, "orders")));
     assert!(cluster.call(active, &api_versions_request()).is_some());
 }
+
+/// Three controllers with a topic, the active one, and a request that it refuses without a record.
+fn cluster_and_refused_request() -> (TestCluster, NodeId, Request) {
+    let (mut cluster, active) = TestCluster::running(3, 1);
+    let request = create_topics_request(&["orders"]);
+    cluster.call(active, &request).unwrap();
+    (cluster, active, request)
+}
+
+#[test]
+fn an_isolated_leader_does_not_refuse_a_change_from_its_own_metadata() {
+    let (mut cluster, active, request) = cluster_and_refused_request();
+    // For the leader this is the same as a majority that has elected another one and deleted the topic.
+    for follower in (1..=3).map(controller).filter(|id| *id != active) {
+        cluster.lose_power(follower);
+    }
+    let response = cluster.call(active, &request).unwrap();
+    assert_eq!(first_topic_error(&response), ErrorCode::NotController);
+}
+
+#[test]
+fn a_response_without_records_takes_one_round_trip_to_the_followers() {
+    let (mut cluster, active, request) = cluster_and_refused_request();
+    let start = cluster.now;
+    let response = cluster.call(active, &request).unwrap();
+    assert_eq!(first_topic_error(&response), ErrorCode::TopicAlreadyExists);
+    assert!(cluster.now.since(start) < FRAME_DELAY * 5);
+}
+
+#[test]
+fn a_later_commit_confirms_a_response_without_records() {
+    let (mut cluster, active, request) = cluster_and_refused_request();
+    cluster.dropped_api = Some(ApiKey::BeginQuorumEpoch);
+    let (conn, _) = cluster.start_request(active, &request);
+    cluster.run_for(FRAME_DELAY * 5);
+    assert_eq!(cluster.received_count(conn), 0);
+    cluster.call(active, &create_topics_request(&["later"])).unwrap();
+    cluster.run_for(FRAME_DELAY);
+    assert_eq!(cluster.received_count(conn), 1);
+}

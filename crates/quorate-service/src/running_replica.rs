@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::service::CommittedState;
-use crate::state_machine::{Command, CommandResponse, OnHandled, ServiceController, StateMachine};
+use crate::state_machine::{Command, OnHandled, ServiceController, StateMachine};
 
 /// The APIs of a replica. All but the last two are only for its peers and for tools.
 const APIS: [ApiKey; 11] = [
@@ -69,7 +69,8 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     forwarder: ConnectionPool,
     /// The requests that wait for the quorum, the engine or the leader.
     pending_requests: BTreeMap<u64, Responder>,
-    unconfirmed_responses: BTreeMap<ReadId, UnconfirmedResponse>,
+    /// The reads that wait until a majority has confirmed that this replica still leads.
+    pending_reads: BTreeMap<ReadId, Responder>,
     last_request_id: u64,
     upgrade_kraft_version_at: MonoTime,
     committed_state: watch::Sender<CommittedState<S>>,
@@ -85,13 +86,6 @@ pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) committed_state: watch::Sender<CommittedState<S>>,
     /// For the simulator.
     pub(crate) on_handled: Option<OnHandled>,
-}
-
-/// A response that waits until this replica is known to lead still.
-struct UnconfirmedResponse {
-    to: Responder,
-    /// `None` for the offset that the state of the reader must have reached.
-    response: Option<Bytes>,
 }
 
 impl<S: StateMachine> RunningReplica<S> {
@@ -116,7 +110,7 @@ impl<S: StateMachine> RunningReplica<S> {
             connections,
             forwarder: ConnectionPool::new(client_id, backoff, conn_ids),
             pending_requests: BTreeMap::new(),
-            unconfirmed_responses: BTreeMap::new(),
+            pending_reads: BTreeMap::new(),
             last_request_id: 0,
             upgrade_kraft_version_at: now.mono,
             committed_state: committed,
@@ -215,11 +209,12 @@ impl<S: StateMachine> RunningReplica<S> {
                 };
                 let command = CommandId(self.add_pending_request(to));
                 let request = Command { id, request, is_repeated, request_bytes: data.len() };
-                self.replica.engine.submit(command, Priority::Admin, request, None);
+                self.replica.submit(command, Priority::Admin, request, None);
             }
-            Some(ClientRequest::Read) => {
-                self.respond_when_confirmed(now, UnconfirmedResponse { to, response: None })
-            }
+            Some(ClientRequest::Read) => match self.replica.quorum.begin_linearizable_read(now) {
+                Some(id) => drop(self.pending_reads.insert(id, to)),
+                None => self.respond_to_client(&to, Err(ErrorCode::NotController)),
+            },
             Some(ClientRequest::RemoveVoter { id }) if origin.can_change_voters() => {
                 let voter = self.replica.quorum.raft().voters().get(NodeId(id));
                 let directory = voter.and_then(|voter| voter.directory);
@@ -231,14 +226,6 @@ impl<S: StateMachine> RunningReplica<S> {
                 self.handle_quorum_request(now, to, request.into());
             }
             _ => self.respond_to_client(&to, Err(ErrorCode::InvalidRequest)),
-        }
-    }
-
-    /// Sends a response when a majority has confirmed that this replica still leads.
-    fn respond_when_confirmed(&mut self, now: Now, read: UnconfirmedResponse) {
-        match self.replica.quorum.begin_linearizable_read(now) {
-            Some(id) => drop(self.unconfirmed_responses.insert(id, read)),
-            None => self.respond_to_client(&read.to, Err(ErrorCode::NotController)),
         }
     }
 
@@ -271,7 +258,7 @@ impl<S: StateMachine> RunningReplica<S> {
         }
     }
 
-    fn process_replica_events(&mut self, now: Now) {
+    fn process_replica_events(&mut self) {
         while let Some(event) = self.replica.poll() {
             match event {
                 ReplicaEvent::PeerResponse { token, response } => {
@@ -285,19 +272,8 @@ impl<S: StateMachine> RunningReplica<S> {
                     }
                 }
                 ReplicaEvent::CommandResponse { id, result } => {
-                    let Some(to) = self.pending_requests.remove(&id.0) else {
-                        continue;
-                    };
-                    match result {
-                        Ok(CommandResponse { response, has_records: true }) => {
-                            self.respond_to_client(&to, Ok(response))
-                        }
-                        // Another leader may have committed changes that this response misses.
-                        Ok(CommandResponse { response, .. }) => {
-                            let response = Some(response);
-                            self.respond_when_confirmed(now, UnconfirmedResponse { to, response });
-                        }
-                        Err(error) => self.respond_to_client(&to, Err(client_error_code(error))),
+                    if let Some(to) = self.pending_requests.remove(&id.0) {
+                        self.respond_to_client(&to, result.map_err(client_error_code));
                     }
                 }
                 ReplicaEvent::Published { state, end } => {
@@ -310,15 +286,14 @@ impl<S: StateMachine> RunningReplica<S> {
                     });
                 }
                 ReplicaEvent::ReadConfirmed { upto, end } => {
-                    let later = self.unconfirmed_responses.split_off(&ReadId(upto.0 + 1));
-                    for (_, read) in std::mem::replace(&mut self.unconfirmed_responses, later) {
-                        let response = read.response.unwrap_or_else(|| end.0.to_string().into());
-                        self.respond_to_client(&read.to, Ok(response));
+                    let later = self.pending_reads.split_off(&ReadId(upto.0 + 1));
+                    for (_, to) in std::mem::replace(&mut self.pending_reads, later) {
+                        self.respond_to_client(&to, Ok(end.0.to_string().into()));
                     }
                 }
                 ReplicaEvent::Leader { epoch, leader } => {
-                    for (_, read) in std::mem::take(&mut self.unconfirmed_responses) {
-                        self.respond_to_client(&read.to, Err(ErrorCode::NotController));
+                    for (_, to) in std::mem::take(&mut self.pending_reads) {
+                        self.respond_to_client(&to, Err(ErrorCode::NotController));
                     }
                     self.report_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
@@ -460,7 +435,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
         self.connections.set_time(now.mono);
         self.replica.begin_round(now);
         while self.replica.continue_round(now) {
-            self.process_replica_events(now);
+            self.process_replica_events();
         }
         self.upgrade_kraft_version(now);
         self.forwarder.tick(now.mono);

@@ -274,14 +274,6 @@ pub(crate) struct ServiceController<S> {
     pub(crate) on_handled: Option<OnHandled>,
 }
 
-/// The response to a command.
-pub(crate) struct CommandResponse {
-    /// The encoded response of the service.
-    pub(crate) response: Bytes,
-    /// Whether the request has changed the state, or is remembered for another reason.
-    pub(crate) has_records: bool,
-}
-
 /// Called with each request that the leader has handled.
 pub(crate) type OnHandled = Box<dyn Fn(HandledRequest) + Send>;
 
@@ -311,7 +303,7 @@ impl<S: StateMachine> engine::StateMachine for ServiceController<S> {
 
 impl<S: StateMachine> Controller for ServiceController<S> {
     type Command = Command<S>;
-    type Response = CommandResponse;
+    type Response = Bytes;
     type SoftState = ();
     type Task = ();
 
@@ -321,9 +313,9 @@ impl<S: StateMachine> Controller for ServiceController<S> {
         &self,
         proposal: &mut Proposal<'_, Self>,
         command: &Command<S>,
-    ) -> Result<CommandResponse, EarlyReturn> {
+    ) -> Result<Bytes, EarlyReturn> {
         if let Some(response) = proposal.state().completed_requests.get(command.id) {
-            return Ok(CommandResponse { response: response.clone(), has_records: true });
+            return Ok(response.clone());
         }
         if let Some(on_handled) = &self.on_handled {
             on_handled(HandledRequest {
@@ -338,8 +330,7 @@ impl<S: StateMachine> Controller for ServiceController<S> {
         let response = Bytes::from(response);
         // A request without an effect need not be remembered, unless an earlier attempt may still arrive: it
         // must not take effect after this response.
-        let has_records = !proposal.records().is_empty() || command.is_repeated;
-        if has_records {
+        if !proposal.records().is_empty() || command.is_repeated {
             let at_ms = proposal.wall_time().0;
             proposal.push(LogRecord::Completed {
                 request: command.id,
@@ -347,7 +338,7 @@ impl<S: StateMachine> Controller for ServiceController<S> {
                 at_ms,
             })?;
         }
-        Ok(CommandResponse { response, has_records })
+        Ok(response)
     }
 
     fn command_size(command: &Command<S>) -> usize {

@@ -193,7 +193,7 @@ impl ControllerNode {
                 }
                 ReplicaEvent::Active { epoch } => self.push_event(NodeEvent::Active { epoch }),
                 ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
-                // Kafka's controllers have no linearizable reads.
+                // Reads use the published metadata, as in Kafka.
                 ReplicaEvent::ReadConfirmed { .. } => {}
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })

@@ -174,7 +174,7 @@ impl ControllerNode {
             let context = RequestContext::anonymous(0, now.mono);
             let command = Command { context, request: request.into() };
             self.registration.state = RegistrationState::Submitted { id };
-            self.replica.engine.submit(id, Priority::Cluster, command, None);
+            self.replica.submit(id, Priority::Cluster, command, None);
         } else if let Some((leader, address)) = self.replica.quorum.leader_address()
             && leader != self.replica.quorum.config().raft.local.id
         {

@@ -381,7 +381,7 @@ impl ControllerNode {
 
     fn submit_command(&mut self, id: CommandId, command: Command) {
         let (priority, expires) = (command.priority(), command.queue_deadline(self.config()));
-        self.replica.engine.submit(id, priority, command, expires);
+        self.replica.submit(id, priority, command, expires);
     }
 
     /// The voters of the quorum.

@@ -20,10 +20,9 @@ const RECORDING: &str = include_str!("data/dynamic-quorum.txt");
 const STOCK_LOG: &[u8] =
     include_bytes!("../../../quorate-controller/tests/data/stock-4.2.0-dynamic.log");
 /// Recorded requests between controllers that quorate does not send:
-/// - 19, 20: BeginQuorumEpoch; the followers have already fetched from the new leader;
 /// - 426, 429: campaigns of controller 3 after controller 2 was killed; the replay stops controller 3 meanwhile;
 /// - 504: EndQuorumEpoch; the preferred successors have another order.
-const NOT_SENT: [usize; 5] = [19, 20, 426, 429, 504];
+const NOT_SENT: [usize; 3] = [426, 429, 504];
 /// Recorded requests between controllers that get another response:
 /// - 16: a fetch during an election; quorate fetches before the election;
 /// - 428, 431: the campaign of controller 3 (429) delayed the vote for controller 1.

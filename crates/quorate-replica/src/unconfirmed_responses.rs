@@ -1,0 +1,84 @@
+//! Responses that wait until this replica is known to have led when their command arrived.
+//!
+//! A leader that has been replaced may not know it yet. It cannot commit records, but it could respond to a
+//! command that needs none, such as the deletion of an entry that only its successor has. Either of these
+//! confirms a response:
+//! - A record is committed that was appended after the command arrived. So a command with records does not
+//!   wait here.
+//! - A majority confirms a linearizable read that began after the command arrived.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_engine::{CommandError, CommandId};
+use quorate_raft::ReadId;
+use quorate_types::Offset;
+
+struct UnconfirmedResponse<R> {
+    id: CommandId,
+    response: R,
+    /// The end of the log when the command arrived.
+    log_end: Offset,
+    read: ReadId,
+}
+
+/// The commands whose responses need a confirmation.
+pub(crate) struct UnconfirmedResponses<R> {
+    /// The end of the log when each command arrived, until the engine responds.
+    log_ends: BTreeMap<CommandId, Offset>,
+    responses: VecDeque<UnconfirmedResponse<R>>,
+    last_confirmed_read: ReadId,
+}
+
+impl<R> UnconfirmedResponses<R> {
+    pub(crate) fn new() -> UnconfirmedResponses<R> {
+        UnconfirmedResponses {
+            log_ends: BTreeMap::new(),
+            responses: VecDeque::new(),
+            last_confirmed_read: ReadId::default(),
+        }
+    }
+
+    /// A command has arrived whose response needs a confirmation.
+    pub(crate) fn on_command(&mut self, id: CommandId, log_end: Offset) {
+        self.log_ends.insert(id, log_end);
+    }
+
+    /// The engine has responded to a command. Returns the result unless it has to wait. `begin_read` returns
+    /// `None` if this replica no longer leads.
+    pub(crate) fn on_result(
+        &mut self,
+        id: CommandId,
+        result: Result<R, CommandError>,
+        stable_end: Offset,
+        begin_read: impl FnOnce() -> Option<ReadId>,
+    ) -> Option<Result<R, CommandError>> {
+        match (result, self.log_ends.remove(&id)) {
+            (Ok(response), Some(log_end)) if stable_end <= log_end => {
+                let Some(read) = begin_read() else {
+                    return Some(Err(CommandError::NotActive));
+                };
+                self.responses.push_back(UnconfirmedResponse { id, response, log_end, read });
+                None
+            }
+            (result, _) => Some(result),
+        }
+    }
+
+    pub(crate) fn on_read_confirmed(&mut self, upto: ReadId) {
+        self.last_confirmed_read = upto;
+    }
+
+    /// The oldest response, if it is confirmed.
+    pub(crate) fn pop_confirmed(&mut self, stable_end: Offset) -> Option<(CommandId, R)> {
+        let oldest = self.responses.front()?;
+        if oldest.read > self.last_confirmed_read && stable_end <= oldest.log_end {
+            return None;
+        }
+        self.responses.pop_front().map(|oldest| (oldest.id, oldest.response))
+    }
+
+    /// Drops all waiting responses, and returns their commands.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = CommandId> {
+        self.responses.drain(..).map(|waiting| waiting.id)
+    }
+}
