@@ -318,6 +318,17 @@ impl ConnectionPool {
         }
     }
 
+    /// Lets all present requests time out at `latest`, unless they end before.
+    pub fn shorten_timeouts(&mut self, latest: MonoTime) {
+        for connection in self.connections.values_mut() {
+            let queued = connection.queued.iter_mut().map(|request| &mut request.expires);
+            let sent = connection.sent.iter_mut().map(|request| &mut request.expires);
+            for expires in queued.chain(sent) {
+                *expires = latest.min(*expires);
+            }
+        }
+    }
+
     /// Closes all connections. Their requests end with [`RequestError::Disconnected`].
     pub fn close_all(&mut self, now: MonoTime) {
         let addresses: Vec<Address> = self.addresses.values().cloned().collect();

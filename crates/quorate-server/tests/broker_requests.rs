@@ -164,6 +164,20 @@ fn a_create_goes_to_the_next_leader_when_the_active_controller_loses_power() {
 }
 
 #[test]
+fn a_create_is_not_repeated_if_its_receiver_is_the_next_leader() {
+    // At some of these times the request arrives before the broker knows the new epoch.
+    for downtime_ms in (0..100).step_by(2) {
+        let (mut cluster, active) = TestCluster::running(1, 1);
+        cluster.kill(active);
+        cluster.run_for(Duration::from_millis(downtime_ms));
+        cluster.start(active);
+        assert!(cluster.run_until(TIMEOUT, |cluster| cluster.active_controller().is_some()));
+        let response = cluster.call(broker(1), &create_topics_request(&["orders"])).unwrap();
+        assert_eq!(first_topic_error(&response), ErrorCode::None, "after {downtime_ms} ms");
+    }
+}
+
+#[test]
 fn a_create_without_an_active_controller_times_out() {
     let (mut cluster, active) = TestCluster::running(1, 1);
     cluster.kill(active);

@@ -19,6 +19,9 @@ use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The timeout of one attempt. The request itself may have a longer one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that is left for an attempt when the leader changes. It is not zero, because the receiver may
+/// be the new leader, or may have committed the request.
+const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connection that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,15 +106,15 @@ impl RequestForwarder {
         self.requests.insert(self.last_request_id, pending);
     }
 
-    /// The quorum has a leader in that epoch. If the epoch is new, attempts in progress are repeated on new
-    /// connections: an earlier leader that has lost power neither responds nor closes its connections.
+    /// The quorum has a leader in that epoch. If the epoch is new, attempts in progress time out soon,
+    /// because an earlier leader that has lost power neither responds nor closes its connections.
     pub(super) fn on_leader_known(&mut self, now: MonoTime, epoch: Epoch) {
         if std::mem::replace(&mut self.leader_epoch, epoch) == epoch {
             return;
         }
         for (channel, pool) in &mut self.channels {
             if *channel != OutboundChannel::ReplicaFetch {
-                pool.close_all(now);
+                pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT);
             }
         }
     }
