@@ -171,6 +171,10 @@ impl<P> Raft<P> {
     /// The leader has responded, and this log is a prefix of the leader's log.
     fn on_fetch_succeeded(&mut self, leader_hw: Option<Offset>) {
         self.on_leader_contact();
+        // It may have responded as a bootstrap server. A further search would let the lease expire.
+        if let Some(leader) = self.election.leader {
+            self.requests.end_backoff(Peer::Node(leader));
+        }
         if let RoleState::Follower(follower) = &mut self.role {
             follower.leader_hw = follower.leader_hw.max(leader_hw);
         }

@@ -92,6 +92,11 @@ impl RequestManager {
         self.backoffs.insert(peer, until);
     }
 
+    /// Allows requests to a peer again.
+    pub(crate) fn end_backoff(&mut self, peer: Peer) {
+        self.backoffs.remove(&peer);
+    }
+
     /// Marks all pending requests as those of an earlier role, and ends all backoffs.
     pub(crate) fn on_role_change(&mut self) {
         for pending in self.pending.values_mut() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_raft::{Role, RpcError, rpc};
+use quorate_raft::{Destination, Output, Role, RpcError, rpc};
 use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
 use crate::elections_and_commits::election_state;
@@ -127,6 +127,24 @@ fn a_short_election_timeout_shortens_the_maximum_wait_of_fetches() {
     let mut node = TestNode::with_state(config, empty_disk(three_voters()));
     node.announce_leader(1, 2);
     assert_eq!(node.take_fetch().1.max_wait_ms, 100);
+}
+
+#[test]
+fn a_fetch_from_the_leader_through_a_bootstrap_server_ends_the_backoff_of_the_leader() {
+    let config = quorate_raft::Config { bootstrap_server_count: 3, ..config() };
+    let mut node = TestNode::with_state(config, empty_disk(three_voters()));
+    let destination = |node: &TestNode| {
+        node.outputs.iter().find_map(|output| match output {
+            Output::SendRequest { to, .. } => Some(to.clone()),
+            _ => None,
+        })
+    };
+    node.announce_leader(1, 2);
+    let (call, _) = node.take_fetch();
+    node.fail_request(call, RpcError::Disconnected);
+    assert!(matches!(destination(&node), Some(Destination::Bootstrap(_))));
+    respond_to_fetch(&mut node);
+    assert!(matches!(destination(&node), Some(Destination::Node { id: NodeId(2), .. })));
 }
 
 #[test]
