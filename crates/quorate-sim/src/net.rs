@@ -259,12 +259,6 @@ impl SimNetwork {
         sockets.filter(|socket| socket.machine == machine && socket.pid == pid).copied().collect()
     }
 
-    /// When the last request of a machine arrives or has arrived, of those that are not blocked.
-    pub fn last_request_arrival(&self, from: NodeId) -> Option<MonoTime> {
-        let opened = self.connections.values().filter(|one| one.initiator.machine == from);
-        opened.map(|connection| connection.to_acceptor.last_arrival).max()
-    }
-
     /// All connections.
     pub fn connections(&self) -> Vec<ConnectionId> {
         self.connections.keys().copied().collect()

@@ -103,6 +103,14 @@ impl EventQueue {
         self.events.insert((at, self.number), event);
     }
 
+    /// When the last pending frame arrives or the last round of disk jobs ends.
+    pub fn last_io_time(&self) -> Option<MonoTime> {
+        self.events.iter().rev().find_map(|((at, _), event)| {
+            matches!(event, QueuedEvent::Arrive { .. } | QueuedEvent::DiskRoundEnd { .. })
+                .then_some(*at)
+        })
+    }
+
     /// The next event, if it is not later than `until`.
     pub fn pop(&mut self, until: MonoTime) -> Option<(MonoTime, QueuedEvent)> {
         let first = self.events.first_entry()?;

@@ -53,9 +53,9 @@ impl Simulation<KafkaCluster> {
     /// If that takes longer than `within`.
     pub fn wait_until_leader_is_stable(&mut self, within: Duration) -> CheckResult {
         let until = self.now + within;
-        // Forged requests from the time of a slow network can still be in flight.
-        if let Some(arrival) = self.net.last_request_arrival(ATTACKER) {
-            self.run_until(arrival.max(self.now))?;
+        // Frames and disk jobs from the time of a slow network or disk can still be pending.
+        if let Some(end) = self.queue.last_io_time() {
+            self.run_until(end)?;
         }
         while self.now < until {
             let before = self.common_leader();
