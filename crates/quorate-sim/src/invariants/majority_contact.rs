@@ -12,8 +12,7 @@ use crate::violation::{CheckResult, Violation};
 /// When controllers last received frames from each other.
 #[derive(Debug)]
 pub(super) struct MajorityContact {
-    /// Longer than a leader needs to resign, which is 1.5 fetch timeouts.
-    limit: Duration,
+    fetch_timeout: Duration,
     /// By receiver and sender.
     last_frames: BTreeMap<(NodeId, NodeId), MonoTime>,
     /// Since when each node has led its epoch with the current number of voters.
@@ -22,16 +21,21 @@ pub(super) struct MajorityContact {
 
 impl MajorityContact {
     pub(super) fn new(fetch_timeout: Duration) -> MajorityContact {
-        MajorityContact {
-            limit: fetch_timeout * 2 + Duration::from_millis(200),
-            last_frames: BTreeMap::new(),
-            leading: BTreeMap::new(),
-        }
+        MajorityContact { fetch_timeout, last_frames: BTreeMap::new(), leading: BTreeMap::new() }
     }
 
     /// A frame arrived.
     pub(super) fn on_frame(&mut self, id: NodeId, from: NodeId, now: MonoTime) {
         self.last_frames.insert((id, from), now);
+    }
+
+    /// Longer than a leader needs to resign. As in Kafka, its timer of 1.5 fetch timeouts restarts
+    /// when a majority has fetched since the last restart. If that takes several fetches, the first
+    /// of them can be 1.5 fetch timeouts older than the restart.
+    fn limit<P>(&self, raft: &Raft<P>) -> Duration {
+        let needed_fetches = raft.voters().majority() - usize::from(raft.is_voter());
+        let timeouts = if needed_fetches > 1 { 3 } else { 2 };
+        self.fetch_timeout * timeouts + Duration::from_millis(200)
     }
 
     /// A node has handled all inputs.
@@ -51,10 +55,11 @@ impl MajorityContact {
             *leading = (epoch, voters, now);
         }
         let since = leading.2;
-        if now.since(since) <= self.limit {
+        let limit = self.limit(raft);
+        if now.since(since) <= limit {
             return Ok(());
         }
-        let earliest = now - self.limit;
+        let earliest = now - limit;
         let is_connected = |voter: &NodeId| {
             let last_frame = self.last_frames.get(&(id, *voter));
             *voter == id || last_frame.is_some_and(|at| *at >= earliest)
