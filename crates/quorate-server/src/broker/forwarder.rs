@@ -65,8 +65,8 @@ pub(super) struct RequestForwarder {
     channels: BTreeMap<OutboundChannel, ConnectionPool>,
     requests: BTreeMap<u64, PendingRequest>,
     last_request_id: u64,
-    /// The last epoch of the quorum whose leader was known.
-    leader_epoch: Epoch,
+    /// The last known leader of the quorum. Its address changes within an epoch if it was forged.
+    leader: Option<(Epoch, Address)>,
 }
 
 impl RequestForwarder {
@@ -86,7 +86,7 @@ impl RequestForwarder {
             channels: channels.into_iter().map(pool).collect(),
             requests: BTreeMap::new(),
             last_request_id: 0,
-            leader_epoch: Epoch::default(),
+            leader: None,
         }
     }
 
@@ -106,12 +106,13 @@ impl RequestForwarder {
         self.requests.insert(self.last_request_id, pending);
     }
 
-    /// The quorum has a leader in that epoch. If the epoch is new, attempts in progress time out soon,
+    /// The quorum has a leader. If its epoch or address is new, attempts in progress time out soon,
     /// because an earlier leader that has lost power neither responds nor closes its connections.
-    pub(super) fn on_leader_known(&mut self, now: MonoTime, epoch: Epoch) {
-        if std::mem::replace(&mut self.leader_epoch, epoch) == epoch {
+    pub(super) fn on_leader_known(&mut self, now: MonoTime, epoch: Epoch, address: &Address) {
+        if self.leader.as_ref().is_some_and(|known| known.0 == epoch && known.1 == *address) {
             return;
         }
+        self.leader = Some((epoch, address.clone()));
         for (channel, pool) in &mut self.channels {
             if *channel != OutboundChannel::ReplicaFetch {
                 pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT);
@@ -244,4 +245,31 @@ fn is_not_controller_response(response: &Response) -> bool {
         _ => ErrorCode::None,
     };
     error == ErrorCode::NotController
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_goes_to_the_real_leader_after_a_forged_one_of_the_same_epoch() {
+        let (forged, real) = (Address::new("forged", 9093), Address::new("real", 9093));
+        let mut forwarder = RequestForwarder::new(NodeId(11), &ConnIdAllocator::default());
+        forwarder.send_request(
+            MonoTime::ZERO,
+            OutboundChannel::PartitionUpdates,
+            Destination::ActiveController,
+            Request::AlterPartition(Default::default()),
+            RequestOrigin::AutoCreate(Vec::new()),
+            None,
+        );
+        let mut outputs = Vec::new();
+        for (ms, leader) in [(0, &forged), (100, &real), (1100, &real), (1200, &real)] {
+            let now = MonoTime::ZERO + Duration::from_millis(ms);
+            forwarder.on_leader_known(now, Epoch(7), leader);
+            forwarder.process_requests(now, |_| Some(leader.clone()));
+            forwarder.drain_outputs(&mut outputs);
+        }
+        assert!(matches!(outputs.last(), Some(Output::Connect { to, .. }) if *to == real));
+    }
 }

@@ -192,7 +192,7 @@ impl BrokerNode {
     fn run_forwarder(&mut self, now: Now) -> bool {
         let controller = self.quorum().leader_address().map(|(_, address)| address);
         if let Some(address) = &controller {
-            self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch());
+            self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address);
             if let Some(offered) = self.forwarder.controller_api_versions(address) {
                 self.apis.set_controller_apis(offered);
             }
