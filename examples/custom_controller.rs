@@ -23,7 +23,7 @@ fn main() -> ExitCode {
     let plugins = Plugins::default()
         .with_placer(FewestReplicasPlacer)
         .with_create_topic_policy(MinReplicasPolicy);
-    quorate::cli::run(plugins)
+    quorate_cli::run(plugins)
 }
 
 /// Rejects topics that are unavailable while one broker restarts.

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use anyhow::{Context, bail};
 use quorate::FormatOptions;
-use quorate_node::os_seeded_rng;
+use quorate_runtime::os_seeded_rng;
 use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
 use serde_json::{Value, json};
 

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use quorate::{BrokerSpec, ControllerSpec, RunningNode};
-use quorate_node::{Clock, Limits, RuntimeConfig, os_seeded_rng};
-use quorate_replica::io::Address;
-use quorate_server::events::KafkaEvent;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::io::Address;
+use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
 

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 use quorate::{BrokerSpec, FormatOptions, RunningNode};
 use quorate_client::blocking::Connection;
-use quorate_node::{Clock, Limits, RuntimeConfig, os_seeded_rng};
+use quorate_node::io::Address;
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
-use quorate_replica::io::Address;
+use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId};
 
 use common::{TIMEOUT, connect, program, send_create_topic};

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use common::{Cluster, TopicIds, connect, create_topic, free_base_port, run_to_end};
-use quorate_node::os_seeded_rng;
+use quorate_runtime::os_seeded_rng;
 
 const ROUNDS: usize = 20;
 

@@ -165,7 +165,7 @@ class Controller:
             server = context.kafka.server(f"controller {node_id}", self.properties, log)
         else:
             if not context.quorate.exists():
-                raise Failed(f"no {context.quorate}: cargo build --release -p quorate")
+                raise Failed(f"no {context.quorate}: cargo build --release -p quorate-cli")
             server = Server(f"controller {node_id}", [context.quorate, "start", self.properties], log)
         self.server = context.server(server)
 

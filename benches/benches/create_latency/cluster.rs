@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use quorate::RunningNode;
-use quorate_replica::events::NodeEvent;
+use quorate_node::events::NodeEvent;
 use tokio::runtime::Runtime;
 
 use common::TestCluster;

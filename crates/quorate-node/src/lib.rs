@@ -1,42 +1,33 @@
-//! The runtime of quorate nodes: threads, sockets, files, timers.
+//! One node of a replicated service, without I/O and for any state machine.
 //!
-//! It passes bytes and time to any [`Node`](quorate_replica::io::Node) and makes no decision of a node. The
-//! controllers and brokers of Kafka run on it, and the replicas of `quorate-service`.
+//! A node is one plain struct that receives frames, disk results and the time, and returns frames, disk
+//! requests and connections to make. There is no thread and no `async`, and the same inputs at the same times
+//! give the same outputs. So a simulator runs exactly the code that the runtime (`quorate-runtime`) runs.
 //!
-//! A running node ([`NodeHandle`]) consists of:
-//!
-//! | Part | Task |
-//! |---|---|
-//! | the **event loop**, a thread | owns the node: passes inputs and time to it, reports its events, and executes its outputs |
-//! | the **disk thread** | owns the log: writes all that is queued, syncs once, and reports |
-//! | the **background thread** | file operations that no commit waits for |
-//! | **tokio tasks** | own the sockets: read and write whole frames |
-//! | a **handshake thread** for each listener with TLS | computes the TLS handshakes of accepted connections |
-//!
-//! They communicate through queues. All nodes of a process may share one tokio runtime, and must share one
-//! [`Clock`].
-//!
-//! - [`LogDirectory`] opens the directory of a node, and [`format_if_new`] formats it.
-//! - [`NodeHandle`] starts a node, reads its metrics, and stops it, cleanly or as in a crash.
-//! - [`tls`] configures the encryption of listeners and connections. It needs the feature `tls`.
+//! - [`io::Node`] is the interface to a driver: [`Input`](io::Input)s, [`Output`](io::Output)s, events and a
+//!   deadline.
+//! - [`replica::Replica`] combines the quorum with the engine. Its [`Codec`](replica::Codec) stores the records
+//!   and snapshots of a state machine.
+//! - [`quorum::Quorum`] connects Raft to the encoded batches, to Kafka's messages, and to the addresses of
+//!   its peers.
+//! - [`batch_cache::BatchCache`] keeps the newest batches in memory.
+//! - [`disk::DiskWorker`] executes the [`DiskJob`](disk::DiskJob)s of a node on its files.
+//! - [`snapshots`] schedules the snapshots that a node writes.
+//! - [`connection_pool::ConnectionPool`] has the connections to other nodes,
+//!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
+//! - [`events`] and [`metrics`] are those that all nodes have.
+//! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
 //!
 //! # Example
 //!
-//! A node that returns every frame to its sender, on a real socket:
+//! A node that returns every frame to its sender. `quorate-runtime` runs it on real sockets.
 //!
 //! ```
 //! use std::collections::VecDeque;
-//! use std::io::{Read, Write};
-//! use std::net::{TcpListener, TcpStream};
-//! use std::path::Path;
-//! use std::sync::Arc;
-//! use quorate_node::{Clock, Limits, ListenerSocket, NodeHandle, RuntimeConfig};
-//! use quorate_replica::disk::DiskWorker;
-//! use quorate_replica::events::NodeEvent;
-//! use quorate_replica::io::{Input, Node, Now, Output};
-//! use quorate_replica::metrics::NodeMetrics;
-//! use quorate_storage::{LogConfig, MetadataLog, vfs::MemVfs};
-//! use quorate_types::MonoTime;
+//! use quorate_node::events::NodeEvent;
+//! use quorate_node::io::{ConnId, Input, Node, Now, Output};
+//! use quorate_node::metrics::NodeMetrics;
+//! use quorate_types::{MonoTime, WallTime};
 //!
 //! #[derive(Default)]
 //! struct Echo(VecDeque<Output>);
@@ -61,57 +52,28 @@
 //!     }
 //! }
 //!
-//! let listener = TcpListener::bind("127.0.0.1:0")?;
-//! let (log, _) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), LogConfig::default())?;
-//! let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-//! let runtime = RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
-//! let node = NodeHandle::start(
-//!     "echo",
-//!     Echo::default(),
-//!     DiskWorker::new(log),
-//!     ListenerSocket::plaintext("ECHO", listener),
-//!     &runtime,
-//!     Box::new(|event| println!("{event}")),
-//! )?;
-//!
-//! let mut client = TcpStream::connect(node.address())?;
-//! // Each frame begins with its length.
-//! client.write_all(b"\0\0\0\x05hello")?;
-//! let mut response = [0; 9];
-//! client.read_exact(&mut response)?;
-//! assert_eq!(&response, b"\0\0\0\x05hello");
-//!
-//! node.shutdown()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! let now = Now { mono: MonoTime::ZERO, wall: WallTime(1_700_000_000_000) };
+//! let mut echo = Echo::default();
+//! echo.handle(now, Input::Frame { conn: ConnId::Accepted(1), frame: "hello".into() });
+//! echo.drive(now);
+//! assert!(matches!(echo.poll(), Some(Output::Send { frame, .. }) if frame == "hello"));
 //! ```
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
-mod acceptor;
-mod clock;
-mod connection;
-mod connection_quotas;
-mod connector;
-mod disk_thread;
-mod event_loop;
-mod fair_queue;
-mod inbox;
-mod limits;
-mod log_directory;
-mod loop_times;
-mod node_handle;
-mod rng;
-#[cfg(feature = "tls")]
-pub mod tls;
-#[cfg(not(feature = "tls"))]
-#[path = "no_tls.rs"]
-pub mod tls;
-
-pub use clock::Clock;
-pub use connector::ClientSecurity;
-pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
-pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};
-pub use node_handle::{
-    ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
-};
-pub use rng::{os_random_bytes, os_seeded_rng};
+pub mod accepted_connections;
+pub mod background;
+pub mod batch_cache;
+pub mod connection_pool;
+pub mod disk;
+pub mod events;
+pub mod io;
+pub mod metrics;
+pub mod quorum;
+pub mod replica;
+pub mod responder;
+mod snapshot_files;
+mod snapshot_trigger;
+pub mod snapshots;
+pub mod startup;
+mod unconfirmed_responses;

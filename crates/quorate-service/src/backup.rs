@@ -8,9 +8,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_node::{Clock, os_seeded_rng};
+use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
-use quorate_replica::snapshots::SnapshotContent;
+use quorate_runtime::{Clock, os_seeded_rng};
 use quorate_storage::vfs::{OpenMode, OsVfs, Vfs, replace_file};
 use quorate_storage::{
     LogFiles, MetaProperties, MetadataLog, QuorumState, RecoveredState, SnapshotFile, StorageError,

@@ -6,10 +6,10 @@ use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_engine::Batch;
+use quorate_node::replica::{Codec, LoadedState};
+use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
-use quorate_replica::replica::{Codec, LoadedState};
-use quorate_replica::snapshots::SnapshotContent;
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
 use crate::completed_requests::RequestId;

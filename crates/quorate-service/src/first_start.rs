@@ -14,17 +14,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
+use quorate_node::accepted_connections::AcceptedConnections;
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, ConnId, Input, Node, Now, Output};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
+use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, Request, RequestHeader, Response,
 };
 use quorate_raft::{PersistentState, RecoveryError};
-use quorate_replica::accepted_connections::AcceptedConnections;
-use quorate_replica::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::{Address, ConnId, Input, Node, Now, Output};
-use quorate_replica::metrics::{EventLoopMetrics, NodeMetrics};
-use quorate_replica::responder::Responder;
 use quorate_types::{KRaftVersion, MonoTime};
 
 use crate::running_replica::{NodeConfig, RunningReplica, SNAPSHOT_FEATURE, api_versions_response};

@@ -88,7 +88,7 @@ pub use completed_requests::RequestId;
 pub use im::OrdMap;
 pub use peers::{InvalidPeers, Peers};
 pub use quorate_engine::EarlyReturn;
-pub use quorate_node::{NodeError, StartError};
+pub use quorate_runtime::{NodeError, StartError};
 pub use quorate_types::OffsetAndEpoch;
 pub use service::{Service, Watch};
 pub use state_machine::{EncodingError, StateMachine, Transaction};

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::str::FromStr;
 
-use quorate_replica::io::Address;
+use quorate_node::io::Address;
 use quorate_types::{Endpoint, KRaftVersion, NodeId, VersionRange, Voter, VoterSet};
 
 /// The name of the listener for the other replicas.

@@ -5,6 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
+use quorate_node::accepted_connections::AcceptedConnections;
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
+use quorate_node::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
+use quorate_node::replica::{Replica, ReplicaEvent};
+use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::api_versions::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
@@ -14,14 +22,6 @@ use quorate_protocol::messages::{
     RequestHeader, Response,
 };
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
-use quorate_replica::accepted_connections::AcceptedConnections;
-use quorate_replica::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::{ConnId, Input, Node, Now, Output};
-use quorate_replica::metrics::{EventLoopMetrics, NodeMetrics};
-use quorate_replica::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
-use quorate_replica::replica::{Replica, ReplicaEvent};
-use quorate_replica::responder::Responder;
 use quorate_types::{
     ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic,
 };
@@ -120,7 +120,7 @@ impl<S: StateMachine> RunningReplica<S> {
     }
 
     #[cfg(feature = "simulation")]
-    pub(crate) fn quorum(&self) -> &quorate_replica::quorum::Quorum {
+    pub(crate) fn quorum(&self) -> &quorate_node::quorum::Quorum {
         &self.replica.quorum
     }
 

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::ConnectionConfig;
-use quorate_node::tls::{ClientTls, ServerTls};
-use quorate_node::{
+use quorate_node::disk::DiskWorker;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::Address;
+use quorate_node::metrics::{NODE_METRICS, PrometheusText, write_metrics};
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_node::startup;
+use quorate_raft::Config;
+use quorate_runtime::tls::{ClientTls, ServerTls};
+use quorate_runtime::{
     BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, LogDirectory, NodeError, NodeHandle,
     RuntimeConfig, Sockets, StartError, format_if_new, os_seeded_rng,
 };
-use quorate_raft::Config;
-use quorate_replica::disk::DiskWorker;
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::Address;
-use quorate_replica::metrics::{NODE_METRICS, PrometheusText, write_metrics};
-use quorate_replica::quorum::QuorumConfig;
-use quorate_replica::snapshots::SnapshotConfig;
-use quorate_replica::startup;
 use quorate_storage::vfs::OsVfs;
 use quorate_storage::{FormatSpec, LogConfig};
 use quorate_types::{DirectoryId, NodeId, OffsetAndEpoch, ReplicaKey, VoterSet};

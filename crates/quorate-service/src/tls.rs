@@ -1,8 +1,10 @@
 //! TLS between replicas and to clients, and authentication by certificates.
 
 use quorate_client::ConnectionConfig;
-pub use quorate_node::tls::TlsError;
-use quorate_node::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, trust_from_pem};
+pub use quorate_runtime::tls::TlsError;
+use quorate_runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, trust_from_pem,
+};
 
 use crate::client::{Client, connection_config};
 use crate::service::ConnectionSecurity;

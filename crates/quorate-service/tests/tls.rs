@@ -12,11 +12,13 @@ use tempfile::TempDir;
 use common::{Response, Words, peers, read_words};
 
 /// The authority of the replicas and a certificate of it.
-const REPLICA_CA: &[u8] = include_bytes!("../../quorate-node/tests/data/tls/ca.pem");
-const REPLICA_CERTIFICATE: &[u8] = include_bytes!("../../quorate-node/tests/data/tls/server.pem");
+const REPLICA_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/ca.pem");
+const REPLICA_CERTIFICATE: &[u8] =
+    include_bytes!("../../quorate-runtime/tests/data/tls/server.pem");
 /// The authority of the clients and a certificate of it.
-const CLIENT_CA: &[u8] = include_bytes!("../../quorate-node/tests/data/tls/other-ca.pem");
-const CLIENT_CERTIFICATE: &[u8] = include_bytes!("../../quorate-node/tests/data/tls/stranger.pem");
+const CLIENT_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/other-ca.pem");
+const CLIENT_CERTIFICATE: &[u8] =
+    include_bytes!("../../quorate-runtime/tests/data/tls/stranger.pem");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_and_clients_need_a_certificate_of_their_authority() {

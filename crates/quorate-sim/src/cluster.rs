@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replica::io::{ConnId, Node, Now};
-use quorate_replica::quorum::Quorum;
+use quorate_node::io::{ConnId, Node, Now};
+use quorate_node::quorum::Quorum;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, RecoveredState};
 use quorate_types::{NodeId, Rng};
@@ -79,7 +79,7 @@ pub trait Cluster: Sized {
     }
 
     /// A process sends a frame over a connection that is not in the network, because
-    /// [`Input::Accepted`](quorate_replica::io::Input::Accepted) came from the cluster itself.
+    /// [`Input::Accepted`](quorate_node::io::Input::Accepted) came from the cluster itself.
     fn on_frame_to_cluster(&mut self, id: NodeId, conn: ConnId, frame: Bytes) {
         let _ = (id, conn, frame);
     }

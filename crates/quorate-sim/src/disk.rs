@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_replica::disk::{DiskDone, DiskJob, DiskWorker};
+use quorate_node::disk::{DiskDone, DiskJob, DiskWorker};
 use quorate_storage::vfs::{Crash, MemVfs};
 use quorate_types::Rng;
 

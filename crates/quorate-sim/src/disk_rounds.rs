@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_replica::disk::DiskDone;
-use quorate_replica::io::Input;
+use quorate_node::disk::DiskDone;
+use quorate_node::io::Input;
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replica::io::Input;
+use quorate_node::io::Input;
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! A deterministic simulator for replicated nodes: machines in virtual time, on a simulated network and
 //! simulated disks.
 //!
-//! It runs the same [`Node`](quorate_replica::io::Node)s as the real runtime, injects faults, and checks
+//! It runs the same [`Node`](quorate_node::io::Node)s as the real runtime, injects faults, and checks
 //! the [`invariants`] of Raft at every step. The same seed gives the same history.
 //!
 //! - [`simulation`] is the event loop. [`machine`], [`disk`] and [`net`] are the simulated hardware, and

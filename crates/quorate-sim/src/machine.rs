@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::disk::DiskWorker;
+use quorate_node::io::{Input, Now};
 use quorate_protocol::batch::BatchView;
-use quorate_replica::disk::DiskWorker;
-use quorate_replica::io::{Input, Now};
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState};
 use quorate_types::{MonoTime, NodeId};
 

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_replica::io::ConnId;
+use quorate_node::io::ConnId;
 use quorate_types::{MonoTime, NodeId, Rng};
 
 use crate::queue::{EventQueue, NetworkEvent, QueuedEvent};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_replica::io::{Address, ConnId};
+use quorate_node::io::{Address, ConnId};
 use quorate_types::{MonoTime, NodeId};
 
 use crate::disk::DiskThread;

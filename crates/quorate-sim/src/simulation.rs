@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::{AcceptedPeer, Address, Input, Node, Now, Output};
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{AcceptedPeer, Address, Input, Node, Now, Output};
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, Rng, WallTime};
 

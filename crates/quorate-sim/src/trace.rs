@@ -1,10 +1,10 @@
 //! Frames and disk jobs as text for the trace.
 
 use bytes::Bytes;
+use quorate_node::disk::{DiskJob, DiskWrite};
+use quorate_node::io::Input;
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, RequestHeader};
-use quorate_replica::disk::{DiskJob, DiskWrite};
-use quorate_replica::io::Input;
 use quorate_types::NodeId;
 
 /// A frame that a process sends.

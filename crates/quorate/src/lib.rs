@@ -1,25 +1,23 @@
 //! The metadata control plane of a Kafka cluster (KRaft).
 //!
-//! This crate re-exports the other crates: each module below, except `cli`, is one of them under a shorter name. If
+//! This crate re-exports the other crates: each module below is one of them under a shorter name. If
 //! you need only one, such as Raft without I/O or Kafka's wire format, depend on that crate instead.
 //! `docs/architecture.md` in the repository describes the crates and their dependencies.
 //!
-//! The feature `cli`, which is enabled by default, adds the program `quorate` and the module `cli`, which runs the
-//! program with your own placer and policies. Libraries do not need it:
-//! `quorate = { version = "0.1", default-features = false }`. With the feature `tls`, nodes and clients can encrypt
-//! their connections.
+//! The program `quorate` is in the crate `quorate-cli`. With the feature `tls`, nodes and clients can encrypt their
+//! connections.
 //!
 //! | To … | start with |
 //! |---|---|
 //! | run a controller or a broker in a process | [`ControllerSpec`], [`BrokerSpec`] |
-//! | run a node without threads and sockets | [`server::controller::ControllerNode`] |
+//! | run a node without threads and sockets | [`kafka_node::controller::ControllerNode`] |
 //! | handle requests like Kafka's controller | [`controller::KafkaController`] |
 //! | read metadata | [`metadata::MetadataImage`] |
 //! | follow the metadata of a running cluster | [`Observer`] |
 //! | find the leader of a partition, or send any request | [`client::Client`], [`client::blocking`] |
 //! | read the metadata in a log directory | [`metadata::directory::StoredMetadata`] |
 //! | place replicas differently | [`placement::ReplicaPlacer`], and [`controller::Plugins`] to run it |
-//! | replicate your own state machine | [`engine::Controller`] in a [`replica::replica::Replica`] |
+//! | replicate your own state machine | [`engine::Controller`] in a [`node::replica::Replica`] |
 //! | read and write Kafka's protocol and files | [`protocol`], [`storage`] |
 //!
 //! # Example
@@ -90,12 +88,6 @@
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
-// The program refers to this library like other programs do, for example to `quorate::node`.
-#[cfg(feature = "cli")]
-extern crate self as quorate;
-
-#[cfg(feature = "cli")]
-pub mod cli;
 mod nodes;
 
 pub use nodes::{
@@ -112,6 +104,8 @@ pub use quorate_controller as controller;
 #[doc(inline)]
 pub use quorate_engine as engine;
 #[doc(inline)]
+pub use quorate_kafka_node as kafka_node;
+#[doc(inline)]
 pub use quorate_metadata as metadata;
 #[doc(inline)]
 pub use quorate_node as node;
@@ -122,11 +116,9 @@ pub use quorate_protocol as protocol;
 #[doc(inline)]
 pub use quorate_raft as raft;
 #[doc(inline)]
-pub use quorate_replica as replica;
+pub use quorate_runtime as runtime;
 #[doc(inline)]
 pub use quorate_sasl as sasl;
-#[doc(inline)]
-pub use quorate_server as server;
 #[doc(inline)]
 pub use quorate_storage as storage;
 #[doc(inline)]
@@ -135,12 +127,8 @@ pub use quorate_types as types;
 /// Runs the code in the README and the documentation as doctests.
 #[cfg(doctest)]
 mod pages {
-    #[doc = include_str!("../../../README.md")]
-    struct ProjectReadme;
     #[doc = include_str!("../README.md")]
     struct Readme;
     #[doc = include_str!("../../../docs/follow.md")]
     struct Follow;
-    #[doc = include_str!("../../../docs/placement.md")]
-    struct Placement;
 }

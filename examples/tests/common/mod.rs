@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use quorate_client::blocking::Connection;
 use quorate_client::{ClientError, ConnectionConfig};
-use quorate_node::os_seeded_rng;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicResult};
 use quorate_protocol::messages::{CreateTopicsRequest, MetadataRequest};
+use quorate_runtime::os_seeded_rng;
 use quorate_types::{ErrorCode, Uuid};
 use serde_json::Value;
 

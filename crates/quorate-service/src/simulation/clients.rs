@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::io::{AcceptedPeer, ConnId, Input};
 use quorate_protocol::messages::{ApiKey, ApiRequest, Request, RequestHeader, Response};
-use quorate_replica::io::{AcceptedPeer, ConnId, Input};
 use quorate_sim::violation::CheckResult;
 use quorate_types::{MonoTime, NodeId};
 

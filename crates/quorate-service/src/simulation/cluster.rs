@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::{Address, ConnId, Now};
-use quorate_replica::quorum::{Quorum, QuorumConfig};
-use quorate_replica::startup;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, ConnId, Now};
+use quorate_node::quorum::{Quorum, QuorumConfig};
+use quorate_node::startup;
 use quorate_sim::cluster::{Cluster, Process};
 use quorate_sim::simulation::Simulation;
 use quorate_sim::violation::CheckResult;

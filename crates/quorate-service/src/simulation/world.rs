@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_replica::io::ConnId;
+use quorate_node::io::ConnId;
 use quorate_sim::cpu_costs::CpuCosts;
 use quorate_sim::disk::DiskHealth;
 use quorate_sim::faults::CrashKind;

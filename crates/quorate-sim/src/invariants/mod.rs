@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::disk::{DiskDone, DiskJob, DiskWrite};
+use quorate_node::quorum::Quorum;
 use quorate_raft::Role;
-use quorate_replica::disk::{DiskDone, DiskJob, DiskWrite};
-use quorate_replica::quorum::Quorum;
 use quorate_types::{Epoch, MonoTime, NodeId};
 
 use self::committed_log::CommittedLog;

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_node::disk::{DiskDone, DiskJob, DiskWrite};
 use quorate_raft::DiskSeq;
-use quorate_replica::disk::{DiskDone, DiskJob, DiskWrite};
 use quorate_types::{NodeId, Offset};
 
 use super::committed_log::CommittedLog;

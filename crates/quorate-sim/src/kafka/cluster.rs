@@ -7,18 +7,18 @@ use std::time::Duration;
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate_controller::features::{default_feature_levels, supported_features};
 use quorate_controller::{ControllerConfig, KafkaController};
-use quorate_metadata::{Listener as BrokerListener, MetadataVersion, SecurityProtocol};
-use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
-use quorate_replica::io::{Address, Now};
-use quorate_replica::quorum::QuorumConfig;
-use quorate_replica::startup::initial_raft_state;
-use quorate_server::broker::{BrokerNode, BrokerNodeConfig};
-use quorate_server::controller::{
+use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
+use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
-use quorate_server::events::KafkaEvent;
-use quorate_server::startup::{bootstrap_records, take_previous_broker_epoch};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::startup::{bootstrap_records, take_previous_broker_epoch};
+use quorate_metadata::{Listener as BrokerListener, MetadataVersion, SecurityProtocol};
+use quorate_node::io::{Address, Now};
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::startup::initial_raft_state;
+use quorate_protocol::messages::controller_registration::Listener;
+use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState};
 use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng};

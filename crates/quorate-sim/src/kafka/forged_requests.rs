@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::io::{AcceptedPeer, ConnId, Input};
 use quorate_protocol::control::VoterEndpoint;
 use quorate_protocol::messages::{
     ApiRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, Request, RequestHeader,
     VoteRequest, begin_quorum_epoch, end_quorum_epoch, vote,
 };
 use quorate_raft::Raft;
-use quorate_replica::io::{AcceptedPeer, ConnId, Input};
 use quorate_types::{DirectoryId, Epoch, NodeId};
 
 use super::KafkaCluster;

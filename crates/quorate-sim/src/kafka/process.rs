@@ -1,11 +1,11 @@
 //! The kinds of processes: controller, broker and client.
 
-use quorate_replica::io::{Input, Node, Now, Output};
-use quorate_replica::quorum::Quorum;
-use quorate_server::broker::BrokerNode;
-use quorate_server::controller::ControllerNode;
-use quorate_server::events::KafkaEvent;
-use quorate_server::metrics::KafkaMetrics;
+use quorate_kafka_node::broker::BrokerNode;
+use quorate_kafka_node::controller::ControllerNode;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_node::io::{Input, Node, Now, Output};
+use quorate_node::quorum::Quorum;
 use quorate_types::MonoTime;
 
 use super::client::{Client, ClientEvent};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::EngineConfig;
-use quorate_replica::snapshots::SnapshotConfig;
+use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::Retention;
 use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet};
 

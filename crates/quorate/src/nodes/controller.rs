@@ -6,25 +6,25 @@ use std::sync::Arc;
 
 use quorate_controller::{ControllerConfig, KafkaController};
 use quorate_engine::EngineConfig;
-use quorate_metadata::{MetadataVersion, SecurityProtocol};
-use quorate_node::tls::ServerTls;
-use quorate_node::{
-    BATCH_CACHE_BYTES, ClientSecurity, ListenerSocket, LogDirectory, RuntimeConfig, Sockets,
-    StartError, os_random_bytes,
-};
-use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
-use quorate_replica::disk::DiskWorker;
-use quorate_replica::io::Address;
-use quorate_replica::quorum::QuorumConfig;
-use quorate_replica::snapshots::SnapshotConfig;
-use quorate_replica::startup::{conflicting_directory_id, initial_raft_state};
-use quorate_sasl::SaslConfig;
-use quorate_server::controller::{
+use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
     SecurityConfig,
 };
-use quorate_server::startup;
+use quorate_kafka_node::startup;
+use quorate_metadata::{MetadataVersion, SecurityProtocol};
+use quorate_node::disk::DiskWorker;
+use quorate_node::io::Address;
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_node::startup::{conflicting_directory_id, initial_raft_state};
+use quorate_protocol::messages::controller_registration::Listener;
+use quorate_raft::Config;
+use quorate_runtime::tls::ServerTls;
+use quorate_runtime::{
+    BATCH_CACHE_BYTES, ClientSecurity, ListenerSocket, LogDirectory, RuntimeConfig, Sockets,
+    StartError, os_random_bytes,
+};
+use quorate_sasl::SaslConfig;
 use quorate_storage::LogConfig;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_types::{Endpoint, IncarnationId, NodeId, Offset, ReplicaKey, Rng, VoterSet};

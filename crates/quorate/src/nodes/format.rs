@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate_controller::features::default_feature_levels;
 use quorate_metadata::MetadataVersion;
-use quorate_node::{StartError, format_if_new};
+use quorate_runtime::{StartError, format_if_new};
 use quorate_storage::FormatSpec;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_types::{DirectoryId, NodeId, VoterSet, WallTime};

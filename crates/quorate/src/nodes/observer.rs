@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use quorate_client::blocking::Connection;
 use quorate_client::{ClientError, ConnectionConfig};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_kafka_node::observer::ObserverNode;
 use quorate_metadata::{Delta, MetadataImage};
-#[cfg(feature = "tls")]
-use quorate_node::tls::ClientTls;
-use quorate_node::{
-    BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, NodeError, NodeHandle,
-    RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng,
-};
+use quorate_node::disk::DiskWorker;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, InvalidAddress};
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::{
     ApiKey, DescribeClusterRequest, DescribeQuorumRequest, describe_quorum,
 };
 use quorate_raft::Config;
-use quorate_replica::disk::DiskWorker;
-use quorate_replica::events::NodeEvent;
-use quorate_replica::io::{Address, InvalidAddress};
-use quorate_replica::quorum::QuorumConfig;
-use quorate_replica::snapshots::SnapshotConfig;
-use quorate_replica::startup::initial_raft_state;
+#[cfg(feature = "tls")]
+use quorate_runtime::tls::ClientTls;
+use quorate_runtime::{
+    BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, NodeError, NodeHandle,
+    RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng,
+};
 use quorate_sasl::Nonces;
-use quorate_server::events::KafkaEvent;
-use quorate_server::metrics::KafkaMetrics;
-use quorate_server::observer::ObserverNode;
 use quorate_storage::vfs::{MemVfs, OsVfs};
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
 use quorate_types::{DirectoryId, ErrorCode, NodeId, Offset, ReplicaKey};

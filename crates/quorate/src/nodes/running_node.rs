@@ -4,14 +4,14 @@ use std::io;
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use quorate_node::{NodeError, NodeHandle, RuntimeConfig, Sockets};
-use quorate_replica::disk::DiskWorker;
-use quorate_replica::io::Node;
-use quorate_server::events::{KafkaEvent, PublishedMetadata};
-use quorate_server::metrics::KafkaMetrics;
+use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_node::disk::DiskWorker;
+use quorate_node::io::Node;
+use quorate_runtime::{NodeError, NodeHandle, RuntimeConfig, Sockets};
 
 /// Called on the node's event loop with each event; it must not block.
-pub type OnEvent = quorate_node::OnEvent<KafkaEvent>;
+pub type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
 
 /// The newest metadata that a node has published; clones share it.
 #[derive(Clone, Default)]

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
+use quorate::kafka_node::events::KafkaEvent;
 use quorate::metadata::{ConfigKind, ConfigResource};
-use quorate::node::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
+use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -21,8 +22,7 @@ use quorate::protocol::messages::{
     ApiRequest, ApiVersionsRequest, IncrementalAlterConfigsRequest, Request, RequestHeader,
     Response,
 };
-use quorate::replica::events::NodeEvent;
-use quorate::server::events::KafkaEvent;
+use quorate::runtime::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
 use quorate::storage::vfs::{MemVfs, Vfs};
 use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, VersionRange, Voter, VoterSet};
 use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningNode};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::{ConnectionQuotaConfig, Limits};
-use quorate::replica::events::{ConnectionErrorKind, NodeEvent};
+use quorate::node::events::{ConnectionErrorKind, NodeEvent};
+use quorate::runtime::{ConnectionQuotaConfig, Limits};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::NodeId;
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::NodeError;
-use quorate::replica::events::NodeEvent;
-use quorate::replica::snapshots::SnapshotConfig;
+use quorate::node::events::NodeEvent;
+use quorate::node::snapshots::SnapshotConfig;
+use quorate::runtime::NodeError;
 use quorate::storage::Retention;
 use quorate::storage::vfs::{DirEntry, LockGuard, MemVfs, OpenMode, Vfs, VfsFile};
 use quorate::types::ErrorCode;

@@ -1,9 +1,9 @@
 //! The leader's responses to Fetch requests.
 
+use quorate::node::events::NodeEvent;
 use quorate::protocol::batch::split_batches;
 use quorate::protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate::protocol::messages::{FetchRequest, Request, Response};
-use quorate::replica::events::NodeEvent;
 use quorate::types::{Epoch, ErrorCode, Uuid};
 
 use crate::common::*;

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use crate::common::*;
 use quorate::RunningNode;
+use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::{Request, VoteRequest, vote};
-use quorate::replica::events::NodeEvent;
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{Epoch, ErrorCode};
 

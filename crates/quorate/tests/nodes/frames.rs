@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use crate::common::*;
-use quorate::node::Limits;
+use quorate::runtime::Limits;
 use quorate::types::{ErrorCode, NodeId};
 
 /// Whether the node closes the connection without another response.

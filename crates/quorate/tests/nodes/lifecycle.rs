@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::StartError;
+use quorate::runtime::StartError;
 use quorate::types::{ErrorCode, NodeId};
 
 fn has_indexes(log: &std::path::Path) -> bool {

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::common::*;
 use quorate::metadata::directory::StoredMetadata;
 use quorate::metadata::{ConfigKind, ConfigResource, MetadataImage};
-use quorate::node::StartError;
+use quorate::runtime::StartError;
 use quorate::storage::StorageError;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::NodeId;

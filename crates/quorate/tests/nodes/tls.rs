@@ -10,22 +10,23 @@ use std::time::Duration;
 use crate::common::*;
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::node::tls::{
+use quorate::node::events::NodeEvent;
+use quorate::runtime::tls::{
     ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions, trust_from_pem,
 };
-use quorate::replica::events::NodeEvent;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 use quorate::types::{Endpoint, ErrorCode, NodeId};
 use quorate::{ControllerSpec, ListenerSecurity, ListenerSpec, RunningNode};
 
-const CA: &[u8] = include_bytes!("../../../quorate-node/tests/data/tls/ca.pem");
-const SERVER: &[u8] = include_bytes!("../../../quorate-node/tests/data/tls/server.pem");
-const WITHOUT_SUBJECT: &[u8] = include_bytes!("../../../quorate-node/tests/data/tls/nameless.pem");
+const CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
+const SERVER: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
+const WITHOUT_SUBJECT: &[u8] =
+    include_bytes!("../../../quorate-runtime/tests/data/tls/nameless.pem");
 const WITHOUT_SUBJECT_CA: &[u8] =
-    include_bytes!("../../../quorate-node/tests/data/tls/nameless-ca.pem");
-const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-node/tests/data/tls/stranger.pem");
+    include_bytes!("../../../quorate-runtime/tests/data/tls/nameless-ca.pem");
+const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 /// A key that takes milliseconds to sign with.
-const SLOW_KEY: &[u8] = include_bytes!("../../../quorate-node/tests/data/tls/rsa-4096.pem");
+const SLOW_KEY: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/rsa-4096.pem");
 
 fn key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use quorate::broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate::controller::{ControllerConfig, KafkaController};
 use quorate::engine::EngineConfig;
+use quorate::kafka_node::broker::{BrokerNode, BrokerNodeConfig};
+use quorate::kafka_node::controller::{
+    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
+};
+use quorate::node::io::{AcceptedPeer, ConnId, Input, Node, Now, Output};
+use quorate::node::quorum::QuorumConfig;
+use quorate::node::snapshots::SnapshotConfig;
+use quorate::node::startup::initial_raft_state;
 use quorate::protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, decode_response, encode_request,
 };
 use quorate::raft::{Config, PersistentState};
-use quorate::replica::io::{AcceptedPeer, ConnId, Input, Node, Now, Output};
-use quorate::replica::quorum::QuorumConfig;
-use quorate::replica::snapshots::SnapshotConfig;
-use quorate::replica::startup::initial_raft_state;
-use quorate::server::broker::{BrokerNode, BrokerNodeConfig};
-use quorate::server::controller::{
-    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
-};
 use quorate::storage::vfs::MemVfs;
 use quorate::storage::{LogConfig, MetadataLog};
 use quorate::types::{

@@ -118,13 +118,14 @@ fn generic_cores_depend_only_on_the_types() {
 #[test]
 fn no_crate_below_the_runtimes_depends_on_them() {
     let actual = actual_dependencies();
-    let above = name_set(&["quorate", "quorate-node", "quorate-service", "quorate-sim"]);
+    let above =
+        name_set(&["quorate", "quorate-cli", "quorate-runtime", "quorate-service", "quorate-sim"]);
     for (name, dependencies) in actual.iter().filter(|(name, _)| !above.contains(*name)) {
         let upwards: Vec<_> = dependencies.intersection(&above).collect();
         assert!(upwards.is_empty(), "{name} depends on {upwards:?}");
     }
     assert!(
-        !actual["quorate-sim"].contains("quorate-node"),
+        !actual["quorate-sim"].contains("quorate-runtime"),
         "the simulator does not depend on the runtime"
     );
 }
@@ -132,7 +133,7 @@ fn no_crate_below_the_runtimes_depends_on_them() {
 #[test]
 fn the_simulator_runs_nodes_without_kafkas_crates() {
     let manifest = tree::read(&tree::root().join("crates/quorate-sim/Cargo.toml"));
-    for dependency in ["metadata", "controller", "broker", "server"] {
+    for dependency in ["metadata", "controller", "broker", "kafka-node"] {
         let name = format!("quorate-{dependency}");
         assert!(is_optional(&manifest, &name), "{name}");
     }
@@ -143,7 +144,8 @@ fn only_the_runtime_does_io() {
     let runtimes =
         name_set(&["tokio", "mio", "async-std", "smol", "crossbeam", "rayon", "getrandom", "rand"]);
     for (name, path) in tree::crates() {
-        if ["quorate-node", "quorate-service", "quorate"].contains(&name.as_str()) {
+        if ["quorate-runtime", "quorate-service", "quorate", "quorate-cli"].contains(&name.as_str())
+        {
             continue;
         }
         let manifest = tree::read(&path.join("Cargo.toml"));
@@ -192,13 +194,13 @@ fn all_forms_of_dependencies_are_recognized() {
         [dependencies.quorate-engine]
         path = "../quorate-engine"
         [target.'cfg(unix)'.dependencies]
-        quorate-node = "1"
+        quorate-runtime = "1"
         [build-dependencies]
         quorate-sim = "1"
         [dev-dependencies]
         quorate-client = "1"
     "#;
     let expected =
-        ["quorate-types", "quorate-raft", "quorate-engine", "quorate-node", "quorate-sim"];
+        ["quorate-types", "quorate-raft", "quorate-engine", "quorate-runtime", "quorate-sim"];
     assert_eq!(dependencies(manifest), name_set(&expected));
 }

@@ -21,8 +21,8 @@ const DETERMINISTIC_CRATES: [&str; 13] = [
     "quorate-broker",
     "quorate-client",
     "quorate-sasl",
-    "quorate-replica",
-    "quorate-server",
+    "quorate-node",
+    "quorate-kafka-node",
 ];
 
 /// The only I/O in these crates: the operating system's file system behind the `Vfs` trait, and the client's

@@ -11,11 +11,11 @@ mod voter_changes;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
+use quorate_node::io::{Address, Input, Node, Now, Output};
 use quorate_protocol::messages::Response;
-use quorate_replica::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
-use quorate_replica::io::{Address, Input, Node, Now, Output};
-use quorate_server::events::KafkaEvent;
-use quorate_server::metrics::KafkaMetrics;
 use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
 
 pub use self::metadata_view::MetadataView;

@@ -8,8 +8,8 @@ mod metadata_freshness;
 mod published_images;
 mod recovery;
 
+use quorate_kafka_node::events::PublishedMetadata;
 use quorate_metadata::MetadataImage;
-use quorate_server::events::PublishedMetadata;
 use quorate_types::{NodeId, Offset};
 
 use self::acknowledged_changes::AcknowledgedChanges;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
+use quorate_kafka_node::events::PublishedMetadata;
 use quorate_metadata::MetadataImage;
-use quorate_server::events::PublishedMetadata;
 use quorate_types::{NodeId, Offset};
 
 use super::committed_metadata::CommittedMetadata;

@@ -1,0 +1,220 @@
+//! Prints the records of a batch as text or JSON.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use quorate::protocol::batch::{BatchView, RawRecord};
+use quorate::protocol::codec::{DecodeError, Message, Reader};
+use quorate::protocol::control::{
+    KRaftVersionRecord, LeaderChangeMessage, SnapshotFooterRecord, SnapshotHeaderRecord,
+    VotersRecord,
+};
+use quorate::protocol::json::{ToJson, Versioned};
+use quorate::protocol::records::VersionedRecord;
+
+use crate::json;
+
+/// A decoded record.
+struct DecodedRecord {
+    /// The type in the text output of a control record, including its colon.
+    text_type_name: &'static str,
+    /// The type in JSON.
+    json_type_name: String,
+    version: i16,
+    data: String,
+}
+
+/// Prints the records of a batch. Returns false if one of them cannot be decoded.
+pub fn write_records(
+    file: &str,
+    batch: &BatchView,
+    as_json: bool,
+    out: &mut impl Write,
+) -> io::Result<bool> {
+    let mut is_complete = true;
+    for (offset, record) in (batch.base_offset().0..).zip(batch.raw_records()) {
+        let content = match record {
+            Ok(record) => {
+                if !as_json {
+                    write!(out, "{}", record_prefix(offset, batch, &record))?;
+                }
+                match batch.is_control() {
+                    true => decode_control_record(&record),
+                    false => decode_metadata_record(&record.value),
+                }
+                .map_err(|error| error.to_string())
+            }
+            Err(error) => {
+                if !as_json {
+                    write!(out, "| offset: {offset}")?;
+                }
+                Err(error.to_string())
+            }
+        };
+        is_complete &= content.is_ok();
+        if as_json {
+            writeln!(out, "{}", record_json(file, offset, batch, content))?;
+        } else {
+            writeln!(out, "{}", record_suffix(offset, batch, content))?;
+        }
+    }
+    Ok(is_complete)
+}
+
+/// The batch's timestamp type.
+pub fn timestamp_type(batch: &BatchView) -> &'static str {
+    match batch.header().attributes & 0x08 {
+        0 => "CreateTime",
+        _ => "LogAppendTime",
+    }
+}
+
+fn record_prefix(offset: i64, batch: &BatchView, record: &RawRecord) -> String {
+    let key_size = record.key.as_ref().map_or("-1".to_owned(), |key| key.len().to_string());
+    format!(
+        "| offset: {offset} {}: {} keySize: {key_size} valueSize: {} sequence: -1 headerKeys: []",
+        timestamp_type(batch),
+        batch.timestamp().0,
+        record.value.len(),
+    )
+}
+
+fn record_suffix(offset: i64, batch: &BatchView, content: Result<DecodedRecord, String>) -> String {
+    match content {
+        Ok(content) if batch.is_control() => {
+            format!(" {} {}", content.text_type_name, content.data)
+        }
+        Ok(content) => format!(
+            " payload: {{\"type\":\"{}\",\"version\":{},\"data\":{}}}",
+            content.json_type_name, content.version, content.data
+        ),
+        Err(problem) => format!(" payload: Error at {offset}, skipping. {problem}"),
+    }
+}
+
+fn record_json(
+    file: &str,
+    offset: i64,
+    batch: &BatchView,
+    content: Result<DecodedRecord, String>,
+) -> String {
+    let mut fields = vec![
+        ("file", file.into()),
+        ("kind", "record".into()),
+        ("offset", offset.into()),
+        ("epoch", batch.epoch().0.into()),
+        ("timestamp", batch.timestamp().0.into()),
+    ];
+    match content {
+        Ok(content) => {
+            fields.push(("type", content.json_type_name.into()));
+            fields.push(("version", content.version.into()));
+            let fields = json::json_object(&fields);
+            let fields = fields.trim_end_matches('}');
+            format!("{fields},\"data\":{}}}", content.data)
+        }
+        Err(error) => {
+            fields.push(("error", error.into()));
+            json::json_object(&fields)
+        }
+    }
+}
+
+fn decode_metadata_record(value: &Bytes) -> Result<DecodedRecord, DecodeError> {
+    let record = VersionedRecord::decode_frame(value)?;
+    Ok(DecodedRecord {
+        text_type_name: "",
+        json_type_name: record_type_name(record.data.name()),
+        version: record.version,
+        data: json::to_json(&Versioned(&record.data, record.version)),
+    })
+}
+
+fn decode_control_record(record: &RawRecord) -> Result<DecodedRecord, DecodeError> {
+    let key = record.key.clone().unwrap_or_default();
+    // Rejects unknown and incomplete records.
+    quorate::protocol::control::decode_control_record(&key, &record.value)?;
+    let value = &record.value;
+    match key.last() {
+        Some(2) => {
+            decode_control_body::<LeaderChangeMessage>("LeaderChange:", "LEADER_CHANGE", value)
+        }
+        Some(3) => {
+            decode_control_body::<SnapshotHeaderRecord>("SnapshotHeader", "SNAPSHOT_HEADER", value)
+        }
+        Some(4) => {
+            decode_control_body::<SnapshotFooterRecord>("SnapshotFooter", "SNAPSHOT_FOOTER", value)
+        }
+        Some(5) => {
+            decode_control_body::<KRaftVersionRecord>("KRaftVersion", "KRAFT_VERSION", value)
+        }
+        _ => decode_control_body::<VotersRecord>("KRaftVoters", "KRAFT_VOTERS", value),
+    }
+}
+
+fn decode_control_body<M: Message + ToJson>(
+    label: &'static str,
+    kind: &str,
+    value: &Bytes,
+) -> Result<DecodedRecord, DecodeError> {
+    let message = M::decode(0, &mut Reader::from_shared(value))?;
+    Ok(DecodedRecord {
+        text_type_name: label,
+        json_type_name: kind.into(),
+        version: 0,
+        data: json::to_json(&Versioned(&message, 0)),
+    })
+}
+
+/// `FeatureLevelRecord` as `FEATURE_LEVEL_RECORD`.
+fn record_type_name(name: &str) -> String {
+    let mut text = String::with_capacity(name.len() + 4);
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !text.is_empty() {
+            text.push('_');
+        }
+        text.push(letter.to_ascii_uppercase());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::protocol::records::MetadataRecord;
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn all_record_types_have_kafkas_json() {
+        let vectors = include_str!("../../../quorate-protocol/tests/data/metadata-records.jsonl");
+        let mut seen = 0;
+        for line in vectors.lines() {
+            let vector: Value = serde_json::from_str(line).unwrap();
+            let text = |key: &str| vector[key].as_str().unwrap().to_owned();
+            let hex = text("hex");
+            let bytes: Bytes = (0..hex.len())
+                .step_by(2)
+                .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+                .collect();
+            let key = vector["apiKey"].as_u64().unwrap();
+            let version = i16::try_from(vector["version"].as_i64().unwrap()).unwrap();
+            let key = u32::try_from(key).unwrap();
+            let record =
+                MetadataRecord::read_body(key, version, &mut Reader::from_shared(&bytes)).unwrap();
+            let json: Value = serde_json::to_value(Versioned(&record, version)).unwrap();
+            assert_eq!(json, vector["json"], "{} {version}", text("message"));
+            seen += 1;
+        }
+        assert!(seen > 200);
+    }
+
+    #[test]
+    fn type_names_are_those_of_kafka() {
+        for (name, shown) in
+            [("NoOpRecord", "NO_OP_RECORD"), ("FeatureLevelRecord", "FEATURE_LEVEL_RECORD")]
+        {
+            assert_eq!(record_type_name(name), shown);
+        }
+    }
+}

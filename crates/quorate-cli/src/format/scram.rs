@@ -1,0 +1,185 @@
+//! `--add-scram`: creates a SCRAM credential from a password (RFC 5802, RFC 7677).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail};
+use base64::alphabet;
+use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
+use quorate::metadata::MetadataVersion;
+use quorate::protocol::records::{UserScramCredentialRecord, VersionedRecord};
+use quorate::runtime::os_seeded_rng;
+use quorate::sasl::Mechanism;
+
+/// The default number of iterations and the allowed range.
+const DEFAULT_ITERATIONS: i32 = 4096;
+const ALLOWED_ITERATIONS: std::ops::RangeInclusive<i32> = 4096..=16_384;
+
+/// The records for the given credentials, in the given order.
+pub fn scram_records(
+    given: &[String],
+    version: MetadataVersion,
+) -> anyhow::Result<Vec<VersionedRecord>> {
+    if !given.is_empty() && !version.has_scram() {
+        bail!("SCRAM is only supported in metadata.version {} or later", MetadataVersion::V3_5_IV2);
+    }
+    given
+        .iter()
+        .map(|text| {
+            // The error message must not contain the password.
+            let name = text.split('=').next().unwrap_or_default();
+            let data =
+                parse_scram_credential(text).with_context(|| format!("--add-scram {name}=…"))?;
+            Ok(VersionedRecord { version: 0, data: data.into() })
+        })
+        .collect()
+}
+
+fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
+    let (name, fields) =
+        text.split_once('=').context("expected MECHANISM=[name=USER,password=PASSWORD]")?;
+    let Some(Mechanism::Scram(hash)) = Mechanism::from_name(name) else {
+        bail!("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512");
+    };
+    let fields = fields
+        .strip_prefix('[')
+        .and_then(|fields| fields.strip_suffix(']'))
+        .context("the fields must be enclosed in [ and ]")?;
+    let mut fields = split_fields(fields)?;
+    let user = fields.remove("name").context("name is missing")?;
+    let iterations = match fields.remove("iterations") {
+        Some(text) => text.parse().context("iterations must be a number")?,
+        None => DEFAULT_ITERATIONS,
+    };
+    if !ALLOWED_ITERATIONS.contains(&iterations) {
+        bail!("iterations must be {} to {}", ALLOWED_ITERATIONS.start(), ALLOWED_ITERATIONS.end());
+    }
+    let salt = fields
+        .remove("salt")
+        .map(|text| decode_base64(text).context("salt must be base64"))
+        .transpose()?;
+    // Like Kafka, this ignores `saltedpassword` if there is a `password`.
+    let (salt, salted) = match (fields.remove("password"), fields.remove("saltedpassword")) {
+        (Some(""), _) | (None, Some("")) => bail!("the password must not be empty"),
+        (Some(password), _) => {
+            let salt = salt.unwrap_or_else(random_salt);
+            let salted = hash.pbkdf2(password.as_bytes(), &salt, iterations);
+            (salt, salted)
+        }
+        (None, Some(salted)) => (
+            salt.context("saltedpassword requires salt")?,
+            decode_base64(salted).context("saltedpassword must be base64")?,
+        ),
+        (None, None) => bail!("password or saltedpassword is missing"),
+    };
+    if let Some(unknown) = fields.keys().next() {
+        bail!("unknown field {unknown}");
+    }
+    let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
+    let record = UserScramCredentialRecord::new(user, hash.into(), &credential);
+    Ok(record)
+}
+
+/// The fields by name. Trailing commas are ignored, as in Kafka.
+fn split_fields(fields: &str) -> anyhow::Result<BTreeMap<&str, &str>> {
+    fields
+        .trim_end_matches(',')
+        .split(',')
+        .map(|field| {
+            let (name, value) =
+                field.split_once('=').context("fields must have the form NAME=VALUE")?;
+            let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+            Ok((name, quoted.unwrap_or(value)))
+        })
+        .collect()
+}
+
+fn random_salt() -> Vec<u8> {
+    let mut rng = os_seeded_rng();
+    [rng.uuid().0, rng.uuid().0].concat()
+}
+
+/// Decodes base64 like Java: with full padding or without any, and with any unused bits.
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let read = |padding| {
+        let config = GeneralPurposeConfig::new()
+            .with_decode_allow_trailing_bits(true)
+            .with_decode_padding_mode(padding);
+        let engine = GeneralPurpose::new(&alphabet::STANDARD, config);
+        engine.decode(text).ok()
+    };
+    read(DecodePaddingMode::RequireCanonical).or_else(|| read(DecodePaddingMode::RequireNone))
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::engine::general_purpose::STANDARD;
+
+    use super::*;
+
+    #[test]
+    fn base64_is_decoded_like_java() {
+        for text in ["", "YQ==", "YWI=", "YWJj", "N3E=", "+/+/"] {
+            assert_eq!(STANDARD.encode(decode_base64(text).unwrap()), text);
+        }
+        assert_eq!(decode_base64("YQ"), Some(b"a".to_vec()));
+        for bad in ["Y", "Y-Q=", "YQ=", "YWI==", "YWJj====", "===="] {
+            assert_eq!(decode_base64(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn credentials_equal_those_of_kafka() {
+        for (text, stored, server) in [
+            (
+                "SCRAM-SHA-256=[name=alice,password=alice-secret,salt=\"N3E=\",iterations=5000]",
+                "tEYlW3TzKxwsKJZwKSazurRPvGmsgKPpFpv+srzn7rI=",
+                "OPUXz9LwK+Ti1bCa2CCHlaaPIqOC5k/YAoD1BJDEDcw=",
+            ),
+            (
+                "SCRAM-SHA-512=[name=alice,password=pencil,salt=\"N3E=\",iterations=8192]",
+                "u9sxVg49dXZ1D+CGdpt4ayPZTgEi99aYZF/ZuhlRtb+5nceVYzx2hOe+eZCpX71qYB0oiREkCprd9hwLZtdAmg==",
+                "AP7sAPy9+7Eg5A8TGU2AiocwrOtoOTP9/EAm4PMcFTN+AtbzQ3n/U+jTxI8KXr0V8CgiDo6g/nrBIqEvkaKglg==",
+            ),
+        ] {
+            let record = parse_scram_credential(text).unwrap();
+            assert_eq!(STANDARD.encode(&record.stored_key), stored, "{text}");
+            assert_eq!(STANDARD.encode(&record.server_key), server, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_salted_password_is_ignored_if_there_is_a_password() {
+        let credential_with = |more: &str| {
+            let fields = format!("name=a,password=secret,salt=\"N3E=\"{more}");
+            parse_scram_credential(&format!("SCRAM-SHA-256=[{fields}]")).unwrap()
+        };
+        for more in [",saltedpassword=c2VjcmV0", ",saltedpassword=?", ",", ",,"] {
+            assert_eq!(credential_with(more), credential_with(""), "{more}");
+        }
+    }
+
+    #[test]
+    fn invalid_credentials_are_rejected_without_revealing_the_password() {
+        for text in [
+            "SCRAM-SHA-256",
+            "SCRAM-MD5=[name=a,password=secret]",
+            "SCRAM-SHA-256=name=a,password=secret",
+            "SCRAM-SHA-256=[password=secret]",
+            "SCRAM-SHA-256=[name=a,password=]",
+            "SCRAM-SHA-256=[name=a]",
+            "SCRAM-SHA-256=[name=a,password=secret,iterations=1]",
+            "SCRAM-SHA-256=[name=a,password=secret,iterations=20000]",
+            "SCRAM-SHA-256=[name=a,saltedpassword=c2VjcmV0]",
+            "SCRAM-SHA-256=[name=a,password=secret,salt=x]",
+            "SCRAM-SHA-256=[name=a,password=secret,more=b]",
+            "SCRAM-SHA-256=[name=a,,password=secret]",
+            "SCRAM-SHA-256=[name=a,password=,saltedpassword=c2VjcmV0,salt=N3E=]",
+        ] {
+            let error = scram_records(&[text.to_owned()], MetadataVersion::LATEST).unwrap_err();
+            assert!(!format!("{error:#}").contains("secret"), "{error:#}");
+        }
+        let old =
+            scram_records(&["SCRAM-SHA-256=[name=a,password=b]".to_owned()], MetadataVersion(10));
+        assert!(old.is_err());
+    }
+}

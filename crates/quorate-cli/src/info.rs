@@ -1,0 +1,122 @@
+//! `quorate info`: shows the log directories like `kafka-storage info`, and problems that would prevent a
+//! controller from starting.
+
+use std::path::{Path, PathBuf};
+
+use quorate::metadata::directory::StoredMetadata;
+use quorate::storage::vfs::OsVfs;
+use quorate::storage::{MetaProperties, StorageError, file_names};
+
+use crate::output::{self, error_with_causes};
+use crate::settings::{ControllerSettings, SecuritySettings, Settings};
+
+/// Show whether the directories of a controller are formatted, and for which cluster and node.
+///
+/// Also shows problems that would prevent the controller from starting: unsupported settings, and metadata
+/// that cannot be read, for example because its metadata.version is too new. Nothing is changed. The exit
+/// code is 1 if there is a problem.
+#[derive(Debug, clap::Args)]
+pub struct Info {
+    /// The controller's configuration (a Kafka properties file).
+    #[arg(short, long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+impl Info {
+    /// Prints the report. Returns false if there are problems.
+    pub fn run(&self) -> anyhow::Result<bool> {
+        let settings = Settings::load_file(&self.config, &[])?;
+        settings.print_warnings();
+        let controller = ControllerSettings::new(&settings)?;
+        let mut problems = Vec::new();
+        let mut found = Vec::new();
+        let mut first: Option<MetaProperties> = None;
+        for dir in &controller.log_dirs {
+            match read_meta_properties(dir) {
+                Ok(None) => found.push(dir),
+                Ok(Some(meta)) => {
+                    found.push(dir);
+                    match &first {
+                        Some(first) if first.cluster_id != meta.cluster_id => problems
+                            .push("Mismatched cluster IDs between storage directories.".to_owned()),
+                        Some(first) if first.node != meta.node => problems
+                            .push("Mismatched node IDs between storage directories.".to_owned()),
+                        Some(_) => {}
+                        None => first = Some(meta),
+                    }
+                }
+                Err(problem) => problems.push(problem),
+            }
+            if found.last() == Some(&dir) && !dir.join(file_names::META_PROPERTIES).exists() {
+                problems.push(format!("{} is not formatted.", dir.display()));
+            }
+        }
+        // Certificates, keys and credentials are checked when the controller starts.
+        let security = SecuritySettings::new(&settings, &controller);
+        problems.extend(security.err().map(|it| error_with_causes(&it)));
+        problems.extend(metadata_problems(&controller.metadata_log_dir));
+        let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
+        print_list("Found log directory:", "Found log directories:", &dirs);
+        if let Some(meta) = &first {
+            output::print_line(format_args!(
+                "Found metadata: {}\n",
+                describe_meta_properties(meta)
+            ));
+        }
+        print_list("Found problem:", "Found problems:", &problems);
+        Ok(problems.is_empty())
+    }
+}
+
+/// The contents of `meta.properties`; `None` if the directory is not formatted.
+fn read_meta_properties(dir: &Path) -> Result<Option<MetaProperties>, String> {
+    if !dir.exists() {
+        return Err(format!("{} does not exist", dir.display()));
+    }
+    if !dir.is_dir() {
+        return Err(format!("{} is not a directory", dir.display()));
+    }
+    match MetaProperties::read(&OsVfs, dir) {
+        Ok(meta) => Ok(Some(meta)),
+        Err(StorageError::NotFormatted { .. }) => Ok(None),
+        Err(error) => Err(format!("Error loading {error}")),
+    }
+}
+
+/// The problems that prevent the controller from reading the metadata in a directory.
+fn metadata_problems(dir: &Path) -> Vec<String> {
+    if !dir.join(file_names::METADATA_PARTITION_DIR).is_dir() {
+        return Vec::new();
+    }
+    match StoredMetadata::read(&OsVfs, dir) {
+        Ok(found) => found.problems,
+        Err(error) => vec![error.to_string()],
+    }
+}
+
+fn describe_meta_properties(meta: &MetaProperties) -> String {
+    let mut pairs = Vec::new();
+    if let Some(cluster) = &meta.cluster_id {
+        pairs.push(format!("cluster.id={cluster}"));
+    }
+    if let Some(directory) = meta.directory {
+        pairs.push(format!("directory.id={directory}"));
+    }
+    if let Some(node) = meta.node {
+        pairs.push(format!("node.id={node}"));
+    }
+    pairs.push("version=1".into());
+    format!("{{{}}}", pairs.join(", "))
+}
+
+fn print_list(one: &str, several: &str, items: &[String]) {
+    match items.len() {
+        0 => return,
+        1 => output::print_line(format_args!("{one}")),
+        _ => output::print_line(format_args!("{several}")),
+    }
+    for item in items {
+        output::print_line(format_args!("  {item}"));
+    }
+    output::print_line("");
+}

@@ -1,0 +1,138 @@
+//! The program `quorate`: a Kafka controller and the tools to operate it.
+//!
+//! [`run`] is the whole program. Call it in a `main` of your own to run controllers with your own placer and
+//! policies. Everything else, from the properties file to the metrics, stays the same:
+//!
+//! ```no_run
+//! use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
+//! use quorate::types::ErrorCode;
+//!
+//! /// Topics belong to a team.
+//! struct TeamPrefix;
+//!
+//! impl CreateTopicPolicy for TeamPrefix {
+//!     fn check(&self, topic: &NewTopic<'_>) -> Result<(), ApiError> {
+//!         match topic.name.split_once('.') {
+//!             Some(_) => Ok(()),
+//!             None => Err(ApiError::new(ErrorCode::PolicyViolation, "name it <team>.<topic>")),
+//!         }
+//!     }
+//! }
+//!
+//! fn main() -> std::process::ExitCode {
+//!     quorate_cli::run(Plugins::default().with_create_topic_policy(TeamPrefix))
+//! }
+//! ```
+//!
+//! `examples/custom_controller.rs` in the repository has a placer.
+#![warn(missing_docs)]
+#![forbid(unsafe_code)]
+
+// Each subcommand has a module, whose `run` returns whether it succeeded, or an error.
+mod dump;
+mod format;
+mod info;
+mod json;
+mod output;
+mod remote;
+mod settings;
+mod snapshot;
+mod start;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+use quorate::controller::Plugins;
+
+/// A metadata controller for Kafka clusters (KRaft) and the tools to operate it.
+///
+/// Controllers store the metadata of a cluster: topics, brokers, configuration. Kafka's brokers, clients
+/// and tools work with them as with Kafka's own controllers.
+#[derive(Debug, Parser)]
+#[command(name = "quorate", version, propagate_version = true)]
+struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Format(format::Format),
+    Info(info::Info),
+    Start(start::Start),
+    Quorum(remote::quorum::Quorum),
+    Topics(remote::topics::Topics),
+    Rebalance(remote::rebalance::Rebalance),
+    Dump(dump::Dump),
+    Snapshot(snapshot::Snapshot),
+    Settings(settings::ShowSettingKeys),
+    /// Print a new random id, for a cluster or a directory.
+    RandomUuid,
+    /// Print a completion script for a shell.
+    ///
+    /// For bash: quorate completions bash > /etc/bash_completion.d/quorate
+    Completions {
+        /// The shell.
+        shell: Shell,
+    },
+}
+
+/// Disables huge pages for the heap. A controller allocates many small objects, and each of them can keep a
+/// whole huge page resident.
+#[cfg(target_os = "linux")]
+fn disable_huge_pages() {
+    // A failure only costs memory.
+    let _ = nix::sys::prctl::set_thp_disable(true);
+}
+
+/// Runs the program with the arguments of this process. Only the subcommand `start` uses the plugins.
+///
+/// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
+///
+/// `quorate` uses the allocator mimalloc. A `main` of your own has to set it itself.
+pub fn run(plugins: Plugins) -> ExitCode {
+    #[cfg(target_os = "linux")]
+    disable_huge_pages();
+    // On a usage error this exits with code 2.
+    let args = Args::parse();
+    let done = match args.command {
+        Command::Format(format) => format.run(),
+        Command::Info(info) => info.run(),
+        Command::Start(start) => start.run(plugins),
+        Command::Quorum(quorum) => quorum.run(),
+        Command::Topics(topics) => topics.run(),
+        Command::Rebalance(rebalance) => rebalance.run(),
+        Command::Dump(dump) => dump.run(),
+        Command::Snapshot(snapshot) => snapshot.run(),
+        Command::Settings(show) => show.run(),
+        Command::RandomUuid => {
+            output::print_line(quorate::runtime::os_seeded_rng().uuid());
+            Ok(true)
+        }
+        Command::Completions { shell } => {
+            let mut command = Args::command();
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut command, "quorate", &mut script);
+            output::print_text(String::from_utf8_lossy(&script));
+            Ok(true)
+        }
+    };
+    match done {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            output::print_error(output::error_with_causes(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs the code in the README and the documentation as doctests.
+#[cfg(doctest)]
+mod pages {
+    #[doc = include_str!("../../../README.md")]
+    struct ProjectReadme;
+    #[doc = include_str!("../../../docs/placement.md")]
+    struct Placement;
+}

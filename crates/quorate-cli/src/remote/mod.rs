@@ -1,0 +1,239 @@
+//! Commands that send requests to a running cluster.
+//!
+//! A request can be sent to any broker, or to the active controller, which every controller knows. If there
+//! is none or it changes, the request is repeated until the timeout. Permanent errors, such as the address of
+//! a controller instead of a broker, are reported at once.
+#![allow(clippy::disallowed_methods)] // It waits and reads the clock.
+
+pub mod quorum;
+pub mod rebalance;
+pub mod topics;
+mod voters;
+
+use std::cell::OnceCell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use clap::Args;
+use quorate::client::blocking::Client;
+use quorate::client::{ClientError, ConnectionConfig};
+use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
+use quorate::types::{ErrorCode, NodeId};
+
+use crate::output::escape_invisible;
+use crate::settings;
+
+/// The time between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The servers to connect to, and how.
+#[derive(Debug, Args)]
+pub struct ClientArgs {
+    /// Brokers to connect to, as host:port separated by commas.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        value_delimiter = ',',
+        value_parser = parse_server,
+        required_unless_present = "bootstrap_controller",
+        conflicts_with = "bootstrap_controller"
+    )]
+    bootstrap_server: Vec<String>,
+    /// Controllers to connect to, as host:port separated by commas.
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server)]
+    bootstrap_controller: Vec<String>,
+    /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
+    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// The timeout in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    timeout: u64,
+    /// The client of all requests, once it has connected.
+    #[arg(skip)]
+    connected: OnceCell<Client>,
+}
+
+/// Why a request has failed.
+pub enum RequestError {
+    /// Another attempt may succeed.
+    Retriable(anyhow::Error),
+    Permanent(anyhow::Error),
+}
+
+impl From<ClientError> for RequestError {
+    fn from(error: ClientError) -> RequestError {
+        match error {
+            ClientError::Authentication { .. } | ClientError::Unsupported { .. } => {
+                RequestError::Permanent(error.into())
+            }
+            error => RequestError::Retriable(error.into()),
+        }
+    }
+}
+
+impl ClientArgs {
+    /// Whether requests are sent to controllers instead of brokers.
+    pub fn uses_controllers(&self) -> bool {
+        !self.bootstrap_controller.is_empty()
+    }
+
+    /// The timeout of a request.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.max(1))
+    }
+
+    /// The timeout in milliseconds, for requests that contain it.
+    pub fn timeout_ms(&self) -> i32 {
+        i32::try_from(self.timeout().as_millis()).unwrap_or(i32::MAX)
+    }
+
+    /// Sends a request until there is a response without a retriable error. `error` is the error code of a response.
+    pub fn send_with_retries<R: ApiRequest>(
+        &self,
+        request: &R,
+        error: impl Fn(&R::Response) -> ErrorCode,
+    ) -> anyhow::Result<R::Response> {
+        self.repeat_until_success(|client| {
+            // A broker forwards the requests that only the active controller can handle.
+            let response = client.send_to_controller(request)?;
+            reject_retriable_error(error(&response))?;
+            Ok(response)
+        })
+    }
+
+    /// Sends a request to a certain broker until there is a response.
+    pub fn send_to_broker<R: ApiRequest>(
+        &self,
+        id: i32,
+        request: &R,
+    ) -> anyhow::Result<R::Response> {
+        self.repeat_until_success(|client| Ok(client.send_to(NodeId(id), request)?))
+    }
+
+    /// Repeats an attempt until it succeeds, fails permanently, or the timeout is over.
+    pub fn repeat_until_success<T>(
+        &self,
+        attempt: impl Fn(&Client) -> Result<T, RequestError>,
+    ) -> anyhow::Result<T> {
+        let until = Instant::now() + self.timeout();
+        loop {
+            let error = match self.client().and_then(&attempt) {
+                Ok(response) => return Ok(response),
+                Err(RequestError::Permanent(error)) => return Err(error),
+                Err(RequestError::Retriable(error)) => error,
+            };
+            if Instant::now() + RETRY_INTERVAL > until {
+                return Err(error.context(format!("no response within {} s", self.timeout)));
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    /// Describes the cluster and its controllers or brokers.
+    pub fn describe_cluster(&self) -> anyhow::Result<DescribeClusterResponse> {
+        let mut request = DescribeClusterRequest::default();
+        if self.uses_controllers() {
+            request.endpoint_type = DescribeClusterRequest::CONTROLLERS;
+        }
+        self.send_with_retries(&request, |_| ErrorCode::None)
+    }
+
+    /// The client, which is connected by the first call.
+    fn client(&self) -> Result<&Client, RequestError> {
+        if let Some(client) = self.connected.get() {
+            return Ok(client);
+        }
+        let config = match &self.command_config {
+            Some(file) => settings::command_config::load_connection_config(file)
+                .map_err(RequestError::Permanent)?,
+            None => ConnectionConfig::default(),
+        };
+        let config = ConnectionConfig {
+            connect_timeout: self.timeout(),
+            request_timeout: self.timeout(),
+            ..config
+        };
+        let servers = match self.uses_controllers() {
+            true => self.bootstrap_controller.join(","),
+            false => self.bootstrap_server.join(","),
+        };
+        let client = Client::connect_with(&servers, config)?;
+        match (self.uses_controllers(), client.uses_controllers()?) {
+            (true, false) => {
+                return Err(RequestError::Permanent(anyhow!(
+                    "{servers} is a broker; use --bootstrap-server"
+                )));
+            }
+            (false, true) => {
+                return Err(RequestError::Permanent(anyhow!(
+                    "{servers} is a controller; use --bootstrap-controller, or the address of a broker"
+                )));
+            }
+            _ => {}
+        }
+        Ok(self.connected.get_or_init(|| client))
+    }
+}
+
+/// Reads `host:port`.
+fn parse_server(text: &str) -> Result<String, String> {
+    settings::parse_address(text).map(|_| text.trim().to_owned())
+}
+
+/// The text of an error.
+fn error_text(code: ErrorCode, message: &Option<String>) -> String {
+    match message.as_deref() {
+        Some(message) if !message.is_empty() => format!("{message} ({code})"),
+        _ => code.to_string(),
+    }
+}
+
+/// Returns an error if the request has to be repeated.
+fn reject_retriable_error(code: ErrorCode) -> Result<(), RequestError> {
+    match is_retriable(code) {
+        true => Err(RequestError::Retriable(anyhow!("the server returned {code}"))),
+        false => Ok(()),
+    }
+}
+
+/// Whether the request has to be repeated, possibly at another controller.
+fn is_retriable(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::NotController | ErrorCode::NotLeaderOrFollower | ErrorCode::LeaderNotAvailable
+    )
+}
+
+/// Formats rows, of which the first one is the header, in aligned columns.
+pub fn format_table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<_>> =
+        rows.iter().map(|row| row.iter().map(|cell| escape_invisible(cell)).collect()).collect();
+    let columns = rows.first().map_or(0, Vec::len);
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..columns).map(width).collect();
+    let mut text = String::new();
+    for row in &rows {
+        let cells = row.iter().zip(&widths);
+        let line: String = cells.map(|(cell, width)| format!("{cell:<width$}  ")).collect();
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_as_wide_as_their_widest_cell() {
+        let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
+        let text = format_table(&[row(["ID", "NAME"]), row(["1000", "a\nb"])]);
+        assert_eq!(text, "ID    NAME\n1000  a\\nb\n");
+    }
+}

@@ -1,0 +1,384 @@
+//! `quorate topics`: lists, describes, creates and deletes topics.
+
+use anyhow::{Context, bail};
+use clap::{ArgAction, Args, Subcommand};
+use quorate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate::protocol::messages::delete_topics::DeleteTopicState;
+use quorate::protocol::messages::describe_topic_partitions::{
+    DescribeTopicPartitionsResponseTopic, TopicRequest,
+};
+use quorate::protocol::messages::{
+    CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest, MetadataRequest,
+};
+use quorate::types::ErrorCode;
+use serde_json::{Value, json};
+
+use super::{ClientArgs, error_text, format_table, is_retriable};
+use crate::output;
+
+/// List, describe, create and delete topics.
+///
+/// Brokers and controllers can create and delete topics. Only brokers can list and describe them
+/// (--bootstrap-server).
+#[derive(Debug, Args)]
+pub struct Topics {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the names of the topics.
+    List(ListTopics),
+    /// Show the partitions of topics with leaders, replicas and in-sync replicas.
+    Describe(DescribeTopics),
+    /// Create topics.
+    Create(CreateTopics),
+    /// Delete topics and their data.
+    Delete(DeleteTopics),
+}
+
+#[derive(Debug, Args)]
+struct ListTopics {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// Leave out internal topics.
+    #[arg(long)]
+    exclude_internal: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+struct DescribeTopics {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The topics; the default is all.
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+struct CreateTopics {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The topics.
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// The number of partitions; the default is the cluster's.
+    #[arg(short, long, value_name = "COUNT", default_value_t = -1, hide_default_value = true)]
+    partitions: i32,
+    /// The number of replicas; the default is the cluster's.
+    #[arg(short, long, value_name = "COUNT", default_value_t = -1, hide_default_value = true)]
+    replication_factor: i16,
+    /// A setting of the topics; may be repeated.
+    #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
+    config: Vec<String>,
+    /// Ignore topics that exist.
+    #[arg(long)]
+    if_not_exists: bool,
+    /// Check the request without creating topics.
+    #[arg(long)]
+    validate_only: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+struct DeleteTopics {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The topics.
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Ignore topics that do not exist.
+    #[arg(long)]
+    if_exists: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Topics {
+    /// Runs the command. Returns `false` if it has failed for a topic.
+    pub fn run(&self) -> anyhow::Result<bool> {
+        match &self.command {
+            Command::List(list) => list.run(),
+            Command::Describe(describe) => describe.run(),
+            Command::Create(create) => create.run(),
+            Command::Delete(delete) => delete.run(),
+        }
+    }
+}
+
+/// Returns an error if the servers are controllers.
+fn require_broker_servers(client: &ClientArgs) -> anyhow::Result<()> {
+    if client.uses_controllers() {
+        bail!("only brokers can list and describe topics; use --bootstrap-server");
+    }
+    Ok(())
+}
+
+/// The sorted names of all topics, and whether they are internal.
+fn request_topic_names(client: &ClientArgs) -> anyhow::Result<Vec<(String, bool)>> {
+    let request =
+        MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
+    let response = client.send_with_retries(&request, |_| ErrorCode::None)?;
+    let topics = response.topics.into_iter();
+    let mut names: Vec<(String, bool)> =
+        topics.filter_map(|topic| Some((topic.name?, topic.is_internal))).collect();
+    names.sort();
+    Ok(names)
+}
+
+impl ListTopics {
+    fn run(&self) -> anyhow::Result<bool> {
+        require_broker_servers(&self.client)?;
+        let names: Vec<String> = request_topic_names(&self.client)?
+            .into_iter()
+            .filter(|(_, is_internal)| !(self.exclude_internal && *is_internal))
+            .map(|(name, _)| name)
+            .collect();
+        match self.json {
+            true => output::print_line(format_args!("{:#}", json!(names))),
+            false => names.iter().for_each(|name| output::print_line(format_args!("{name}"))),
+        }
+        Ok(true)
+    }
+}
+
+impl DescribeTopics {
+    fn run(&self) -> anyhow::Result<bool> {
+        require_broker_servers(&self.client)?;
+        let names = match self.topics.is_empty() {
+            true => request_topic_names(&self.client)?.into_iter().map(|(name, _)| name).collect(),
+            false => self.topics.clone(),
+        };
+        let topics = match names.is_empty() {
+            true => Vec::new(),
+            false => self.request_topic_descriptions(names)?,
+        };
+        let known = |it: &DescribeTopicPartitionsResponseTopic| it.error_code == ErrorCode::None;
+        for topic in topics.iter().filter(|topic| !known(topic)) {
+            let name = topic.name.as_deref().unwrap_or_default();
+            output::print_error(format_args!("{name}: {}", topic.error_code));
+        }
+        let is_success = topics.iter().all(known);
+        let shown: Vec<_> = topics.into_iter().filter(known).collect();
+        match self.json {
+            true => output::print_line(format_args!(
+                "{:#}",
+                Value::from_iter(shown.iter().map(topic_json))
+            )),
+            false => shown.iter().for_each(|topic| output::print_text(topic_text(topic))),
+        }
+        Ok(is_success)
+    }
+
+    /// Requests the descriptions page by page.
+    fn request_topic_descriptions(
+        &self,
+        mut names: Vec<String>,
+    ) -> anyhow::Result<Vec<DescribeTopicPartitionsResponseTopic>> {
+        names.sort();
+        let mut topics: Vec<DescribeTopicPartitionsResponseTopic> = Vec::new();
+        let mut cursor = None;
+        loop {
+            let request = DescribeTopicPartitionsRequest {
+                topics: names
+                    .iter()
+                    .map(|name| TopicRequest { name: name.clone(), ..Default::default() })
+                    .collect(),
+                cursor: cursor.clone(),
+                ..Default::default()
+            };
+            let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+            for topic in response.topics {
+                match topics.last_mut().filter(|last| last.name == topic.name) {
+                    Some(last) => last.partitions.extend(topic.partitions),
+                    None => topics.push(topic),
+                }
+            }
+            if response.next_cursor.is_none() {
+                return Ok(topics);
+            }
+            if response.next_cursor == cursor {
+                bail!("the server has returned the same page twice");
+            }
+            cursor = response.next_cursor;
+        }
+    }
+}
+
+fn join_ids(ids: &[i32]) -> String {
+    let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
+    match ids.is_empty() {
+        true => "–".into(),
+        false => ids.join(","),
+    }
+}
+
+fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
+    let name = topic.name.as_deref().unwrap_or_default();
+    let factor = topic.partitions.first().map_or(0, |it| it.replica_nodes.len());
+    let head = format!(
+        "{name}  id {}, {} partitions, replication factor {factor}\n",
+        topic.topic_id,
+        topic.partitions.len()
+    );
+    let columns = ["  Partition", "Leader", "Epoch", "Replicas", "InSync", "Eligible", "Offline"];
+    let mut rows = vec![columns.map(str::to_owned).to_vec()];
+    rows.extend(topic.partitions.iter().map(|partition| {
+        vec![
+            format!("  {}", partition.partition_index),
+            match partition.leader_id {
+                -1 => "none".into(),
+                id => id.to_string(),
+            },
+            partition.leader_epoch.to_string(),
+            join_ids(&partition.replica_nodes),
+            join_ids(&partition.isr_nodes),
+            join_ids(partition.eligible_leader_replicas.as_deref().unwrap_or_default()),
+            join_ids(&partition.offline_replicas),
+        ]
+    }));
+    head + &format_table(&rows)
+}
+
+fn topic_json(topic: &DescribeTopicPartitionsResponseTopic) -> Value {
+    let partitions = topic.partitions.iter().map(|partition| {
+        json!({
+            "partition": partition.partition_index,
+            "leader": (partition.leader_id >= 0).then_some(partition.leader_id),
+            "leaderEpoch": partition.leader_epoch,
+            "replicas": partition.replica_nodes,
+            "isr": partition.isr_nodes,
+            "eligibleLeaderReplicas": partition.eligible_leader_replicas,
+            "lastKnownElr": partition.last_known_elr,
+            "offlineReplicas": partition.offline_replicas,
+        })
+    });
+    json!({
+        "name": topic.name,
+        "id": topic.topic_id.to_string(),
+        "isInternal": topic.is_internal,
+        "partitions": Value::from_iter(partitions),
+    })
+}
+
+/// The result for a topic.
+struct TopicOutcome {
+    name: String,
+    id: Option<String>,
+    /// The outcome, or the error.
+    result: Result<&'static str, String>,
+}
+
+/// Prints the results. Returns `false` if there was an error.
+fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
+    for it in outcomes.iter().filter(|_| !as_json) {
+        match &it.result {
+            Ok(done) => output::print_line(format_args!("{} {done}", it.name)),
+            Err(error) => output::print_error(format_args!("{}: {error}", it.name)),
+        }
+    }
+    if as_json {
+        let items = outcomes.iter().map(|it| {
+            json!({
+                "name": it.name,
+                "id": it.id,
+                "outcome": it.result.as_ref().ok(),
+                "error": it.result.as_ref().err(),
+            })
+        });
+        output::print_line(format_args!("{:#}", Value::from_iter(items)));
+    }
+    outcomes.iter().all(|it| it.result.is_ok())
+}
+
+/// The first error code that requires another attempt.
+fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
+    codes.find(|code| is_retriable(*code)).unwrap_or(ErrorCode::None)
+}
+
+impl CreateTopics {
+    fn run(&self) -> anyhow::Result<bool> {
+        let configs = self.config.iter().map(|text| {
+            let (name, value) = text
+                .split_once('=')
+                .with_context(|| format!("--config {text}: expected NAME=VALUE"))?;
+            Ok(CreatableTopicConfig {
+                name: name.trim().to_owned(),
+                value: Some(value.to_owned()),
+                ..Default::default()
+            })
+        });
+        let configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
+        let topics = self.topics.iter().map(|name| CreatableTopic {
+            name: name.clone(),
+            num_partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            configs: configs.clone(),
+            ..Default::default()
+        });
+        let request = CreateTopicsRequest {
+            topics: topics.collect(),
+            timeout_ms: self.client.timeout_ms(),
+            validate_only: self.validate_only,
+            ..Default::default()
+        };
+        let response = self.client.send_with_retries(&request, |response| {
+            first_retriable_error(response.topics.iter().map(|topic| topic.error_code))
+        })?;
+        let outcomes = response.topics.into_iter().map(|topic| {
+            let result = match topic.error_code {
+                ErrorCode::None if self.validate_only => Ok("can be created"),
+                ErrorCode::None => Ok("created"),
+                ErrorCode::TopicAlreadyExists if self.if_not_exists => Ok("already exists"),
+                code => Err(error_text(code, &topic.error_message)),
+            };
+            TopicOutcome {
+                name: topic.name,
+                id: topic.topic_id.non_zero().map(|id| id.to_string()),
+                result,
+            }
+        });
+        Ok(print_topic_outcomes(&outcomes.collect::<Vec<_>>(), self.json))
+    }
+}
+
+impl DeleteTopics {
+    fn run(&self) -> anyhow::Result<bool> {
+        let topics = self
+            .topics
+            .iter()
+            .map(|name| DeleteTopicState { name: Some(name.clone()), ..Default::default() });
+        let request = DeleteTopicsRequest {
+            topics: topics.collect(),
+            topic_names: self.topics.clone(),
+            timeout_ms: self.client.timeout_ms(),
+            ..Default::default()
+        };
+        let response = self.client.send_with_retries(&request, |response| {
+            first_retriable_error(response.responses.iter().map(|topic| topic.error_code))
+        })?;
+        let outcomes = response.responses.into_iter().map(|topic| {
+            let result = match topic.error_code {
+                ErrorCode::None => Ok("deleted"),
+                ErrorCode::UnknownTopicOrPartition if self.if_exists => Ok("does not exist"),
+                code => Err(error_text(code, &topic.error_message)),
+            };
+            TopicOutcome {
+                name: topic.name.unwrap_or_default(),
+                id: topic.topic_id.non_zero().map(|id| id.to_string()),
+                result,
+            }
+        });
+        Ok(print_topic_outcomes(&outcomes.collect::<Vec<_>>(), self.json))
+    }
+}

@@ -1,0 +1,119 @@
+//! Parses `NAME://host:port`, `host:port`, `id@host:port` and `id@host:port:directory`.
+
+use quorate::node::io::Address;
+use quorate::types::{DirectoryId, Endpoint, NodeId};
+
+/// Parses `NAME://host:port`. The host is empty for all interfaces, and the port is 0 if the system chooses it.
+pub fn parse_listener(text: &str) -> Result<Endpoint, String> {
+    let form = || format!("{text} is not of the form NAME://host:port");
+    let (name, address) = text.rsplit_once("://").ok_or_else(form)?;
+    let (host, port) = split_host_and_port(address).ok_or_else(form)?;
+    if name.trim().is_empty() {
+        return Err(form());
+    }
+    Ok(Endpoint { name: name.to_uppercase(), host, port })
+}
+
+/// Parses `host:port`.
+pub fn parse_address(text: &str) -> Result<Address, String> {
+    match split_host_and_port(text) {
+        Some((host, port)) if !host.is_empty() && port > 0 => Ok(Address::new(host, port)),
+        _ => Err(format!("{text} is not of the form host:port")),
+    }
+}
+
+/// Parses the `host:port` of a controller, which may start with `NAME://`. Without a host it is localhost.
+pub fn parse_controller(text: &str) -> Result<Address, String> {
+    let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._".contains(letter);
+    let address = match text.split_once("://") {
+        Some((name, address)) if name.chars().all(is_valid) => address,
+        _ => text,
+    };
+    match split_host_and_port(address) {
+        Some((host, port)) if host.is_empty() => Ok(Address::new("localhost", port)),
+        Some((host, port)) => Ok(Address::new(host, port)),
+        None => Err(format!("{text} is not of the form host:port")),
+    }
+}
+
+/// Parses `id@host:port`.
+pub fn parse_voter(text: &str) -> Result<(NodeId, Address), String> {
+    let form = || format!("{text} is not of the form id@host:port");
+    let (id, rest) = text.split_once('@').ok_or_else(form)?;
+    let id: i32 = id.parse().map_err(|_| form())?;
+    if id < 0 {
+        return Err(format!("{text}: the id of a controller must not be negative"));
+    }
+    Ok((NodeId(id), parse_controller(rest).map_err(|_| form())?))
+}
+
+/// Parses `id@host:port:directory`.
+pub fn parse_initial_controller(text: &str) -> Result<(NodeId, Address, DirectoryId), String> {
+    let form = || {
+        format!(
+            "{text} is not of the form ID@HOST:PORT:DIRECTORY, with a directory id from random-uuid"
+        )
+    };
+    let (address, directory) = text.rsplit_once(':').ok_or_else(form)?;
+    if address.contains("://") {
+        return Err(form());
+    }
+    let (id, address) = parse_voter(address).map_err(|_| form())?;
+    let directory = DirectoryId(directory.parse().map_err(|_| form())?);
+    if directory.is_reserved() {
+        return Err(format!("{text}: the directory id {directory} is reserved"));
+    }
+    Ok((id, address, directory))
+}
+
+/// The host may be empty. Brackets are optional, even for IPv6 addresses.
+fn split_host_and_port(text: &str) -> Option<(String, u16)> {
+    let (host, port) = text.rsplit_once(':')?;
+    let host = host.strip_prefix('[').unwrap_or(host);
+    let host = host.strip_suffix(']').unwrap_or(host);
+    let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._:".contains(letter);
+    let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
+    (host.chars().all(is_valid) && is_number).then_some(())?;
+    Some((host.to_owned(), port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listeners_are_parsed() {
+        for (text, name, host, port) in [
+            ("CONTROLLER://localhost:9093", "CONTROLLER", "localhost", 9093),
+            ("controller://:0", "CONTROLLER", "", 0),
+            ("A://[::1]:1", "A", "::1", 1),
+            ("A://::1:9", "A", "::1", 9),
+        ] {
+            let listener = parse_listener(text).unwrap();
+            assert_eq!((&*listener.name, &*listener.host, listener.port), (name, host, port));
+        }
+        for bad in ["", "A", "A://", "A://h", "A://h:70000", "://h:1", "A://h h:1", "A://é:1"] {
+            assert!(parse_listener(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn voters_are_parsed() {
+        assert_eq!(
+            parse_voter("1@localhost:9093"),
+            Ok((NodeId(1), Address::new("localhost", 9093)))
+        );
+        // Like Kafka, this ignores a name in front of the address.
+        assert_eq!(parse_voter("1@CONTROLLER://h:1"), Ok((NodeId(1), Address::new("h", 1))));
+        for bad in ["1", "x@h:1", "-1@h:1", "1@h", "1@a@h:1", "1@h h:1", "1 @h:1"] {
+            assert!(parse_voter(bad).is_err(), "{bad}");
+        }
+        let (id, _, directory) = parse_initial_controller("1@h:2:MvDxzVmcRsaTz33bUuRU6A").unwrap();
+        assert_eq!((id, directory.to_string().as_str()), (NodeId(1), "MvDxzVmcRsaTz33bUuRU6A"));
+        for bad in
+            ["1@h:2", "1@h:2:x", "1@h:2:AAAAAAAAAAAAAAAAAAAAAQ", "1@X://h:2:MvDxzVmcRsaTz33bUuRU6A"]
+        {
+            assert!(parse_initial_controller(bad).is_err(), "{bad}");
+        }
+    }
+}

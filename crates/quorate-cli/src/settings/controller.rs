@@ -1,0 +1,279 @@
+//! Reads a controller's id, listeners, quorum and directories from its settings.
+
+use std::path::PathBuf;
+
+use quorate::controller::AuthorizerConfig;
+use quorate::node::io::Address;
+use quorate::types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
+
+use super::authorizer::read_authorizer;
+use super::listeners::{ListenerConfig, read_listeners};
+use super::quotas::{DynamicConfigs, check_failed_authentication_delay, read_quotas};
+use super::{Settings, addresses, related_settings};
+
+/// The validated configuration of a controller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ControllerSettings {
+    /// The node id.
+    pub node: NodeId,
+    /// The listeners; at least one. Other controllers use the first one.
+    pub listeners: Vec<ListenerConfig>,
+    /// The voters, or the servers that know them.
+    pub quorum: QuorumServers,
+    /// The directory of the metadata log.
+    pub metadata_log_dir: PathBuf,
+    /// All log directories, sorted, including that of the metadata log.
+    pub log_dirs: Vec<PathBuf>,
+    /// The address of the metrics listener.
+    pub metrics_address: Option<Address>,
+    /// The authorizer; `None` if every request is allowed.
+    pub authorizer: Option<AuthorizerConfig>,
+}
+
+/// The voters, or the servers that know them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuorumServers {
+    /// The voters of `controller.quorum.voters`; `None` if the metadata log contains them.
+    pub static_voters: Option<VoterSet>,
+    /// `controller.quorum.bootstrap.servers`: servers that know the leader.
+    pub bootstrap_servers: Vec<Address>,
+}
+
+impl ControllerSettings {
+    /// Reads and validates the configuration.
+    ///
+    /// # Errors
+    /// Invalid settings, with file and line.
+    pub fn new(settings: &Settings) -> anyhow::Result<ControllerSettings> {
+        check_role(settings)?;
+        let node = read_node_id(settings)?;
+        let listeners = read_listeners(settings)?;
+        let quorum = read_quorum(settings, node, &listeners[0].endpoint.name)?;
+        let (metadata_log_dir, log_dirs) = read_directories(settings);
+        related_settings::check_related_settings(settings)?;
+        check_failed_authentication_delay(settings)?;
+        let controller = ControllerSettings {
+            node,
+            listeners,
+            quorum,
+            metadata_log_dir,
+            log_dirs,
+            metrics_address: read_metrics_address(settings)?,
+            authorizer: read_authorizer(settings)?,
+        };
+        read_quotas(settings, &controller.listener_names(), &DynamicConfigs::new())?;
+        Ok(controller)
+    }
+
+    /// The endpoint for other controllers. The port is 0 if the system chooses it.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.listeners[0].endpoint
+    }
+
+    /// The names of its listeners.
+    pub fn listener_names(&self) -> Vec<String> {
+        self.listeners.iter().map(|listener| listener.endpoint.name.clone()).collect()
+    }
+}
+
+fn check_role(settings: &Settings) -> anyhow::Result<()> {
+    const ROLES: &str = "process.roles";
+    match &settings.list_value(ROLES)[..] {
+        ["controller"] => Ok(()),
+        [] => Err(settings
+            .setting_error(ROLES, "must be controller; clusters without KRaft are not supported")),
+        roles if roles.contains(&"broker") => Err(settings.setting_error(
+            ROLES,
+            "quorate can only be a controller; run Kafka's brokers as separate nodes with \
+             process.roles=broker",
+        )),
+        _ => Err(settings.setting_error(ROLES, "must be controller")),
+    }
+}
+
+fn read_node_id(settings: &Settings) -> anyhow::Result<NodeId> {
+    let broker = settings.integer_value("broker.id");
+    match (settings.integer_value("node.id"), broker.filter(|_| settings.is_set("broker.id"))) {
+        (Some(node), Some(broker)) if node != broker => {
+            Err(settings.setting_error("broker.id", "must be the same as node.id, or not be set"))
+        }
+        (Some(id), _) | (None, Some(id)) if id >= 0 => Ok(NodeId(id)),
+        _ => Err(settings.setting_error("node.id", "each node needs its own number")),
+    }
+}
+
+fn read_quorum(settings: &Settings, node: NodeId, listener: &str) -> anyhow::Result<QuorumServers> {
+    const VOTERS: &str = "controller.quorum.voters";
+    const BOOTSTRAP: &str = "controller.quorum.bootstrap.servers";
+    let voters = settings.parse_list(VOTERS, addresses::parse_voter)?;
+    if voters.iter().any(|(_, address)| address.host == "0.0.0.0") {
+        return Err(settings.setting_error(
+            VOTERS,
+            "other controllers cannot connect to 0.0.0.0; use a host name or an IP address",
+        ));
+    }
+    let mut bootstrap = settings.parse_list(BOOTSTRAP, addresses::parse_controller)?;
+    if voters.is_empty() && bootstrap.is_empty() {
+        return Err(settings.setting_error(
+            BOOTSTRAP,
+            format!(
+                "set it to the addresses of the controllers (host:port,…), or set {VOTERS} for a \
+                 static quorum"
+            ),
+        ));
+    }
+    if voters.is_empty() {
+        return Ok(QuorumServers { static_voters: None, bootstrap_servers: bootstrap });
+    }
+    if !voters.iter().any(|(id, _)| *id == node) {
+        return Err(
+            settings.setting_error(VOTERS, format!("must contain this controller, node.id={node}"))
+        );
+    }
+    if bootstrap.is_empty() {
+        let others = voters.iter().filter(|(id, _)| *id != node);
+        bootstrap = others.map(|(_, address)| address.clone()).collect();
+    }
+    // Like Kafka, this uses the last address if an id is listed twice.
+    let mut set = VoterSet::default();
+    for (id, address) in voters {
+        set = set.with_voter(id, voter_at(address, listener, None));
+    }
+    Ok(QuorumServers { static_voters: Some(set), bootstrap_servers: bootstrap })
+}
+
+fn read_metrics_address(settings: &Settings) -> anyhow::Result<Option<Address>> {
+    const METRICS: &str = "quorate.metrics.listener";
+    let text = settings.text_value(METRICS).filter(|text| !text.is_empty());
+    text.map(|text| {
+        addresses::parse_address(text).map_err(|problem| settings.setting_error(METRICS, problem))
+    })
+    .transpose()
+}
+
+/// A voter that listens at an address.
+pub fn voter_at(
+    address: Address,
+    listener: &str,
+    directory: Option<quorate::types::DirectoryId>,
+) -> Voter {
+    Voter {
+        directory,
+        endpoints: vec![Endpoint {
+            name: listener.to_owned(),
+            host: address.host,
+            port: address.port,
+        }],
+        kraft_versions: VersionRange { min: 0, max: 1 },
+    }
+}
+
+/// The directory of the metadata log, and all log directories.
+fn read_directories(settings: &Settings) -> (PathBuf, Vec<PathBuf>) {
+    let mut dirs = settings.list_value("log.dirs");
+    if dirs.is_empty() {
+        dirs = settings.list_value("log.dir");
+    }
+    let first = dirs.first().copied().unwrap_or("/tmp/kafka-logs");
+    let metadata = PathBuf::from(settings.text_value("metadata.log.dir").unwrap_or(first));
+    let mut dirs: Vec<PathBuf> = dirs.iter().map(PathBuf::from).collect();
+    dirs.push(metadata.clone());
+    dirs.sort();
+    dirs.dedup();
+    (metadata, dirs)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    const DYNAMIC_QUORUM: &str = "process.roles=controller\nnode.id=1\n\
+        listeners=CONTROLLER://localhost:9093\ncontroller.listener.names=CONTROLLER\n\
+        controller.quorum.bootstrap.servers=localhost:9093,other:9094\nlog.dirs=/data/b,/data/a\n";
+
+    fn controller(text: &str) -> anyhow::Result<ControllerSettings> {
+        ControllerSettings::new(&Settings::from_text(text)?)
+    }
+
+    fn problem(text: &str) -> String {
+        controller(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_dynamic_quorum_is_read() {
+        let read = controller(DYNAMIC_QUORUM).unwrap();
+        assert_eq!(read.node, NodeId(1));
+        assert_eq!(read.listeners[0].bind, Address::new("localhost", 9093));
+        assert_eq!(read.endpoint().to_string(), "CONTROLLER://localhost:9093");
+        assert_eq!(read.quorum.static_voters, None);
+        assert_eq!(read.quorum.bootstrap_servers[1], Address::new("other", 9094));
+        assert_eq!(read.metadata_log_dir, Path::new("/data/b"));
+        assert_eq!(read.log_dirs, [Path::new("/data/a"), Path::new("/data/b")]);
+    }
+
+    #[test]
+    fn a_static_quorum_is_read() {
+        let text = DYNAMIC_QUORUM.replace(
+            "bootstrap.servers=localhost:9093,other:9094",
+            "voters=1@localhost:9093,2@other:9094",
+        );
+        let quorum = controller(&text).unwrap().quorum;
+        let voters = quorum.static_voters.unwrap();
+        assert_eq!(voters.ids().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+        assert_eq!(voters.get(NodeId(2)).unwrap().endpoints[0].port, 9094);
+        assert_eq!(quorum.bootstrap_servers, [Address::new("other", 9094)]);
+        let error = problem(&text.replace("node.id=1", "node.id=3"));
+        assert!(error.contains("must contain this controller, node.id=3"), "{error}");
+        // Stock Kafka does not start with it either.
+        let error = problem(&text.replace("2@other", "2@0.0.0.0"));
+        assert!(error.contains("cannot connect to 0.0.0.0"), "{error}");
+    }
+
+    #[test]
+    fn other_controllers_use_the_advertised_listener() {
+        let text = format!("{DYNAMIC_QUORUM}advertised.listeners=CONTROLLER://public:1\n")
+            .replace("listeners=CONTROLLER://localhost:9093", "listeners=CONTROLLER://:9093");
+        let read = controller(&text).unwrap();
+        assert_eq!(read.listeners[0].bind, Address::new("", 9093));
+        assert_eq!(read.endpoint().to_string(), "CONTROLLER://public:1");
+    }
+
+    #[test]
+    fn the_role_of_a_broker_is_rejected() {
+        let error = problem(&DYNAMIC_QUORUM.replace("roles=controller", "roles=broker,controller"));
+        assert!(
+            error.starts_with("c.properties:1: process.roles=broker,controller: quorate can only"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_with_their_line() {
+        for (from, to, expected) in [
+            ("node.id=1", "", "c.properties: node.id is not set"),
+            ("node.id=1", "node.id=1\nbroker.id=2", "c.properties:3: broker.id=2"),
+            ("process.roles=controller", "", "process.roles is not set"),
+            ("names=CONTROLLER", "names=", "a non-empty list"),
+            ("log.dirs=/data/b,/data/a", "log.dirs=", "a non-empty list"),
+            ("names=CONTROLLER", "names=OTHER", "c.properties:3: listeners"),
+            ("localhost:9093\n", "localhost\n", "NAME://host:port"),
+            ("localhost:9093,other:9094", "other", "host:port"),
+            ("controller.quorum.bootstrap", "#", "bootstrap.servers is not set"),
+            (
+                "log.dirs",
+                "quorate.metrics.listener=9404\nlog.dirs",
+                "c.properties:6: quorate.metrics.listener=9404: 9404 is not of the form host:port",
+            ),
+            (
+                "log.dirs",
+                "listener.security.protocol.map=OTHER:SSL\nlog.dirs",
+                "has no protocol for CONTROLLER",
+            ),
+        ] {
+            let problem = problem(&DYNAMIC_QUORUM.replacen(from, to, 1));
+            assert!(problem.contains(expected), "{expected}\nin\n{problem}");
+        }
+    }
+}

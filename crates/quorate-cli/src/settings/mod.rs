@@ -1,0 +1,430 @@
+//! Reads and validates Kafka's configuration files.
+//!
+//! Errors contain the file, the line and the allowed values, and all errors of a file are reported
+//! together. Keys for brokers are accepted, so that brokers and controllers can share a file. Unknown keys
+//! cause a warning.
+
+mod addresses;
+mod authorizer;
+mod broker_keys;
+pub mod command_config;
+mod config_providers;
+mod controller;
+mod controller_keys;
+mod jaas;
+mod key_stores;
+mod listeners;
+mod quotas;
+mod related_settings;
+mod sasl;
+mod security;
+mod setting_key;
+mod show;
+mod tls_settings;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use quorate::controller::configs::{NodeSetting, java};
+use quorate::storage::properties;
+
+use self::config_providers::ConfigProviders;
+use crate::output;
+
+pub use addresses::{parse_address, parse_initial_controller};
+pub use controller::{ControllerSettings, voter_at};
+pub use quotas::{DynamicConfigs, is_dynamic_key, read_quotas};
+pub use security::SecuritySettings;
+pub use show::ShowSettingKeys;
+
+/// A configuration whose values have been validated.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    file: PathBuf,
+    entries: BTreeMap<String, SettingEntry>,
+    /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise empty.
+    prefix: String,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+struct SettingEntry {
+    value: String,
+    /// `None` for a value from the command line.
+    line: Option<usize>,
+}
+
+impl Settings {
+    /// Reads a file. `overrides` have the form `key=value` and take precedence.
+    pub fn load_file(file: &Path, overrides: &[String]) -> anyhow::Result<Settings> {
+        let bytes =
+            std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        Settings::parse(file, &bytes, overrides)
+    }
+
+    /// Parses the contents of a file.
+    pub fn parse(file: &Path, bytes: &[u8], overrides: &[String]) -> anyhow::Result<Settings> {
+        let mut settings = Settings::parse_unresolved(file, bytes, overrides)?;
+        settings.resolve_references()?;
+        settings.check_settings()?;
+        Ok(settings)
+    }
+
+    /// Parses without resolving references to config providers, and without validation.
+    fn parse_unresolved(
+        file: &Path,
+        bytes: &[u8],
+        overrides: &[String],
+    ) -> anyhow::Result<Settings> {
+        let mut settings = Settings {
+            file: file.to_owned(),
+            entries: BTreeMap::new(),
+            prefix: String::new(),
+            warnings: Vec::new(),
+        };
+        let assignments = properties::parse_properties(bytes)
+            .map_err(|bad| anyhow::anyhow!("{}:{}: {bad}", file.display(), bad.line))?;
+        for it in assignments {
+            settings.insert_entry(it.key, it.value, Some(it.line));
+        }
+        for assignment in overrides {
+            let Some((key, value)) = assignment.split_once('=') else {
+                bail!("--override {assignment}: expected KEY=VALUE");
+            };
+            settings.insert_entry(key.to_owned(), value.to_owned(), None);
+        }
+        Ok(settings)
+    }
+
+    /// The contents of a file `c.properties`.
+    #[cfg(test)]
+    pub fn from_text(text: &str) -> anyhow::Result<Settings> {
+        Settings::parse(Path::new("c.properties"), text.as_bytes(), &[])
+    }
+
+    /// The settings of a listener: `listener.name.<listener>.<key>` takes precedence over `<key>`.
+    pub fn for_listener(&self, listener: &str) -> Settings {
+        Settings { prefix: format!("listener.name.{}.", listener.to_lowercase()), ..self.clone() }
+    }
+
+    /// The settings with these dynamic configs, except invalid ones.
+    pub fn with_dynamic_configs(&self, changes: &DynamicConfigs) -> Settings {
+        let mut settings = self.clone();
+        for (name, value) in changes {
+            let key = setting_key::find_controller_setting(name)
+                .or_else(|| setting_key::find_listener_setting(name));
+            if key.is_some_and(|key| key.is_allowed_value(value)) {
+                settings.insert_entry(name.clone(), value.clone(), None);
+            }
+        }
+        settings
+    }
+
+    /// Problems that do not prevent the use of the file.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Prints the warnings on stderr.
+    pub fn print_warnings(&self) {
+        for warning in &self.warnings {
+            output::print_error(warning);
+        }
+    }
+
+    /// The value of a key or its default; `None` if it is empty.
+    pub fn text_value(&self, name: &str) -> Option<&str> {
+        let set = self.effective_entry(name).map(|(_, entry)| java::trim(&entry.value));
+        set.or_else(|| setting_key::find_setting(name).map(|key| key.default))
+            .filter(|value| !value.is_empty())
+    }
+
+    /// The value of a key as written in the file.
+    fn raw_value(&self, name: &str) -> Option<&str> {
+        self.entries.get(name).map(|entry| entry.value.as_str())
+    }
+
+    /// The distinct values of a list.
+    pub fn list_value(&self, name: &str) -> Vec<&str> {
+        let mut values = Vec::new();
+        for value in java::split_list(self.text_value(name).unwrap_or_default()) {
+            if !value.is_empty() && !values.contains(&value) {
+                values.push(value);
+            }
+        }
+        values
+    }
+
+    /// The members of a list, each of which `parse` parses.
+    ///
+    /// # Errors
+    /// An invalid member, with file and line.
+    pub fn parse_list<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> anyhow::Result<Vec<T>> {
+        let members = self.list_value(name).into_iter();
+        members
+            .map(|member| parse(member).map_err(|problem| self.setting_error(name, problem)))
+            .collect()
+    }
+
+    /// The value of an integer key; `None` if it has none, or the type cannot represent it, such as a
+    /// negative number that means "no limit".
+    pub fn integer_value<T: TryFrom<i64>>(&self, name: &str) -> Option<T> {
+        T::try_from(java::parse_long(self.text_value(name)?)?).ok()
+    }
+
+    /// The value of a key in milliseconds; zero if it is negative.
+    pub fn duration_value(&self, name: &str) -> Duration {
+        Duration::from_millis(self.integer_value(name).unwrap_or_default())
+    }
+
+    /// The value of a boolean key.
+    pub fn boolean_value(&self, name: &str) -> bool {
+        self.text_value(name).and_then(java::parse_boolean) == Some(true)
+    }
+
+    /// Whether the key is set, even if it is empty.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.effective_entry(name).is_some()
+    }
+
+    /// The name of a key that is set for this listener only.
+    fn listener_key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// The names of the keys that are set for this listener only.
+    fn listener_keys(&self) -> impl Iterator<Item = &str> {
+        let names = self.entries.keys().map(String::as_str);
+        names.filter(|name| name.starts_with(&self.prefix))
+    }
+
+    /// The effective entry of a key, with its name in the file.
+    fn effective_entry(&self, name: &str) -> Option<(&String, &SettingEntry)> {
+        let own = self.entries.get_key_value(&self.listener_key(name));
+        own.or_else(|| self.entries.get_key_value(name))
+    }
+
+    /// The settings that are defaults of topic configs or limits of group configs.
+    pub fn static_configs(&self) -> BTreeMap<String, String> {
+        let entries = self.entries.iter();
+        entries
+            .filter(|(name, _)| setting_key::is_topic_default(name) || name.starts_with("group."))
+            .map(|(name, entry)| (name.clone(), java::trim(&entry.value).to_owned()))
+            .filter(|(_, value)| !value.is_empty())
+            .collect()
+    }
+
+    /// The settings for DescribeConfigs: all of Kafka's keys for controllers, and other keys that are set. As
+    /// in Kafka, `node.id` and `broker.id` have the same value.
+    pub fn described_settings(&self) -> Vec<NodeSetting> {
+        let is_shown =
+            |key: &&setting_key::SettingKey| !key.is_quorate_key() || self.is_set(key.name);
+        let known = setting_key::controller_keys().filter(is_shown).map(|key| {
+            let name = match key.name {
+                "broker.id" if !self.is_set("broker.id") => "node.id",
+                "node.id" if !self.is_set("node.id") => "broker.id",
+                name => name,
+            };
+            let (value, is_set) = (self.text_value(name), self.is_set(name));
+            NodeSetting::new(key.name, value, is_set, Some(key.value_type.config_type()))
+        });
+        let others = self
+            .entries
+            .iter()
+            .filter(|(name, _)| setting_key::find_controller_setting(name).is_none())
+            .map(|(name, entry)| {
+                NodeSetting::new(name, Some(java::trim(&entry.value)), true, None)
+            });
+        known.chain(others).collect()
+    }
+
+    /// An error about the value of a key, with file and line.
+    pub fn setting_error(&self, name: &str, problem: impl std::fmt::Display) -> anyhow::Error {
+        let value = match self.effective_entry(name) {
+            Some((name, entry)) => {
+                format!("{name}={}", setting_key::redact_secret(name, java::trim(&entry.value)))
+            }
+            None => format!("{name} is not set"),
+        };
+        anyhow::anyhow!("{}: {value}: {problem}", self.setting_location(name))
+    }
+
+    fn insert_entry(&mut self, key: String, value: String, line: Option<usize>) {
+        self.entries.insert(key, SettingEntry { value, line });
+    }
+
+    /// Replaces references to config providers.
+    fn resolve_references(&mut self) -> anyhow::Result<()> {
+        let providers = ConfigProviders::new(self)?;
+        if providers.is_empty() {
+            return Ok(());
+        }
+        let resolve = |(name, entry): (&String, &SettingEntry)| {
+            let resolved = providers.replace_references(&entry.value);
+            let resolved = resolved.map_err(|problem| self.setting_error(name, problem))?;
+            Ok((name.clone(), resolved))
+        };
+        let resolved: Vec<_> = self.entries.iter().map(resolve).collect::<anyhow::Result<_>>()?;
+        for (name, resolved) in resolved {
+            let place = self.setting_location(&name);
+            let missing = resolved.unresolved_references.into_iter();
+            self.warnings.extend(missing.map(|it| format!("{place}: {name}: {it} has no value")));
+            if let Some(entry) = self.entries.get_mut(&name) {
+                entry.value = resolved.text;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_settings(&mut self) -> anyhow::Result<()> {
+        let mut errors = Vec::new();
+        for (name, entry) in &self.entries {
+            match setting_key::find_setting(name)
+                .or_else(|| setting_key::find_listener_setting(name))
+            {
+                Some(key) if key.is_allowed_value(java::trim(&entry.value)) => {}
+                Some(key) => {
+                    errors.push(self.invalid_value_error(key, name, java::trim(&entry.value)))
+                }
+                None if setting_key::matches_known_key_pattern(name) => {}
+                None => {
+                    let hint = match setting_key::suggest_setting(name) {
+                        Some(known) => format!("; did you mean {known}?"),
+                        None => String::new(),
+                    };
+                    let place = self.setting_location(name);
+                    self.warnings.push(format!("{place}: unknown key {name}{hint}"));
+                }
+            }
+        }
+        if !errors.is_empty() {
+            bail!("{}", errors.join("\n"));
+        }
+        Ok(())
+    }
+
+    fn invalid_value_error(
+        &self,
+        key: &setting_key::SettingKey,
+        name: &str,
+        value: &str,
+    ) -> String {
+        let place = self.setting_location(name);
+        let value = setting_key::redact_secret(name, value);
+        match key.value_type {
+            setting_key::ValueType::Unsupported => format!("{place}: {name}={value}: {}", key.note),
+            value_type => format!("{place}: {name}={value}: must be {value_type}"),
+        }
+    }
+
+    /// The file and line where a key is set.
+    fn setting_location(&self, name: &str) -> String {
+        match self.effective_entry(name).map(|(_, entry)| entry.line) {
+            Some(None) => "--override".into(),
+            Some(Some(line)) => format!("{}:{line}", self.file.display()),
+            None => self.file.display().to_string(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::controller::configs::ConfigType;
+
+    use super::*;
+
+    fn read(text: &str, overrides: &[&str]) -> anyhow::Result<Settings> {
+        let overrides: Vec<String> = overrides.iter().map(|it| (*it).to_owned()).collect();
+        Settings::parse(Path::new("server.properties"), text.as_bytes(), &overrides)
+    }
+
+    #[test]
+    fn values_replace_defaults_and_overrides_replace_values() {
+        let settings = read("num.partitions=3\nnum.partitions= 4 ", &[]).unwrap();
+        assert_eq!(settings.integer_value("num.partitions"), Some(4));
+        assert_eq!(settings.integer_value("default.replication.factor"), Some(1));
+        assert_eq!(settings.integer_value::<i64>("log.retention.ms"), None);
+        let settings = read("num.partitions=3", &["num.partitions=5"]).unwrap();
+        assert_eq!(settings.integer_value("num.partitions"), Some(5));
+    }
+
+    #[test]
+    fn all_invalid_values_are_reported_with_their_line() {
+        let text = "num.partitions=0\n\ndelete.topic.enable=maybe\n";
+        let error = read(text, &["node.id=x"]).unwrap_err().to_string();
+        for line in [
+            "server.properties:1: num.partitions=0: must be a whole number from 1",
+            "server.properties:3: delete.topic.enable=maybe: must be true or false",
+            "--override: node.id=x: must be a whole number from 0",
+        ] {
+            assert!(error.lines().any(|other| other == line), "{line}\nin\n{error}");
+        }
+    }
+
+    #[test]
+    fn unsupported_keys_are_rejected_with_the_reason() {
+        let error = read("create.topic.policy.class.name=a.B", &[]).unwrap_err().to_string();
+        assert!(error.contains("JVM classes are not supported; remove the key, or"), "{error}");
+    }
+
+    #[test]
+    fn all_keys_and_set_values_are_described() {
+        let settings = read("num.partitions=3\nbroker.rack=a\nnode.id=7\n", &[]).unwrap();
+        let described = settings.described_settings();
+        let (int, text) = (Some(ConfigType::Int), Some(ConfigType::String));
+        for setting in [
+            NodeSetting::new("num.partitions", Some("3"), true, int),
+            NodeSetting::new("broker.id", Some("7"), true, int),
+            NodeSetting::new("broker.session.timeout.ms", Some("9000"), false, int),
+            NodeSetting::new("metadata.log.dir", None, false, text),
+            NodeSetting::new("broker.rack", Some("a"), true, None),
+        ] {
+            let found = described.iter().filter(|it| **it == setting);
+            assert_eq!(found.count(), 1, "{setting:?}");
+        }
+    }
+
+    #[test]
+    fn keys_of_brokers_are_accepted_and_unknown_ones_cause_warnings() {
+        let text = "num.replica.fetchers=2\nlistener.name.a.b=c\nnum.partition=3\nmine=1";
+        let settings = read(text, &[]).unwrap();
+        assert_eq!(
+            settings.warnings(),
+            [
+                "server.properties:4: unknown key mine",
+                "server.properties:3: unknown key num.partition; did you mean num.partitions?",
+            ]
+        );
+    }
+
+    #[test]
+    fn references_to_config_providers_are_replaced() {
+        let text = "config.providers=env\nbroker.rack=${env:PATH}\nsuper.users=${env:NOBODY}\n\
+                    config.providers.env.param.allowlist.pattern=.*\nconfig.providers.env.class=";
+        let class = "org.apache.kafka.common.config.provider.EnvVarConfigProvider";
+        let settings = read(&format!("{text}{class}"), &[]).unwrap();
+        let path = std::env::var("PATH").unwrap();
+        assert_eq!(settings.text_value("broker.rack"), Some(path.trim()));
+        assert_eq!(
+            settings.warnings(),
+            ["server.properties:3: super.users: ${env:NOBODY} has no value"]
+        );
+        let error = read(&format!("{text}a.Vault"), &[]).unwrap_err().to_string();
+        let expected = "server.properties:5: config.providers.env.class=a.Vault: JVM classes";
+        assert!(error.starts_with(expected), "{error}");
+        let settings = read("broker.rack=${env:PATH}", &[]).unwrap();
+        assert_eq!(settings.text_value("broker.rack"), Some("${env:PATH}"));
+    }
+
+    #[test]
+    fn a_malformed_file_is_rejected_with_the_line() {
+        let error = read("a=1\nb=\\u1", &[]).unwrap_err().to_string();
+        assert!(error.starts_with("server.properties:2: "), "{error}");
+    }
+}

@@ -1,0 +1,257 @@
+//! Reads how listeners authenticate clients and how the controller authenticates itself, including key and
+//! certificate files.
+
+use quorate::ListenerSecurity;
+use quorate::runtime::ClientSecurity;
+use quorate::sasl::Mechanism;
+
+use super::listeners::ListenerConfig;
+use super::{ControllerSettings, Settings, sasl, tls_settings};
+
+/// The security configuration of a controller.
+#[derive(Debug)]
+pub struct SecuritySettings {
+    /// The configuration of each listener, in the order of the listeners.
+    pub listeners: Vec<ListenerSecurity>,
+    /// The configuration of connections to other controllers.
+    pub outgoing: ClientSecurity,
+    /// Problems that do not prevent the use of the configuration.
+    pub warnings: Vec<String>,
+}
+
+impl SecuritySettings {
+    /// Reads the settings, and the key and certificate files.
+    ///
+    /// # Errors
+    /// Invalid settings, with file and line.
+    pub fn new(
+        settings: &Settings,
+        controller: &ControllerSettings,
+    ) -> anyhow::Result<SecuritySettings> {
+        let listeners: Vec<ListenerSecurity> = controller
+            .listeners
+            .iter()
+            .map(|listener| listener_security(settings, listener))
+            .collect::<anyhow::Result<_>>()?;
+        let mut security = SecuritySettings {
+            listeners,
+            outgoing: ClientSecurity::default(),
+            warnings: Vec::new(),
+        };
+        let first = &controller.listeners[0];
+        let settings = &settings.for_listener(&first.endpoint.name);
+        if first.protocol.has_tls() {
+            security.outgoing.tls = Some(tls_settings::read_client_tls(settings)?);
+        }
+        if first.protocol.has_sasl() {
+            security.add_credentials(settings)?;
+        }
+        Ok(security)
+    }
+
+    fn add_credentials(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        let credentials = sasl::read_controller_credentials(settings)?;
+        if let Mechanism::Scram(_) = credentials.mechanism {
+            self.warnings.push(format!(
+                "controllers authenticate to each other with {}, but its users are part of the \
+                 metadata, which is not available before a leader is elected; use PLAIN or \
+                 certificates between controllers",
+                credentials.mechanism
+            ));
+        }
+        self.outgoing.credentials = Some(credentials);
+        Ok(())
+    }
+}
+
+fn listener_security(
+    settings: &Settings,
+    listener: &ListenerConfig,
+) -> anyhow::Result<ListenerSecurity> {
+    let settings = &settings.for_listener(&listener.endpoint.name);
+    let (has_tls, has_sasl) = (listener.protocol.has_tls(), listener.protocol.has_sasl());
+    let tls = has_tls.then(|| tls_settings::read_server_tls(settings, has_sasl));
+    let sasl = has_sasl.then(|| sasl::read_server_sasl(settings));
+    Ok(ListenerSecurity { tls: tls.transpose()?, sasl: sasl.transpose()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::sasl::Secret;
+
+    use super::*;
+
+    const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/tls");
+
+    const BASE_SETTINGS: &str = "process.roles=controller\nnode.id=1\nlog.dirs=/data\n\
+        controller.quorum.bootstrap.servers=a:1\ncontroller.listener.names=A,B\n\
+        listeners=A://a:1,B://a:2\n";
+
+    const SASL_SETTINGS: &str = "listener.security.protocol.map=A:SASL_PLAINTEXT,B:SASL_PLAINTEXT\n\
+        sasl.mechanism.controller.protocol=PLAIN\nsasl.enabled.mechanisms=PLAIN\n\
+        connections.max.reauth.ms=5000\nlistener.name.b.plain.connections.max.reauth.ms=7000\n\
+        listener.name.b.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\n\
+        plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
+        required username=\"me\" password=\"my-secret\" user_me=\"my-secret\";\n\
+        listener.name.b.scram-sha-512.sasl.jaas.config=\
+        org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
+        listener.name.b.plain.sasl.jaas.config=\
+        org.apache.kafka.common.security.plain.PlainLoginModule required user_you=\"yours\";\n";
+
+    fn certificate_settings() -> String {
+        format!(
+            "listener.security.protocol.map=A:SSL,B:PLAINTEXT\nssl.keystore.type=PEM\n\
+             ssl.keystore.location={TLS_DIR}/server.pem\nssl.truststore.type=PEM\n\
+             ssl.truststore.location={TLS_DIR}/ca.pem\nlistener.name.a.ssl.client.auth=required\n"
+        )
+    }
+
+    fn read(text: &str) -> anyhow::Result<SecuritySettings> {
+        let settings = Settings::from_text(&format!("{BASE_SETTINGS}{text}"))?;
+        SecuritySettings::new(&settings, &ControllerSettings::new(&settings)?)
+    }
+
+    #[test]
+    fn listeners_are_plaintext_by_default() {
+        let security = read("").unwrap();
+        assert_eq!(security.listeners.len(), 2);
+        assert!(security.listeners.iter().all(|it| it.tls.is_none() && it.sasl.is_none()));
+        assert!(security.outgoing.tls.is_none() && security.outgoing.credentials.is_none());
+    }
+
+    #[test]
+    fn each_listener_has_its_own_sasl_settings() {
+        let security = read(SASL_SETTINGS).unwrap();
+        let credentials = security.outgoing.credentials.unwrap();
+        assert_eq!(credentials.username, "me");
+        assert_eq!(credentials.password, Secret::new("my-secret"));
+        let plain = |index: usize| {
+            let sasl = security.listeners[index].sasl.as_ref().unwrap();
+            assert_eq!(sasl.failure_delay.as_millis(), 100);
+            let plain = &sasl.mechanisms[&Mechanism::Plain];
+            let users: Vec<&str> = plain.users.keys().map(String::as_str).collect();
+            (sasl.mechanisms.len(), users.join(","), plain.session_lifetime.unwrap().as_millis())
+        };
+        assert_eq!(plain(0), (1, "me".to_owned(), 5000));
+        assert_eq!(plain(1), (2, "you".to_owned(), 7000));
+        assert_eq!(security.warnings, [""; 0]);
+    }
+
+    #[test]
+    fn certificates_are_read() {
+        let security = read(&certificate_settings()).unwrap();
+        assert!(security.listeners[0].tls.is_some() && security.outgoing.tls.is_some());
+        assert!(security.listeners[1].tls.is_none());
+    }
+
+    #[test]
+    fn scram_between_controllers_causes_a_warning() {
+        let scram =
+            SASL_SETTINGS.replace("controller.protocol=PLAIN", "controller.protocol=SCRAM-SHA-256");
+        let module = "scram-sha-256.sasl.jaas.config=\
+            org.apache.kafka.common.security.scram.ScramLoginModule \
+            required username=\"me\" password=\"my-secret\";\n";
+        let security = read(&format!("{scram}{module}")).unwrap();
+        assert!(security.warnings[0].contains("use PLAIN or certificates"), "{security:?}");
+        assert!(!format!("{security:?}").contains("my-secret"));
+    }
+
+    #[test]
+    fn invalid_sasl_settings_are_rejected_without_revealing_passwords() {
+        for (from, to, expected) in [
+            ("mechanisms=PLAIN\n", "mechanisms=PLAIN,GSSAPI\n", "but not Kerberos"),
+            (
+                "sasl.enabled.mechanisms=PLAIN\n",
+                "",
+                "sasl.enabled.mechanisms is not set: the supported",
+            ),
+            (
+                "controller.protocol=PLAIN",
+                "controller.protocol=OAUTHBEARER",
+                "the supported mechanisms are",
+            ),
+            ("username=\"me\" ", "", "must have the options username and password"),
+            (
+                "plain.PlainLoginModule required user_you",
+                "plain.Mine required user_you",
+                "JVM classes are not supported",
+            ),
+            ("user_you=\"yours\"", "", "user_NAME=\"PASSWORD\" is needed"),
+            ("user_you=\"yours\";", "user_you=\"yours\"", "must end with a semicolon"),
+            (
+                "connections.max.reauth.ms=7000",
+                "connections.max.reauth.ms=x",
+                "must be a whole number",
+            ),
+            (
+                "sasl.enabled",
+                "listener.name.b.plain.sasl.server.callback.handler.class=a.B\nsasl.enabled",
+                "JVM classes are not supported",
+            ),
+            ("plain.sasl.jaas", "x.plain.sasl.jaas", "PLAIN needs users"),
+            (
+                "b.scram-sha-512.sasl.jaas",
+                "c.scram-sha-512.sasl.jaas",
+                "SCRAM-SHA-512 needs a login module",
+            ),
+        ] {
+            let problem = read(&SASL_SETTINGS.replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(problem.contains(expected), "{expected}\nin\n{problem}");
+            assert!(!problem.contains("my-secret") && !problem.contains("yours"), "{problem}");
+        }
+    }
+
+    /// Stock Kafka rejects most of these too; docs/compatibility.md lists the others.
+    #[test]
+    fn invalid_certificates_are_rejected_with_the_file() {
+        let jks = format!("truststore.type=JKS\nssl.truststore.location={TLS_DIR}/trust.jks");
+        let trust = format!("truststore.type=PEM\nssl.truststore.location={TLS_DIR}/ca.pem");
+        for (from, to, expected) in [
+            ("server.pem", "nobody.pem", "nobody.pem: the file cannot be read: No such file"),
+            ("server.pem", "ca.pem", "ca.pem: it contains no private key"),
+            ("keystore.type=PEM", "keystore.type=PKCS12", "so set its type to PEM"),
+            ("keystore.type=PEM", "keystore.type=BKS", "must be PEM or PKCS12"),
+            (&*trust, &*jks, "keytool -importkeystore"),
+            (&*trust, "client.auth=none", "ssl.client.auth needs the trusted certificates"),
+            ("client.auth=required", "client.auth=maybe", "must be one of none, requested"),
+            ("ssl.keystore.location", "ssl.protocol", "needs a private key and a certificate"),
+            ("ssl.keystore.location", "ssl.keystore.key", "certificate.chain must be set as well"),
+            (
+                "ssl.keystore.type",
+                "ssl.cipher.suites=TLS_NULL\nssl.keystore.type",
+                "TLS_NULL is supported",
+            ),
+            (
+                "keystore.type=PEM",
+                "keystore.type=PEM\nssl.keystore.password=",
+                "a PEM keystore has no password",
+            ),
+            (
+                "keystore.type=PEM",
+                "keystore.type=PEM\nssl.key.password=x",
+                "the private key is not encrypted",
+            ),
+            ("truststore.type=PEM", "truststore.type=pem", "must be PEM or PKCS12"),
+            (
+                "truststore.type=PEM",
+                "truststore.type=PEM\nssl.truststore.certificates=",
+                "ssl.truststore.location must not be set as well",
+            ),
+            (
+                "ssl.keystore.type",
+                "ssl.endpoint.identification.algorithm=http\nssl.keystore.type",
+                "only https is supported",
+            ),
+            ("ssl.keystore.type", "ssl.enabled.protocols=SSLv3\nssl.keystore.type", "TLSv1.3 are"),
+            (
+                "ssl.keystore.type",
+                "ssl.principal.mapping.rules=RULE:x/y/\nssl.keystore.type",
+                "DEFAULT",
+            ),
+        ] {
+            let problem =
+                read(&certificate_settings().replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(problem.contains(expected), "{expected}\nin\n{problem}");
+        }
+    }
+}

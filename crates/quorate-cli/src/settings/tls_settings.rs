@@ -1,0 +1,222 @@
+//! Reads the TLS settings of a listener and of connections to other nodes.
+
+use std::path::Path;
+
+use anyhow::bail;
+use quorate::runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions,
+};
+
+use super::Settings;
+use super::key_stores::{self, KeyStoreKind};
+
+const KEYSTORE_LOCATION: &str = "ssl.keystore.location";
+const KEY_PASSWORD: &str = "ssl.key.password";
+const KEYSTORE_PASSWORD: &str = "ssl.keystore.password";
+const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
+const CLIENT_AUTH: &str = "ssl.client.auth";
+const ENDPOINT_IDENTIFICATION_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
+const PRINCIPAL_MAPPING_RULES: &str = "ssl.principal.mapping.rules";
+
+/// The TLS configuration of a listener. `has_sasl` means that clients also authenticate with SASL.
+///
+/// # Errors
+/// Invalid settings, with file and line.
+pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> anyhow::Result<ServerTls> {
+    if settings.text_value(PRINCIPAL_MAPPING_RULES).is_some_and(|rules| rules != "DEFAULT") {
+        bail!(settings.setting_error(
+            PRINCIPAL_MAPPING_RULES,
+            "only DEFAULT is supported: the principal is the subject of the client's certificate, such \
+             as User:CN=alice,O=example"
+        ));
+    }
+    // With SASL, client certificates are optional unless this listener has its own `ssl.client.auth`.
+    let client_auth = match has_sasl {
+        true => settings.text_value(&settings.listener_key(CLIENT_AUTH)),
+        false => settings.text_value(CLIENT_AUTH),
+    };
+    let client_auth = match client_auth {
+        Some("required") => ClientAuth::Required,
+        Some("requested") => ClientAuth::Requested,
+        _ => ClientAuth::None,
+    };
+    let Some(key) = read_key_store(settings)? else {
+        bail!(settings.setting_error(
+            KEYSTORE_LOCATION,
+            "a TLS listener needs a private key and a certificate; set it and ssl.keystore.type, or \
+             ssl.keystore.certificate.chain and ssl.keystore.key"
+        ));
+    };
+    let trust = read_trust_store(settings)?;
+    if client_auth != ClientAuth::None && trust.is_none() {
+        bail!(settings.setting_error(
+            TRUSTSTORE_LOCATION,
+            format!("{CLIENT_AUTH} needs the trusted certificates")
+        ));
+    }
+    ServerTls::new(&key, trust.as_ref(), client_auth, &tls_options(settings))
+        .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
+}
+
+/// The TLS configuration of connections to listeners with these settings.
+///
+/// # Errors
+/// Invalid settings, with file and line.
+pub fn read_client_tls(settings: &Settings) -> anyhow::Result<ClientTls> {
+    let Some(trust) = read_trust_store(settings)? else {
+        bail!(settings.setting_error(
+            TRUSTSTORE_LOCATION,
+            "outgoing TLS connections need the trusted certificates; set it and ssl.truststore.type, \
+             or ssl.truststore.certificates"
+        ));
+    };
+    let key = read_key_store(settings)?;
+    let verifies = match settings.text_value(ENDPOINT_IDENTIFICATION_ALGORITHM) {
+        None => false,
+        Some(algorithm) if algorithm.eq_ignore_ascii_case("https") => true,
+        Some(_) => bail!(settings.setting_error(
+            ENDPOINT_IDENTIFICATION_ALGORITHM,
+            "only https is supported; an empty value disables the verification of host names"
+        )),
+    };
+    ClientTls::new(key.as_ref(), Some(&trust), verifies, &tls_options(settings))
+        .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
+}
+
+fn tls_options(settings: &Settings) -> TlsOptions {
+    let owned = |key| settings.list_value(key).into_iter().map(str::to_owned).collect();
+    TlsOptions {
+        protocols: owned("ssl.enabled.protocols"),
+        cipher_suites: owned("ssl.cipher.suites"),
+    }
+}
+
+fn read_key_store(settings: &Settings) -> anyhow::Result<Option<KeyStore>> {
+    const CHAIN: &str = "ssl.keystore.certificate.chain";
+    const KEY: &str = "ssl.keystore.key";
+    let key_password = settings.text_value(KEY_PASSWORD);
+    match (inline_store(settings, CHAIN), inline_store(settings, KEY)) {
+        (Some(chain), Some(key)) => {
+            check_inline_store(settings, KEY, "keystore")?;
+            check_key_password(settings, KeyStoreKind::Pem, key.as_bytes())?;
+            let read = key_stores::parse_pem_key_store(chain, key, key_password);
+            return read.map(Some).map_err(|problem| settings.setting_error(CHAIN, problem));
+        }
+        (Some(_), None) => {
+            bail!(settings.setting_error(CHAIN, format!("{KEY} must be set as well")))
+        }
+        (None, Some(_)) => {
+            bail!(settings.setting_error(KEY, format!("{CHAIN} must be set as well")))
+        }
+        (None, None) => {}
+    }
+    let Some(path) = settings.text_value(KEYSTORE_LOCATION) else {
+        return Ok(None);
+    };
+    let kind = read_store_kind(settings, "keystore")?;
+    let bytes = read_file(settings, KEYSTORE_LOCATION, path)?;
+    check_key_password(settings, kind, &bytes)?;
+    let password = match kind {
+        KeyStoreKind::Pem => key_password,
+        KeyStoreKind::Pkcs12 => settings.text_value(KEYSTORE_PASSWORD),
+    };
+    key_stores::parse_key_store(kind, &bytes, password).map(Some).map_err(|problem| {
+        settings.setting_error(KEYSTORE_LOCATION, add_format_hint(kind, &bytes, problem))
+    })
+}
+
+fn read_trust_store(settings: &Settings) -> anyhow::Result<Option<RootCertStore>> {
+    const CERTIFICATES: &str = "ssl.truststore.certificates";
+    if let Some(certificates) = inline_store(settings, CERTIFICATES) {
+        check_inline_store(settings, CERTIFICATES, "truststore")?;
+        let read = key_stores::parse_trust_store(KeyStoreKind::Pem, certificates.as_bytes(), None);
+        return read.map(Some).map_err(|problem| settings.setting_error(CERTIFICATES, problem));
+    }
+    let Some(path) = settings.text_value(TRUSTSTORE_LOCATION) else {
+        return Ok(None);
+    };
+    let kind = read_store_kind(settings, "truststore")?;
+    let bytes = read_file(settings, TRUSTSTORE_LOCATION, path)?;
+    key_stores::parse_trust_store(kind, &bytes, settings.text_value("ssl.truststore.password"))
+        .map(Some)
+        .map_err(|problem| {
+            settings.setting_error(TRUSTSTORE_LOCATION, add_format_hint(kind, &bytes, problem))
+        })
+}
+
+/// The format of the `keystore` or `truststore`. The type JKS, which is Kafka's default, includes PKCS12
+/// files, because Java detects the format. As in Kafka, PEM must be in capitals and must not have a
+/// password.
+fn read_store_kind(settings: &Settings, store: &str) -> anyhow::Result<KeyStoreKind> {
+    let key = format!("ssl.{store}.type");
+    let password = format!("ssl.{store}.password");
+    match settings.text_value(&key).unwrap_or("JKS") {
+        "PEM" if settings.is_set(&password) => {
+            Err(settings
+                .setting_error(&password, format!("a PEM {store} has no password; remove it")))
+        }
+        "PEM" => Ok(KeyStoreKind::Pem),
+        kind if ["PKCS12", "JKS"].contains(&&*kind.to_uppercase()) => Ok(KeyStoreKind::Pkcs12),
+        _ => Err(settings.setting_error(&key, "must be PEM or PKCS12")),
+    }
+}
+
+/// The value of a key that contains a store itself. Like Kafka, this accepts an empty value.
+fn inline_store<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
+    let is_set = settings.is_set(key);
+    is_set.then(|| settings.text_value(key).unwrap_or_default())
+}
+
+/// Checks that an inline store has the type PEM and that no file is configured as well.
+fn check_inline_store(settings: &Settings, key: &str, store: &str) -> anyhow::Result<()> {
+    let location = format!("ssl.{store}.location");
+    if read_store_kind(settings, store)? != KeyStoreKind::Pem {
+        bail!(settings.setting_error(key, format!("ssl.{store}.type must be PEM")));
+    }
+    if settings.is_set(&location) {
+        bail!(settings.setting_error(key, format!("{location} must not be set as well")));
+    }
+    Ok(())
+}
+
+/// Checks that a password for the private key is used. Kafka rejects superfluous ones.
+fn check_key_password(settings: &Settings, kind: KeyStoreKind, store: &[u8]) -> anyhow::Result<()> {
+    if !settings.is_set(KEY_PASSWORD) {
+        return Ok(());
+    }
+    match kind {
+        KeyStoreKind::Pem if !contains_bytes(store, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") => {
+            Err(settings.setting_error(KEY_PASSWORD, "the private key is not encrypted; remove it"))
+        }
+        KeyStoreKind::Pkcs12
+            if settings.text_value(KEY_PASSWORD) != settings.text_value(KEYSTORE_PASSWORD) =>
+        {
+            Err(settings.setting_error(
+                KEY_PASSWORD,
+                format!("the password of a PKCS12 key is {KEYSTORE_PASSWORD}; remove it"),
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn contains_bytes(bytes: &[u8], wanted: &[u8]) -> bool {
+    bytes.windows(wanted.len()).any(|part| part == wanted)
+}
+
+fn read_file(settings: &Settings, key: &str, path: &str) -> anyhow::Result<Vec<u8>> {
+    std::fs::read(Path::new(path))
+        .map_err(|error| settings.setting_error(key, format!("the file cannot be read: {error}")))
+}
+
+/// The error with its probable cause.
+fn add_format_hint(kind: KeyStoreKind, bytes: &[u8], problem: anyhow::Error) -> String {
+    let is_pem = contains_bytes(bytes, b"-----BEGIN ");
+    match kind {
+        KeyStoreKind::Pkcs12 if is_pem => {
+            format!("{problem}; the file looks like PEM, so set its type to PEM")
+        }
+        KeyStoreKind::Pem if !is_pem => format!("{problem}; the file does not look like PEM"),
+        _ => problem.to_string(),
+    }
+}

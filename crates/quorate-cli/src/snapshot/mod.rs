@@ -1,0 +1,57 @@
+//! `quorate snapshot`: shows the metadata in a node's files, at their end or at an offset.
+
+mod report;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quorate::metadata::directory::StoredMetadata;
+use quorate::storage::vfs::OsVfs;
+use quorate::types::Offset;
+
+use crate::output;
+
+/// Inspect the metadata in a directory.
+#[derive(Debug, Args)]
+pub struct Snapshot {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the brokers, topics and other metadata in a directory.
+    ///
+    /// Reads the newest snapshot and the log after it. Nothing is changed, so a node may be running on the
+    /// directory. The end of the log may not be committed yet.
+    Show(ShowSnapshot),
+}
+
+#[derive(Debug, Args)]
+struct ShowSnapshot {
+    /// A log directory, or the metadata log directory in it.
+    dir: PathBuf,
+    /// Show the metadata as of this offset.
+    #[arg(long, value_name = "OFFSET")]
+    at: Option<i64>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Snapshot {
+    /// Prints the metadata. Returns false if a record could not be applied.
+    pub fn run(&self) -> anyhow::Result<bool> {
+        let Command::Show(show) = &self.command;
+        let end = Offset(show.at.unwrap_or(i64::MAX));
+        let found = StoredMetadata::read_until(&OsVfs, &show.dir, end)?;
+        match show.json {
+            true => output::print_line(format_args!("{:#}", report::snapshot_json(&found))),
+            false => output::print_text(report::snapshot_text(&found)),
+        }
+        for problem in &found.problems {
+            output::print_error(problem);
+        }
+        Ok(found.problems.is_empty())
+    }
+}

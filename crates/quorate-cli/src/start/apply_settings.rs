@@ -1,0 +1,245 @@
+//! Converts the settings into the configuration of the controller.
+
+use std::time::Duration;
+
+use quorate::controller::DelegationTokenConfig;
+use quorate::runtime::Limits;
+use quorate::storage::Retention;
+use quorate::{ControllerSpec, ListenerSpec};
+
+use crate::settings::{
+    ControllerSettings, DynamicConfigs, SecuritySettings, Settings, read_quotas,
+};
+
+/// The minimum of timeouts. Kafka accepts 0, with which every request would time out.
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
+
+/// The minimum of `queued.max.request.bytes`, since the largest batch has 8 MiB.
+const QUEUED_REQUEST_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+/// The configuration of the controller. `controller` and `security` were read from `settings`.
+pub fn controller_spec(
+    settings: &Settings,
+    controller: ControllerSettings,
+    security: SecuritySettings,
+    cluster_id: &str,
+) -> ControllerSpec {
+    let (endpoint, path) = (controller.endpoint().clone(), controller.metadata_log_dir);
+    let mut spec = ControllerSpec::new(controller.node, cluster_id, path, endpoint);
+    let listeners = controller.listeners.into_iter().zip(security.listeners);
+    spec.listeners = listeners
+        .map(|(listener, security)| ListenerSpec { endpoint: listener.endpoint, security })
+        .collect();
+    spec.client_security = security.outgoing;
+    spec.bootstrap_servers = controller.quorum.bootstrap_servers;
+    spec.static_voters = controller.quorum.static_voters;
+    spec.settings.authorizer = controller.authorizer;
+    apply_settings_to_spec(&mut spec, settings);
+    spec
+}
+
+/// Applies numeric and boolean settings.
+fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
+    apply_quorum_settings(spec, settings);
+    apply_log_settings(spec, settings);
+    let controller = &mut spec.settings;
+    set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
+    let factor = settings.integer_value("default.replication.factor");
+    set_if_some(&mut controller.default_replication_factor, factor);
+    controller.delete_topic_enable = settings.boolean_value("delete.topic.enable");
+    controller.broker_session_timeout = timeout_value(settings, "broker.session.timeout.ms");
+    controller.broker_heartbeat_interval = timeout_value(settings, "broker.heartbeat.interval.ms");
+    controller.max_idle_interval = Some(settings.duration_value("metadata.max.idle.interval.ms"))
+        .filter(|interval| !interval.is_zero());
+    let seconds = settings.integer_value("leader.imbalance.check.interval.seconds");
+    controller.leader_imbalance_check_interval = seconds
+        .filter(|_| settings.boolean_value("auto.leader.rebalance.enable"))
+        .map(Duration::from_secs);
+    controller.unclean_election_interval =
+        settings.duration_value("unclean.leader.election.interval.ms");
+    controller.static_configs = settings.static_configs();
+    controller.described_settings = settings.described_settings();
+    controller.delegation_tokens = delegation_tokens(settings);
+    let windows = settings.integer_value("controller.quota.window.num").unwrap_or(1);
+    let size = settings.integer_value("controller.quota.window.size.seconds").unwrap_or(1);
+    controller.mutation_quota_window = Duration::from_secs(size).saturating_mul(windows);
+}
+
+/// The configuration of delegation tokens, if there is a secret key.
+fn delegation_tokens(settings: &Settings) -> Option<DelegationTokenConfig> {
+    let key = settings.text_value("delegation.token.secret.key")?;
+    Some(DelegationTokenConfig {
+        max_lifetime: settings.duration_value("delegation.token.max.lifetime.ms"),
+        expiry_time: settings.duration_value("delegation.token.expiry.time.ms"),
+        check_interval: settings.duration_value("delegation.token.expiry.check.interval.ms"),
+        ..DelegationTokenConfig::new(key)
+    })
+}
+
+/// The limits of connections to these listeners.
+///
+/// # Errors
+/// If the quotas are invalid.
+pub fn connection_limits(settings: &Settings, listeners: &[String]) -> anyhow::Result<Limits> {
+    let mut limits = Limits {
+        // A negative number means never.
+        idle_timeout: settings.integer_value("connections.max.idle.ms").map(Duration::from_millis),
+        tls_failure_delay: settings.duration_value("connection.failed.authentication.delay.ms"),
+        quotas: read_quotas(settings, listeners, &DynamicConfigs::new())?,
+        ..Limits::default()
+    };
+    set_if_some(&mut limits.max_frame_bytes, settings.integer_value("socket.request.max.bytes"));
+    let memory = settings.integer_value("queued.max.request.bytes");
+    set_if_some(
+        &mut limits.max_memory_bytes,
+        memory.map(|bytes: usize| bytes.max(QUEUED_REQUEST_BYTES_MIN)),
+    );
+    let login = settings.integer_value("sasl.server.max.receive.size");
+    set_if_some(&mut limits.max_login_frame_bytes, login);
+    Ok(limits)
+}
+
+fn apply_quorum_settings(spec: &mut ControllerSpec, settings: &Settings) {
+    let raft = &mut spec.raft;
+    raft.election_timeout = timeout_value(settings, "controller.quorum.election.timeout.ms");
+    raft.fetch_timeout = timeout_value(settings, "controller.quorum.fetch.timeout.ms");
+    raft.request_timeout = timeout_value(settings, "controller.quorum.request.timeout.ms");
+    raft.retry_backoff = settings.duration_value("controller.quorum.retry.backoff.ms");
+    raft.max_election_backoff =
+        settings.duration_value("controller.quorum.election.backoff.max.ms");
+    set_if_some(
+        &mut raft.max_fetch_bytes,
+        settings.integer_value("controller.quorum.fetch.max.bytes"),
+    );
+    let chunk = settings.integer_value("controller.quorum.fetch.snapshot.max.bytes");
+    set_if_some(&mut raft.max_snapshot_fetch_bytes, chunk);
+    raft.auto_join = settings.boolean_value("controller.quorum.auto.join.enable");
+}
+
+fn apply_log_settings(spec: &mut ControllerSpec, settings: &Settings) {
+    let internal = settings.integer_value("internal.metadata.log.segment.bytes");
+    let segment = internal.filter(|bytes| *bytes > 0);
+    let segment = segment.or_else(|| settings.integer_value("metadata.log.segment.bytes"));
+    set_if_some(&mut spec.log.segment_bytes, segment);
+    let span = settings.integer_value("metadata.log.segment.ms");
+    set_if_some(&mut spec.log.segment_ms, span.map(|span: i64| span.max(1)));
+    let snapshots = &mut spec.snapshots;
+    let bytes = settings.integer_value("metadata.log.max.record.bytes.between.snapshots");
+    set_if_some(&mut snapshots.max_bytes_between_snapshots, bytes);
+    snapshots.max_interval = settings.duration_value("metadata.log.max.snapshot.interval.ms");
+    // A negative number means no limit.
+    snapshots.retention = Retention {
+        bytes: settings.integer_value("metadata.max.retention.bytes"),
+        age_ms: settings.integer_value("metadata.max.retention.ms").filter(|age| *age >= 0),
+    };
+}
+
+/// Replaces a default if there is a value.
+fn set_if_some<T>(field: &mut T, value: Option<T>) {
+    if let Some(value) = value {
+        *field = value;
+    }
+}
+
+fn timeout_value(settings: &Settings, key: &str) -> Duration {
+    settings.duration_value(key).max(TIMEOUT_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use quorate::types::{Endpoint, NodeId};
+
+    use super::*;
+
+    fn configured_spec(text: &str) -> ControllerSpec {
+        let settings = Settings::from_text(text).unwrap();
+        let mut spec = default_spec();
+        apply_settings_to_spec(&mut spec, &settings);
+        spec
+    }
+
+    fn default_spec() -> ControllerSpec {
+        let endpoint = Endpoint { name: "CONTROLLER".into(), host: "localhost".into(), port: 1 };
+        ControllerSpec::new(NodeId(1), "cluster", PathBuf::new(), endpoint)
+    }
+
+    #[test]
+    fn without_settings_the_defaults_apply() {
+        let (default, mut configured) = (default_spec(), configured_spec(""));
+        // These describe the node's settings, and are never empty.
+        assert!(!configured.settings.described_settings.is_empty());
+        configured.settings.described_settings.clear();
+        assert_eq!(format!("{configured:?}"), format!("{default:?}"));
+        let settings = Settings::from_text("").unwrap();
+        let (limits, default) = (connection_limits(&settings, &[]).unwrap(), Limits::default());
+        assert_eq!(limits.max_frame_bytes, default.max_frame_bytes);
+        assert_eq!(
+            (limits.idle_timeout, limits.tls_failure_delay),
+            (default.idle_timeout, default.tls_failure_delay)
+        );
+    }
+
+    #[test]
+    fn settings_are_applied() {
+        let spec = configured_spec(
+            "controller.quorum.fetch.timeout.ms=300\ncontroller.quorum.auto.join.enable=true\n\
+             num.partitions=7\ndefault.replication.factor=3\ndelete.topic.enable=false\n\
+             metadata.log.segment.bytes=8388608\nmetadata.max.retention.bytes=-1\n\
+             metadata.log.max.snapshot.interval.ms=5000\nmetadata.max.idle.interval.ms=0\n\
+             auto.leader.rebalance.enable=false\nlog.retention.hours=3\nbroker.rack=a\n\
+             group.share.max.session.timeout.ms=90000\n",
+        );
+        assert_eq!(spec.raft.fetch_timeout, Duration::from_millis(300));
+        assert!(spec.raft.auto_join);
+        assert_eq!(spec.log.segment_bytes, 8_388_608);
+        assert_eq!(spec.snapshots.retention.bytes, None);
+        assert_eq!(spec.snapshots.max_interval, Duration::from_secs(5));
+        let settings = &spec.settings;
+        assert_eq!((settings.num_partitions, settings.default_replication_factor), (7, 3));
+        assert!(!settings.delete_topic_enable);
+        assert_eq!(settings.max_idle_interval, None);
+        assert_eq!(settings.leader_imbalance_check_interval, None);
+        let topics: Vec<_> = settings.static_configs.iter().collect();
+        assert!(topics.contains(&(&"log.retention.hours".into(), &"3".into())));
+        let bound = "group.share.max.session.timeout.ms";
+        assert!(settings.static_configs.contains_key(bound));
+        assert!(!settings.static_configs.contains_key("broker.rack"));
+    }
+
+    #[test]
+    fn delegation_tokens_need_a_secret_key() {
+        assert_eq!(configured_spec("").settings.delegation_tokens, None);
+        let lifetimes = "delegation.token.max.lifetime.ms=9000\ndelegation.token.expiry.time.ms=80\n\
+                         delegation.token.expiry.check.interval.ms=700\n";
+        let without = format!("{lifetimes}delegation.token.secret.key=\n");
+        assert_eq!(configured_spec(&without).settings.delegation_tokens, None);
+        let spec = configured_spec(&format!("{lifetimes}delegation.token.secret.key= hush \n"));
+        let expected = DelegationTokenConfig {
+            max_lifetime: Duration::from_secs(9),
+            expiry_time: Duration::from_millis(80),
+            check_interval: Duration::from_millis(700),
+            ..DelegationTokenConfig::new("hush")
+        };
+        assert!(!format!("{spec:?}").contains("hush"));
+        assert_eq!(spec.settings.delegation_tokens, Some(expected));
+    }
+
+    #[test]
+    fn the_quota_window_is_the_sum_of_all_windows() {
+        let spec = configured_spec(
+            "controller.quota.window.num=3\ncontroller.quota.window.size.seconds=20\n",
+        );
+        let window = spec.settings.mutation_quota_window;
+        assert_eq!(window, Duration::from_secs(60));
+    }
+
+    #[test]
+    fn the_internal_segment_size_takes_precedence() {
+        let spec = configured_spec(
+            "internal.metadata.log.segment.bytes=10240\nmetadata.log.segment.bytes=8388608\n",
+        );
+        assert_eq!(spec.log.segment_bytes, 10_240);
+    }
+}

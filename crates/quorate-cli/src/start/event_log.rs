@@ -1,0 +1,274 @@
+//! Logs the events of a node. A separate thread writes the lines, since the node must not wait for it. The
+//! rate of events that clients can cause is limited.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::Context;
+use quorate::OnEvent;
+use quorate::kafka_node::events::KafkaEvent;
+use quorate::node::events::{ConnectionErrorKind, NodeEvent};
+use quorate::runtime::Clock;
+use quorate::types::NodeId;
+use tracing::{Level, debug, enabled, error, info, warn};
+
+use super::log_rate_limit::{EventRateLimiter, RATE_LIMIT_INTERVAL};
+use super::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
+
+/// If more topics than this are created or deleted at once, they are logged in one line.
+const TOPIC_LINES_MAX: usize = 4;
+
+/// How often the numbers of suppressed events are logged.
+const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a function that logs events, and the thread that writes them. The thread ends when the function is
+/// dropped and all events are written.
+pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)> {
+    let (sender, events) = mpsc::channel::<Vec<KafkaEvent>>();
+    let limiter = Arc::new(Mutex::new(EventRateLimiter::default()));
+    let writer_limiter = limiter.clone();
+    let writer = thread::Builder::new()
+        .name("events".into())
+        .spawn(move || {
+            loop {
+                match events.recv_timeout(SUPPRESSED_EVENTS_INTERVAL) {
+                    Ok(events) => log_event_batch(events),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+                let mut limiter = writer_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+                let suppressed = limiter.take_suppressed_events(clock.mono());
+                drop(limiter);
+                for (last, count) in &suppressed {
+                    log_suppressed_events(last, *count);
+                }
+            }
+        })
+        .context("cannot start a thread")?;
+    let mut together = Vec::new();
+    let on_event = move |event: KafkaEvent| {
+        let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(event) = limiter.pass_or_suppress(clock.mono(), event) else {
+            return;
+        };
+        drop(limiter);
+        // Events of topics are logged together with the next other event, which is at the latest that of
+        // their publication.
+        let is_last = !is_topic_event(&event);
+        if is_event_logged(&event) {
+            together.push(event);
+        }
+        if is_last && !together.is_empty() {
+            // The thread does not end before this is dropped.
+            let _ = sender.send(std::mem::take(&mut together));
+        }
+    };
+    Ok((Box::new(on_event), writer))
+}
+
+fn is_topic_event(event: &KafkaEvent) -> bool {
+    matches!(event, KafkaEvent::TopicCreated { .. } | KafkaEvent::TopicDeleted { .. })
+}
+
+/// Whether the level of a frequent event is enabled.
+fn is_event_logged(event: &KafkaEvent) -> bool {
+    match event {
+        KafkaEvent::Published { .. } => enabled!(target: METADATA, Level::DEBUG),
+        KafkaEvent::LeaderChanged { .. } => enabled!(target: TOPICS, Level::DEBUG),
+        _ => true,
+    }
+}
+
+/// Logs how many events of a kind were suppressed.
+fn log_suppressed_events(last: &KafkaEvent, count: u32) {
+    info!(
+        target: CONNECTIONS, event = "repeated",
+        count = count,
+        "{count} more events of this kind within {} s, the last one: {last}",
+        RATE_LIMIT_INTERVAL.as_secs()
+    );
+}
+
+/// Logs events that were published together. If there are many topics, they are logged in one line.
+fn log_event_batch(events: Vec<KafkaEvent>) {
+    let (topic_events, others): (Vec<_>, Vec<_>) =
+        events.iter().partition(|event| is_topic_event(event));
+    if topic_events.len() <= TOPIC_LINES_MAX {
+        return events.iter().for_each(log_event);
+    }
+    log_topics(&topic_events);
+    others.into_iter().for_each(log_event);
+}
+
+/// Logs all created topics in one line, and all deleted ones in another.
+fn log_topics(events: &[&KafkaEvent]) {
+    let (mut created, mut deleted, mut partitions) = (Vec::new(), Vec::new(), 0);
+    for event in events {
+        match event {
+            KafkaEvent::TopicCreated { topic, partitions: count, .. } => {
+                created.push(topic.as_str());
+                partitions += count;
+            }
+            KafkaEvent::TopicDeleted { topic } => deleted.push(topic.as_str()),
+            _ => {}
+        }
+    }
+    if !created.is_empty() {
+        info!(
+            target: TOPICS, event = "topics_created",
+            topics = created.len(),
+            partitions = partitions,
+            "{} created, {partitions} partitions",
+            summarize_topics(&created)
+        );
+    }
+    if !deleted.is_empty() {
+        info!(
+            target: TOPICS, event = "topics_deleted",
+            topics = deleted.len(),
+            "{} deleted",
+            summarize_topics(&deleted)
+        );
+    }
+}
+
+/// The first names, and the number of further ones.
+fn summarize_topics(names: &[&str]) -> String {
+    let (shown, rest) = names.split_at(names.len().min(TOPIC_LINES_MAX));
+    let shown = shown.join(", ");
+    match rest.len() {
+        0 => format!("topics {shown}"),
+        more => format!("topics {shown} and {more} more"),
+    }
+}
+
+fn log_event(event: &KafkaEvent) {
+    let wire = NodeId::to_wire;
+    match event {
+        KafkaEvent::Node(event) => log_node_event(event),
+        KafkaEvent::BrokerRegistered { broker, epoch } => info!(
+            target: BROKERS, event = "broker_registered",
+            broker = broker.0,
+            epoch = epoch.0,
+            "{event}"
+        ),
+        KafkaEvent::BrokerUnfenced { broker } => {
+            info!(target: BROKERS, event = "broker_unfenced", broker = broker.0, "{event}");
+        }
+        KafkaEvent::BrokerFenced { broker, shutting_down: true } => {
+            info!(target: BROKERS, event = "broker_shut_down", broker = broker.0, "{event}")
+        }
+        KafkaEvent::BrokerFenced { broker, .. } => {
+            warn!(target: BROKERS, event = "broker_fenced", broker = broker.0, "{event}");
+        }
+        KafkaEvent::BrokerRemoved { broker } => {
+            info!(target: BROKERS, event = "broker_removed", broker = broker.0, "{event}");
+        }
+        KafkaEvent::TopicCreated { topic, id, partitions } => info!(
+            target: TOPICS, event = "topic_created",
+            topic = topic.as_str(),
+            id = id.to_string().as_str(),
+            partitions = partitions,
+            "{event}"
+        ),
+        KafkaEvent::TopicDeleted { topic } => {
+            info!(target: TOPICS, event = "topic_deleted", topic = topic.as_str(), "{event}");
+        }
+        KafkaEvent::LeaderChanged { topic, partition, from, to, epoch } => debug!(
+            target: TOPICS, event = "leader_changed",
+            topic = topic.as_str(),
+            partition = partition,
+            from = wire(*from),
+            to = wire(*to),
+            epoch = epoch.0,
+            "{event}"
+        ),
+        KafkaEvent::LeadersChanged { partitions } => {
+            info!(event = "leaders_changed", partitions = partitions, "{event}");
+        }
+        KafkaEvent::Denied { principal, host, api, .. } => info!(
+            target: CONNECTIONS, event = "denied",
+            principal = principal.as_str(),
+            host = host.as_str(),
+            api = format!("{api:?}").as_str(),
+            "{event}"
+        ),
+        KafkaEvent::LoginFailed { listener, from, .. } => info!(
+            target: CONNECTIONS, event = "login_failed",
+            listener = listener.as_str(),
+            from = from.as_str(),
+            "{event}"
+        ),
+        KafkaEvent::Published(new) => {
+            debug!(target: METADATA, event = "published", end = new.end.0, "{event}")
+        }
+        other => info!(target: METADATA, "{other}"),
+    }
+}
+
+/// Logs an event that all nodes have.
+fn log_node_event(event: &NodeEvent) {
+    match event {
+        NodeEvent::QuorumLeader { epoch, leader } => info!(
+            target: QUORUM, event = "quorum_leader",
+            epoch = epoch.0,
+            leader = NodeId::to_wire(*leader),
+            "{event}"
+        ),
+        NodeEvent::Active { epoch } => {
+            info!(target: QUORUM, event = "active", epoch = epoch.0, "{event}")
+        }
+        NodeEvent::Inactive => info!(target: QUORUM, event = "inactive", "{event}"),
+        NodeEvent::Connection { listener, from, kind, .. } => {
+            let (listener, from) = (listener.as_str(), from.as_str());
+            match kind {
+                ConnectionErrorKind::TooManyConnections => {
+                    warn!(target: CONNECTIONS, event = "connection_limit", listener, from, "{event}");
+                }
+                ConnectionErrorKind::MemoryLimit => {
+                    warn!(target: CONNECTIONS, event = "memory_limit", listener, from, "{event}")
+                }
+                ConnectionErrorKind::InvalidLength => {
+                    info!(target: CONNECTIONS, event = "bad_length", listener, from, "{event}")
+                }
+                ConnectionErrorKind::InvalidRequest => {
+                    info!(target: CONNECTIONS, event = "bad_request", listener, from, "{event}")
+                }
+                ConnectionErrorKind::Tls => {
+                    info!(target: CONNECTIONS, event = "tls_failed", listener, from, "{event}")
+                }
+            }
+        }
+        NodeEvent::Warning(text) => warn!(event = "warning", "{text}"),
+        NodeEvent::Fault(text) => error!(event = "fault", "{text}"),
+        other => info!(target: METADATA, "{other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::summarize_topics;
+
+    #[test]
+    fn a_summary_contains_the_first_names_and_a_number() {
+        assert_eq!(summarize_topics(&["a", "b"]), "topics a, b");
+        assert_eq!(
+            summarize_topics(&["a", "b", "c", "d", "e", "f"]),
+            "topics a, b, c, d and 2 more"
+        );
+    }
+
+    #[test]
+    fn all_events_are_documented() {
+        let document = include_str!("../../../../docs/operations.md");
+        let source = include_str!("event_log.rs");
+        let names = source.split("event = \"").skip(1);
+        let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();
+        for name in names.iter().filter(|name| name.len() > 1) {
+            assert!(document.contains(&format!("`{name}`")), "{name}");
+        }
+        assert!(names.len() > 10);
+    }
+}

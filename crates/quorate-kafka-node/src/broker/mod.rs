@@ -1,0 +1,293 @@
+//! A broker without user data: it follows the metadata log as an observer, keeps its registration alive,
+//! leads and follows replicas without records, and serves metadata to clients.
+//!
+//! [`Node::drive`] repeats these steps until there is nothing left to do:
+//! 1. Let the [`ObserverNode`] load committed batches.
+//! 2. Publish its new images, first to the broker's own parts.
+//! 3. Send requests to the active controller and other brokers, and process their responses.
+
+mod forwarder;
+mod requests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
+use quorate_broker::{
+    ApiVersionManager, Broker, BrokerInput, BrokerOutput, BrokerRequestId, Destination,
+    MetadataCacheConfig, clean_shutdown,
+};
+use quorate_node::accepted_connections::AcceptedConnections;
+use quorate_node::connection_pool::ConnIdAllocator;
+use quorate_node::disk::DiskJob;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, ConnId, Input, Node, Now, Output};
+use quorate_node::metrics::EventLoopMetrics;
+use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
+use quorate_raft::{PersistentState, RecoveryError};
+use quorate_types::{MonoTime, NodeId, Rng};
+
+use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
+use crate::events::KafkaEvent;
+use crate::metrics::KafkaMetrics;
+use crate::observer::ObserverNode;
+
+/// The configuration of a broker node.
+#[derive(Debug, Clone)]
+pub struct BrokerNodeConfig {
+    /// Raft as an observer, and its peers.
+    pub quorum: QuorumConfig,
+    /// The broker's identity. Its first listener is for clients and other brokers.
+    pub lifecycle: LifecycleConfig,
+    /// The configuration of the metadata cache.
+    pub cache: MetadataCacheConfig,
+    /// The broker's settings by name: the defaults of topic configurations.
+    pub static_configs: BTreeMap<String, String>,
+}
+
+/// A broker node. It does no I/O itself.
+pub struct BrokerNode {
+    node: NodeId,
+    listener: String,
+    static_configs: BTreeMap<String, String>,
+    rng: Rng,
+    connections: AcceptedConnections,
+    observer: ObserverNode,
+    broker: Broker,
+    apis: ApiVersionManager,
+    forwarder: RequestForwarder,
+    /// Topics that are being created automatically.
+    auto_creating_topics: BTreeSet<String>,
+    is_stopping: bool,
+    events: VecDeque<KafkaEvent>,
+    outputs: VecDeque<Output>,
+}
+
+impl BrokerNode {
+    /// Creates a broker from its recovered state. `kraft.version` is added to `config.lifecycle.features`.
+    ///
+    /// # Errors
+    /// If the recovered state does not allow this node to take part safely.
+    pub fn new(
+        config: BrokerNodeConfig,
+        recovered: PersistentState,
+        mut rng: Rng,
+        now: Now,
+    ) -> Result<BrokerNode, RecoveryError> {
+        let mut lifecycle = config.lifecycle;
+        lifecycle.features.insert("kraft.version".to_owned(), KRAFT_VERSIONS);
+        let listener = lifecycle.listeners.first().map(|listener| listener.name.clone());
+        let node = lifecycle.node_id;
+        let conn_ids = ConnIdAllocator::default();
+        let forwarder = RequestForwarder::new(node, &conn_ids);
+        let observer =
+            ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
+        let apis = ApiVersionManager::new(requests::broker_apis(), lifecycle.features.clone());
+        let mut broker = Broker::new(lifecycle, config.cache);
+        broker.handle(now.mono, BrokerInput::Start);
+        Ok(BrokerNode {
+            node,
+            listener: listener.unwrap_or_default(),
+            static_configs: config.static_configs,
+            rng: rng.fork(),
+            connections: AcceptedConnections::default(),
+            observer,
+            broker,
+            apis,
+            forwarder,
+            auto_creating_topics: BTreeSet::new(),
+            is_stopping: false,
+            events: VecDeque::new(),
+            outputs: VecDeque::new(),
+        })
+    }
+
+    /// The quorum, for inspection.
+    pub fn quorum(&self) -> &Quorum {
+        self.observer.quorum()
+    }
+
+    /// The broker's own parts, for inspection.
+    pub fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    fn push_event(&mut self, event: NodeEvent) {
+        self.events.push_back(event.into());
+    }
+
+    /// Loads committed batches and publishes new images. Returns whether there was anything new.
+    fn run_observer(&mut self, now: Now) -> bool {
+        self.observer.process_quorum(now);
+        let mut any = false;
+        while let Some(event) = self.observer.poll_event() {
+            any = true;
+            if let KafkaEvent::Published(new) = &event {
+                self.broker.publish_image(now.mono, new.image.clone(), new.end);
+            }
+            self.events.push_back(event);
+        }
+        while let Some(output) = self.observer.poll() {
+            any = true;
+            self.is_stopping |= matches!(output, Output::Stopped { .. });
+            self.outputs.push_back(output);
+        }
+        any
+    }
+
+    /// Executes the outputs of the broker's parts. Returns whether there were any.
+    fn process_broker_outputs(&mut self, now: Now) -> bool {
+        let mut any = false;
+        while let Some(output) = self.broker.poll() {
+            any = true;
+            match output {
+                BrokerOutput::Send { id, to, request } => {
+                    let channel = match id {
+                        BrokerRequestId::Lifecycle(_) => OutboundChannel::Lifecycle,
+                        BrokerRequestId::Isr(_) | BrokerRequestId::Directories(_) => {
+                            OutboundChannel::PartitionUpdates
+                        }
+                        BrokerRequestId::Fetch(..) => OutboundChannel::ReplicaFetch,
+                    };
+                    let (origin, timeout) = (RequestOrigin::Broker(id), Some(id.timeout()));
+                    self.forwarder.send_request(now.mono, channel, to, request, origin, timeout);
+                }
+                BrokerOutput::Lifecycle(output) => self.process_lifecycle_output(now, output),
+            }
+        }
+        any
+    }
+
+    fn process_lifecycle_output(&mut self, now: Now, output: LifecycleOutput) {
+        match output {
+            LifecycleOutput::RegistrationRejected(error) => {
+                let text = format!(
+                    "the controller rejected the registration with {error}; the broker retries"
+                );
+                self.push_event(NodeEvent::Warning(text));
+            }
+            LifecycleOutput::Stopped(reason) => {
+                if reason == ShutdownReason::Controlled
+                    && let Some(epoch) = self.broker.lifecycle().epoch()
+                {
+                    let job = DiskJob::WriteOnClose {
+                        name: clean_shutdown::FILE_NAME,
+                        content: clean_shutdown::encode_broker_epoch(epoch).into(),
+                    };
+                    self.outputs.push_back(Output::Disk(job));
+                }
+                if !self.is_stopping {
+                    let text = format!("the broker shuts down on its own: {reason:?}");
+                    self.push_event(NodeEvent::Warning(text));
+                } else if reason == ShutdownReason::ControlledShutdownTimedOut {
+                    let text = "the controller did not grant the shutdown in time";
+                    self.push_event(NodeEvent::Warning(text.to_owned()));
+                }
+                self.observer.handle(now, Input::Shutdown);
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends due requests and processes finished ones. Returns whether there were any.
+    fn run_forwarder(&mut self, now: Now) -> bool {
+        let controller = self.quorum().leader_address().map(|(_, address)| address);
+        if let Some(address) = &controller {
+            self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address);
+            if let Some(offered) = self.forwarder.controller_api_versions(address) {
+                self.apis.set_controller_apis(offered);
+            }
+        }
+        let (image, listener) = (&self.observer.published_image, &self.listener);
+        let address_of = |to| match to {
+            Destination::ActiveController => controller.clone(),
+            Destination::Broker(node) => {
+                let endpoint = image.broker(node)?.endpoint(listener)?;
+                Some(Address::new(endpoint.host.clone(), endpoint.port))
+            }
+        };
+        let ended = self.forwarder.process_requests(now.mono, address_of);
+        let any = !ended.is_empty();
+        for (origin, result) in ended {
+            match origin {
+                RequestOrigin::Broker(id) => {
+                    let response = result.ok();
+                    self.broker.handle(now.mono, BrokerInput::Response { id, response });
+                }
+                RequestOrigin::Client { to, body } => {
+                    self.relay_controller_response(&to, &body, result)
+                }
+                RequestOrigin::AutoCreate(topics) => {
+                    for topic in topics {
+                        self.auto_creating_topics.remove(&topic);
+                    }
+                }
+            }
+        }
+        any
+    }
+}
+
+impl Node for BrokerNode {
+    type Event = KafkaEvent;
+    type Metrics = KafkaMetrics;
+
+    fn handle(&mut self, now: Now, input: Input) {
+        self.connections.set_time(now.mono);
+        match input {
+            Input::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+                self.handle_request_frame(now, conn, &frame);
+            }
+            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+                self.connections.remove_connection(conn)
+            }
+            Input::Shutdown => {
+                self.is_stopping = true;
+                self.broker.handle(now.mono, BrokerInput::BeginControlledShutdown);
+            }
+            input => match self.forwarder.pool_of_input(&input) {
+                Some(pool) => pool.handle(now.mono, input),
+                None => self.observer.handle(now, input),
+            },
+        }
+    }
+
+    fn drive(&mut self, now: Now) {
+        self.connections.set_time(now.mono);
+        self.observer.tick(now);
+        if self.broker.deadline().is_some_and(|deadline| deadline <= now.mono) {
+            self.broker.handle(now.mono, BrokerInput::Tick);
+        }
+        loop {
+            let mut any = self.run_observer(now);
+            any |= self.process_broker_outputs(now);
+            any |= self.run_forwarder(now);
+            if !any {
+                break;
+            }
+        }
+        self.connections.drain_outputs(&mut self.outputs);
+        self.forwarder.drain_outputs(&mut self.outputs);
+    }
+
+    fn poll_event(&mut self) -> Option<KafkaEvent> {
+        self.events.pop_front()
+    }
+
+    fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<MonoTime> {
+        [self.observer.deadline(), self.broker.deadline(), self.forwarder.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
+        let mut metrics = self.observer.metrics(now, event_loop)?;
+        metrics.node.requests = self.connections.request_metrics();
+        Some(metrics)
+    }
+}

@@ -1,0 +1,64 @@
+//! How Kafka's metadata is stored.
+
+use bytes::Bytes;
+use quorate_controller::KafkaController;
+use quorate_engine::Batch;
+use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
+use quorate_node::replica::{Codec, LoadedState};
+use quorate_node::snapshots::SnapshotContent;
+use quorate_protocol::batch::BatchView;
+use quorate_protocol::records::VersionedRecord;
+use quorate_protocol::snapshot::SnapshotHeader;
+use quorate_types::{OffsetAndEpoch, WallTime};
+
+/// Stores Kafka's metadata records in Kafka's format.
+pub struct KafkaCodec;
+
+/// The file of a snapshot that is being written.
+#[derive(Debug)]
+struct KafkaSnapshotContent(SnapshotBatches);
+
+impl SnapshotContent for KafkaSnapshotContent {
+    fn next_batch(&mut self) -> Result<Option<Bytes>, String> {
+        self.0.next_batch().map_err(|error| error.to_string())
+    }
+}
+
+impl Codec for KafkaCodec {
+    type Controller = KafkaController;
+    type SnapshotLoader = SnapshotLoader;
+
+    fn encode_records(records: &[VersionedRecord]) -> Result<Vec<Bytes>, String> {
+        VersionedRecord::encode_frames(records).map_err(|error| error.to_string())
+    }
+
+    fn decode_batch(batch: &BatchView) -> Result<Batch<VersionedRecord>, String> {
+        decode_batch(batch).map_err(|error| error.to_string())
+    }
+
+    fn snapshot_content(
+        state: MetadataImage,
+        header: &SnapshotHeader,
+        id: OffsetAndEpoch,
+        now: WallTime,
+    ) -> Result<Box<dyn SnapshotContent>, String> {
+        match SnapshotBatches::new(state, header, id.epoch, now) {
+            Ok(file) => Ok(Box::new(KafkaSnapshotContent(file))),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn load_snapshot_chunk(
+        loading: &mut Option<SnapshotLoader>,
+        id: OffsetAndEpoch,
+        chunk: Bytes,
+    ) -> Result<Option<LoadedState<MetadataImage>>, String> {
+        let loaded = SnapshotLoader::load_chunk(loading, id, chunk);
+        let loaded = loaded.map_err(|error| format!("snapshot {id}: {error}"))?;
+        Ok(loaded.map(|snapshot| LoadedState {
+            warning: snapshot.warning(),
+            last_append_time: snapshot.header.last_contained_log_timestamp,
+            state: snapshot.image,
+        }))
+    }
+}

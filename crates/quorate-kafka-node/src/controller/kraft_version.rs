@@ -1,0 +1,211 @@
+//! Upgrades of `kraft.version`: UpdateFeatures requests them, but Raft executes them.
+//!
+//! 1. Raft validates the upgrade. If it rejects it, nothing is changed.
+//! 2. The engine updates the other features, all or none.
+//! 3. If that succeeds, Raft appends the version and the voters to the log.
+//! 4. The response is sent when they are committed, or with NOT_CONTROLLER if the leadership changes
+//!    before.
+
+use std::collections::BTreeMap;
+
+use quorate_controller::features::{
+    DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
+    check_feature_support, invalid_feature_update, take_kraft_version_update,
+};
+use quorate_controller::{ApiError, ControllerRequest, not_controller_error};
+use quorate_engine::CommandId;
+use quorate_metadata::Features;
+use quorate_node::io::Now;
+use quorate_node::responder::Responder;
+use quorate_protocol::messages::Response;
+use quorate_protocol::messages::update_features::{
+    FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+use quorate_raft::UpgradeError;
+use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset};
+
+use super::ControllerNode;
+
+/// The upgrade type that may only raise a level.
+const UPGRADE: i8 = 1;
+
+/// The valid upgrade types: upgrade, safe downgrade, unsafe downgrade.
+const UPGRADE_TYPES: std::ops::RangeInclusive<i8> = UPGRADE..=3;
+
+/// An upgrade that waits for the engine's response to the other features.
+#[derive(Debug, Clone, Copy)]
+struct KRaftVersionUpgrade {
+    epoch: Epoch,
+    version: KRaftVersion,
+    validate_only: bool,
+    /// The number of updates of `kraft.version` in the request. Up to API version 1 each has a result.
+    update_count: usize,
+}
+
+/// A response that waits for its commit.
+#[derive(Debug)]
+struct PendingResponse {
+    end: Offset,
+    to: Responder,
+    response: UpdateFeaturesResponse,
+}
+
+/// The upgrades in progress.
+#[derive(Debug, Default)]
+pub(super) struct KRaftVersionUpgrades {
+    waiting_for_engine: BTreeMap<CommandId, KRaftVersionUpgrade>,
+    waiting_for_commit: Vec<PendingResponse>,
+}
+
+impl ControllerNode {
+    /// Removes the update of `kraft.version` from a request and validates it. It continues when the engine
+    /// has responded to command `id`.
+    ///
+    /// # Errors
+    /// The response if Raft rejects the upgrade.
+    pub(super) fn begin_kraft_version_upgrade(
+        &mut self,
+        now: Now,
+        id: CommandId,
+        request: &mut UpdateFeaturesRequest,
+    ) -> Result<(), UpdateFeaturesResponse> {
+        // The engine rejects the whole request if it is not active.
+        let Some(epoch) = self.replica.engine.active_epoch() else {
+            return Ok(());
+        };
+        let updates = request.feature_updates.len();
+        let Some(update) = take_kraft_version_update(request) else {
+            return Ok(());
+        };
+        let to = KRaftVersion(update.max_version_level);
+        let upgrade = KRaftVersionUpgrade {
+            epoch,
+            version: to,
+            validate_only: request.validate_only,
+            update_count: updates - request.feature_updates.len(),
+        };
+        self.check_kraft_version_upgrade(now, upgrade, &update)?;
+        self.kraft_version_upgrades.waiting_for_engine.insert(id, upgrade);
+        Ok(())
+    }
+
+    /// Continues the upgrade after the engine's response. Returns the response unless it has to wait.
+    pub(super) fn continue_kraft_version_upgrade(
+        &mut self,
+        now: Now,
+        id: CommandId,
+        to: &Responder,
+        response: Response,
+    ) -> Option<Response> {
+        let Some(upgrade) = self.kraft_version_upgrades.waiting_for_engine.remove(&id) else {
+            return Some(response);
+        };
+        let Response::UpdateFeatures(mut response) = response else {
+            return Some(response);
+        };
+        if !response.error_code.is_none() {
+            return Some(response.into());
+        }
+        if to.api_version() <= 1 {
+            let result = UpdatableFeatureResult {
+                feature: Features::KRAFT.to_owned(),
+                ..Default::default()
+            };
+            response.results.extend(std::iter::repeat_n(result, upgrade.update_count));
+        }
+        if upgrade.validate_only || self.replica.quorum.raft().kraft_version() == upgrade.version {
+            return Some(response.into());
+        }
+        let KRaftVersionUpgrade { epoch, version, .. } = upgrade;
+        let upgraded = self.replica.quorum.upgrade_kraft_version(now, epoch, version, false);
+        if let Err(error) = upgraded {
+            return Some(kraft_version_upgrade_error(&error, version).into());
+        }
+        self.kraft_version_upgrades.waiting_for_commit.push(PendingResponse {
+            end: self.replica.quorum.raft().log_end(),
+            to: to.clone(),
+            response,
+        });
+        None
+    }
+
+    /// The engine has rejected the other features.
+    pub(super) fn cancel_kraft_version_upgrade(&mut self, id: CommandId) {
+        self.kraft_version_upgrades.waiting_for_engine.remove(&id);
+    }
+
+    /// Everything before `high_watermark` is committed.
+    pub(super) fn complete_kraft_version_upgrades(&mut self, high_watermark: Offset) {
+        for pending in self
+            .kraft_version_upgrades
+            .waiting_for_commit
+            .extract_if(.., |pending| pending.end <= high_watermark)
+        {
+            let response = Response::from(pending.response);
+            pending.to.send_response(&response, &mut self.connections);
+        }
+    }
+
+    /// The leadership has changed, so the pending upgrades may or may not be committed.
+    pub(super) fn fail_kraft_version_upgrades(&mut self) {
+        for pending in std::mem::take(&mut self.kraft_version_upgrades.waiting_for_commit) {
+            let operation = ControllerRequest::from(UpdateFeaturesRequest::default());
+            let error = not_controller_error(self.replica.quorum.raft().leader());
+            let response = Response::from(operation.error_response(&error));
+            pending.to.send_not_controller(&response, &mut self.connections);
+        }
+    }
+
+    fn check_kraft_version_upgrade(
+        &mut self,
+        now: Now,
+        upgrade: KRaftVersionUpgrade,
+        update: &FeatureUpdateKey,
+    ) -> Result<(), UpdateFeaturesResponse> {
+        let KRaftVersionUpgrade { epoch, version: to, .. } = upgrade;
+        let from = self.replica.quorum.raft().kraft_version();
+        let reject = |reason: &str| {
+            Err(error_response(invalid_feature_update(Features::KRAFT, to.0, reason)))
+        };
+        let is_upgrade = update.upgrade_type == UPGRADE;
+        if !UPGRADE_TYPES.contains(&update.upgrade_type) {
+            return reject(UNKNOWN_UPGRADE_TYPE_MESSAGE);
+        }
+        let (config, image) = (self.config(), self.replica.engine.state());
+        check_feature_support(config, image, &self.voter_ids(), &update.feature, to.0)
+            .or_else(|reason| reject(&reason))?;
+        if to < from {
+            return reject(if is_upgrade {
+                UPGRADE_TO_OLDER_MESSAGE
+            } else {
+                "Can't downgrade the version of this feature."
+            });
+        }
+        if to > from && !is_upgrade {
+            return reject(DOWNGRADE_TO_NEWER_MESSAGE);
+        }
+        self.replica
+            .quorum
+            .upgrade_kraft_version(now, epoch, to, true)
+            .map_err(|error| kraft_version_upgrade_error(&error, to))
+    }
+}
+
+fn error_response(error: ApiError) -> UpdateFeaturesResponse {
+    UpdateFeaturesResponse {
+        error_code: error.code,
+        error_message: error.message,
+        ..Default::default()
+    }
+}
+
+fn kraft_version_upgrade_error(error: &UpgradeError, to: KRaftVersion) -> UpdateFeaturesResponse {
+    error_response(match error {
+        UpgradeError::NotLeader => ErrorCode::NotController.into(),
+        other => invalid_feature_update(
+            Features::KRAFT,
+            to.0,
+            &format!("The quorum rejects it: {other}."),
+        ),
+    })
+}

@@ -1,0 +1,43 @@
+//! The metrics of a controller.
+
+use std::time::Duration;
+
+use quorate_node::io::Now;
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
+use quorate_types::{NodeId, Offset};
+
+use super::ControllerNode;
+use crate::metrics::{ControllerMetrics, KafkaMetrics};
+
+impl ControllerNode {
+    pub(super) fn metrics_at(&self, now: Now, event_loop: EventLoopMetrics) -> KafkaMetrics {
+        let (end, appended_at) = self.replica.engine.last_applied();
+        let quorum = &self.replica.quorum;
+        let node = NodeMetrics {
+            requests: self.connections.request_metrics(),
+            ..quorum.metrics(now, event_loop)
+        };
+        KafkaMetrics {
+            controller: Some(ControllerMetrics {
+                is_active: self.is_active(),
+                last_applied: (end > Offset::ZERO).then(|| (end - 1, appended_at)),
+                counts: self.counts,
+                engine: *self.replica.engine.stats(),
+                paused_job_count: self.replica.engine.paused_job_count(),
+                ..ControllerMetrics::from_image(&self.published_image, |id| {
+                    self.time_since_heartbeat(now, id)
+                })
+            }),
+            ..KafkaMetrics::new(node, &self.published_image, quorum.raft().kraft_version())
+        }
+    }
+
+    /// The time since the last heartbeat of a broker, at most the session timeout. Only the active
+    /// controller receives heartbeats.
+    fn time_since_heartbeat(&self, now: Now, broker: NodeId) -> Option<Duration> {
+        let sessions = &self.replica.engine.soft_state()?.sessions;
+        let timeout = self.config().broker_session_timeout;
+        let last = sessions.get(broker).and_then(|state| state.last_heartbeat);
+        Some(last.map_or(timeout, |last| now.mono.since(last).min(timeout)))
+    }
+}

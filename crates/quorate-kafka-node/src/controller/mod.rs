@@ -1,0 +1,380 @@
+//! A controller: a [`Replica`] of Kafka's controller logic, and its listeners.
+
+mod api_versions;
+mod authentication;
+mod authorization;
+mod caller;
+mod kraft_version;
+mod metrics;
+mod registration;
+mod requests;
+mod scram_users;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_controller::{
+    Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController, Principal,
+    command_api_error,
+};
+use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause};
+use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
+use quorate_node::accepted_connections::AcceptedConnections;
+use quorate_node::connection_pool::ConnIdAllocator;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::metrics::EventLoopMetrics;
+use quorate_node::quorum::{Quorum, QuorumConfig};
+use quorate_node::replica::{Replica, ReplicaEvent};
+use quorate_node::responder::Responder;
+use quorate_protocol::messages::{ApiKey, Response};
+use quorate_raft::{PersistentState, RecoveryError};
+use quorate_sasl::Nonces;
+use quorate_types::{MonoTime, Offset, Rng};
+
+use self::authentication::Authenticator;
+pub use self::authentication::{ListenerConfig, SecurityConfig};
+use self::kraft_version::KRaftVersionUpgrades;
+pub use self::registration::ControllerRegistrationConfig;
+use self::registration::ControllerRegistrationManager;
+use crate::codec::KafkaCodec;
+use crate::delta_events::delta_events;
+use crate::events::{KafkaEvent, PublishedMetadata};
+use crate::metrics::{ControllerCounts, KafkaMetrics};
+
+/// The time limit of the leader transfer when a controller stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// The configuration of a controller node.
+pub struct ControllerNodeConfig {
+    /// Raft and its peers.
+    pub quorum: QuorumConfig,
+    /// The controller logic with its configuration, placer and policies.
+    pub controller: KafkaController,
+    /// The engine's limits.
+    pub engine: EngineConfig,
+    /// The registration with the active controller.
+    pub registration: ControllerRegistrationConfig,
+    /// The listeners and their authentication.
+    pub security: SecurityConfig,
+}
+
+/// A command that waits for the engine's response.
+struct PendingCommand {
+    to: Responder,
+    /// The request without its header, from which an error response is built.
+    request_body: Bytes,
+}
+
+/// A controller node. It does no I/O itself.
+pub struct ControllerNode {
+    replica: Replica<KafkaCodec>,
+    connections: AcceptedConnections,
+    authenticator: Authenticator,
+    registration: ControllerRegistrationManager,
+    /// Requests that wait for a response of the quorum.
+    quorum_requests: BTreeMap<u64, Responder>,
+    pending_commands: BTreeMap<CommandId, PendingCommand>,
+    /// Commands that wait for a lookup of the host names in them.
+    resolving_commands: BTreeMap<CommandId, Command>,
+    kraft_version_upgrades: KRaftVersionUpgrades,
+    /// The last id of a request to the quorum or the engine.
+    last_request_id: u64,
+    published_image: MetadataImage,
+    /// The end of the published image that last changed a feature.
+    last_feature_change: Option<Offset>,
+    counts: ControllerCounts,
+    is_stopping: bool,
+    events: VecDeque<KafkaEvent>,
+    outputs: VecDeque<Output>,
+}
+
+impl ControllerNode {
+    /// Creates a controller from its recovered state.
+    ///
+    /// # Errors
+    /// If the recovered state does not allow this node to take part safely.
+    pub fn new(
+        config: ControllerNodeConfig,
+        recovered: PersistentState,
+        mut rng: Rng,
+        now: Now,
+    ) -> Result<ControllerNode, RecoveryError> {
+        let mut nonces = Nonces::new(config.security.nonce_key);
+        let credentials = config.security.outbound_credentials;
+        let (quorum, controller, engine) = (config.quorum, config.controller, config.engine);
+        let conn_ids = ConnIdAllocator::default();
+        let mut registration =
+            ControllerRegistrationManager::new(config.registration, &quorum, conn_ids.clone());
+        let mut replica =
+            Replica::new(quorum, controller, engine, recovered, conn_ids, &mut rng, now)?;
+        if let Some(credentials) = credentials {
+            replica.quorum.set_credentials(credentials.clone(), nonces.fork());
+            registration.pool.set_credentials(credentials, nonces.fork());
+        }
+        Ok(ControllerNode {
+            replica,
+            connections: AcceptedConnections::default(),
+            authenticator: Authenticator::new(config.security.listeners, nonces),
+            registration,
+            quorum_requests: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
+            resolving_commands: BTreeMap::new(),
+            kraft_version_upgrades: KRaftVersionUpgrades::default(),
+            last_request_id: 0,
+            published_image: MetadataImage::default(),
+            last_feature_change: None,
+            counts: ControllerCounts::default(),
+            is_stopping: false,
+            events: VecDeque::new(),
+            outputs: VecDeque::new(),
+        })
+    }
+
+    /// The quorum, for inspection.
+    pub fn quorum(&self) -> &Quorum {
+        &self.replica.quorum
+    }
+
+    /// The stable metadata of the engine, and its end.
+    pub fn stable_metadata(&self) -> (&MetadataImage, Offset) {
+        (self.replica.engine.state(), self.replica.engine.stable_end())
+    }
+
+    /// The end of what the engine has applied. On the active controller this includes uncommitted records.
+    pub fn applied_end(&self) -> Offset {
+        self.replica.engine.last_applied().0
+    }
+
+    /// The principal of an accepted connection.
+    pub fn principal(&self, conn: ConnId) -> Option<&Principal> {
+        Some(&self.authenticator.identity(conn)?.principal)
+    }
+
+    /// Whether this is the active controller.
+    pub fn is_active(&self) -> bool {
+        self.replica.is_active()
+    }
+
+    fn config(&self) -> &ControllerConfig {
+        self.replica.engine.controller().config()
+    }
+
+    fn next_request_id(&mut self) -> u64 {
+        self.last_request_id += 1;
+        self.last_request_id
+    }
+
+    fn push_event(&mut self, event: impl Into<KafkaEvent>) {
+        self.events.push_back(event.into());
+    }
+
+    /// Handles the events of the replica.
+    fn process_replica_events(&mut self, now: Now) {
+        while let Some(event) = self.replica.poll() {
+            match event {
+                ReplicaEvent::PeerResponse { token, response } => {
+                    if let Some(to) = self.quorum_requests.remove(&token) {
+                        to.send_response(&response, &mut self.connections);
+                    }
+                }
+                ReplicaEvent::CommandResponse { id, result } => {
+                    self.respond_to_command(now, id, result)
+                }
+                ReplicaEvent::Published { state, end } => self.publish_image(now, state, end),
+                ReplicaEvent::HighWatermark(offset) => self.complete_kraft_version_upgrades(offset),
+                ReplicaEvent::Leader { epoch, leader } => {
+                    self.fail_kraft_version_upgrades();
+                    self.registration.on_leader_changed(now.mono);
+                    self.counts.new_active_controllers += u64::from(leader.is_some());
+                    self.push_event(NodeEvent::QuorumLeader { epoch, leader });
+                }
+                ReplicaEvent::Active { epoch } => self.push_event(NodeEvent::Active { epoch }),
+                ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
+                // Reads use the published metadata, as in Kafka.
+                ReplicaEvent::ReadConfirmed { .. } => {}
+                ReplicaEvent::SnapshotWritten(id) => {
+                    self.push_event(NodeEvent::SnapshotWritten { id })
+                }
+                ReplicaEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
+                ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
+                ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),
+                ReplicaEvent::Stopped => self.outputs.push_back(Output::Stopped { fault: None }),
+            }
+        }
+    }
+
+    fn stop_with_fault(&mut self, reason: String) {
+        self.is_stopping = true;
+        self.outputs.push_back(Output::Stopped { fault: Some(reason) });
+    }
+
+    /// Reports a request that failed because of a bug in quorate, a placer or a policy.
+    fn report_failed_request(&mut self, api: ApiKey, cause: &dyn fmt::Display) {
+        let text = format!("a {api} request failed with UNKNOWN_SERVER_ERROR: {cause}");
+        self.push_event(NodeEvent::Fault(text));
+    }
+
+    fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
+        self.counts.metadata_errors += 1;
+        match error {
+            // Continuing would serve wrong metadata.
+            EngineError::Committed { .. } => self.stop_with_fault(error.to_string()),
+            EngineError::Command { id, cause, .. } => {
+                let pending = self.pending_commands.get(id);
+                // Only the registration of this controller has no pending request.
+                let api = pending.map_or(ApiKey::ControllerRegistration, |pending| pending.to.api());
+                self.report_failed_request(api, cause);
+            }
+            // The next attempt would fail for the same reason, after another election.
+            EngineError::Bootstrap { cause, .. } if !matches!(cause, ErrorCause::Panicked(_)) => self
+                .stop_with_fault(format!(
+                    "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
+                     that file, or empty the directory and format it again"
+                )),
+            other => self.push_event(NodeEvent::Fault(other.to_string())),
+        }
+    }
+
+    /// Publishes the stable metadata.
+    fn publish_image(&mut self, now: Now, image: MetadataImage, end: Offset) {
+        let delta = Delta::new(std::mem::take(&mut self.published_image), image);
+        if delta.has_changed(ImageSection::Features) {
+            self.last_feature_change = Some(end);
+        }
+        let changes = delta_events(&delta);
+        self.counts.unclean_elections += changes.unclean_elections;
+        self.counts.elections_from_elr += changes.elections_from_elr;
+        self.events.extend(changes.events);
+        self.published_image = delta.after().clone();
+        self.registration.on_metadata_published(now.mono, &self.published_image);
+        let published = PublishedMetadata { image: self.published_image.clone(), end };
+        self.push_event(KafkaEvent::Published(Box::new(published)));
+    }
+
+    fn respond_to_command(
+        &mut self,
+        now: Now,
+        id: CommandId,
+        result: Result<ControllerResponse, CommandError>,
+    ) {
+        if self.registration.is_registration_command(id) {
+            let response = result.ok().and_then(|response| response.try_into().ok());
+            return self.registration.on_response(now.mono, response);
+        }
+        let Some(PendingCommand { to, request_body: body }) = self.pending_commands.remove(&id)
+        else {
+            return;
+        };
+        match result {
+            Ok(reply) => {
+                let response = self.continue_kraft_version_upgrade(now, id, &to, reply.into());
+                if let Some(response) = response {
+                    to.send_response(&response, &mut self.connections);
+                }
+            }
+            Err(error) => {
+                self.cancel_kraft_version_upgrade(id);
+                self.respond_with_error(&to, &body, error);
+            }
+        }
+    }
+
+    /// Responds to a command that the engine has rejected.
+    fn respond_with_error(&mut self, to: &Responder, body: &Bytes, error: CommandError) {
+        let operation =
+            to.decode_request(body).and_then(|request| ControllerRequest::try_from(request).ok());
+        let Some(operation) = operation else {
+            return self.connections.close_connection(to.conn());
+        };
+        let response = Response::from(
+            operation
+                .error_response(&command_api_error(error, self.replica.quorum.raft().leader())),
+        );
+        match error {
+            CommandError::NotActive | CommandError::OutcomeUnknown => {
+                to.send_not_controller(&response, &mut self.connections);
+            }
+            _ => to.send_response(&response, &mut self.connections),
+        }
+    }
+
+    fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
+        self.connections.remove_connection(conn);
+        self.authenticator.on_closed(conn);
+        let pending: Vec<u64> = self
+            .quorum_requests
+            .iter()
+            .filter(|(_, to)| to.conn() == conn)
+            .map(|(token, _)| *token)
+            .collect();
+        for token in pending {
+            self.quorum_requests.remove(&token);
+            self.replica.quorum.cancel_request(now, token);
+        }
+    }
+}
+
+impl Node for ControllerNode {
+    type Event = KafkaEvent;
+    type Metrics = KafkaMetrics;
+
+    fn handle(&mut self, now: Now, input: Input) {
+        self.connections.set_time(now.mono);
+        match input {
+            Input::Accepted { conn, peer } => {
+                self.authenticator.on_accepted(conn, &peer);
+                self.connections.add_connection(conn, peer);
+            }
+            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+                self.handle_request_frame(now, conn, &frame);
+            }
+            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+                self.on_connection_closed(now, conn)
+            }
+            Input::Resolved { lookup, hosts } => self.on_hosts_resolved(CommandId(lookup), hosts),
+            Input::Shutdown => {
+                self.is_stopping = true;
+                self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT);
+            }
+            input if self.registration.pool.accepts_input(&input) => {
+                self.registration.pool.handle(now.mono, input);
+            }
+            input => self.replica.quorum.handle(now, input),
+        }
+    }
+
+    fn drive(&mut self, now: Now) {
+        self.connections.set_time(now.mono);
+        self.replica.begin_round(now);
+        self.respond_to_failed_logins(now.mono);
+        while self.replica.continue_round(now) {
+            self.process_replica_events(now);
+        }
+        self.send_due_registration(now);
+        self.connections.drain_outputs(&mut self.outputs);
+        self.replica.quorum.drain_outputs(&mut self.outputs);
+        self.registration.pool.drain_outputs(&mut self.outputs);
+    }
+
+    fn poll_event(&mut self) -> Option<KafkaEvent> {
+        self.events.pop_front()
+    }
+
+    fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<MonoTime> {
+        [self.replica.deadline(), self.registration.deadline(), self.authenticator.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
+        Some(self.metrics_at(now, event_loop))
+    }
+}

@@ -1,0 +1,154 @@
+//! Events of controllers and brokers for operators: fencing, topics, leaders, logins.
+//!
+//! They are reported after the fact and need no reaction. Tools print them, and tests wait for them.
+
+use std::fmt;
+
+use quorate_metadata::MetadataImage;
+use quorate_node::events::NodeEvent;
+use quorate_protocol::messages::ApiKey;
+use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
+
+/// An event of a controller or broker, or of the metadata that it has applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KafkaEvent {
+    /// An event that all nodes have.
+    Node(NodeEvent),
+    /// A broker registered.
+    BrokerRegistered {
+        /// The broker.
+        broker: NodeId,
+        /// Its new epoch.
+        epoch: BrokerEpoch,
+    },
+    /// A broker was unfenced: it may lead partitions.
+    BrokerUnfenced {
+        /// The broker.
+        broker: NodeId,
+    },
+    /// A broker was fenced: it leads no partitions.
+    BrokerFenced {
+        /// The broker.
+        broker: NodeId,
+        /// Whether it is in a controlled shutdown.
+        shutting_down: bool,
+    },
+    /// A broker's registration was removed.
+    BrokerRemoved {
+        /// The broker.
+        broker: NodeId,
+    },
+    /// A topic was created.
+    TopicCreated {
+        /// Its name.
+        topic: String,
+        /// Its id.
+        id: TopicId,
+        /// The number of its partitions.
+        partitions: usize,
+    },
+    /// A topic was deleted.
+    TopicDeleted {
+        /// Its name.
+        topic: String,
+    },
+    /// A partition has another leader.
+    LeaderChanged {
+        /// The topic.
+        topic: String,
+        /// The partition.
+        partition: i32,
+        /// The leader before.
+        from: Option<NodeId>,
+        /// The leader now.
+        to: Option<NodeId>,
+        /// The epoch of the new leader.
+        epoch: LeaderEpoch,
+    },
+    /// Too many leaders have changed to report each.
+    LeadersChanged {
+        /// The number of partitions.
+        partitions: usize,
+    },
+    /// A client was denied a request.
+    Denied {
+        /// The principal.
+        principal: String,
+        /// The client's address.
+        host: String,
+        /// The API.
+        api: ApiKey,
+        /// The reason.
+        reason: String,
+    },
+    /// A client failed to authenticate.
+    LoginFailed {
+        /// The listener.
+        listener: String,
+        /// The client's address.
+        from: String,
+        /// The reason.
+        reason: String,
+    },
+    /// New metadata was published. The events of its changes came before.
+    Published(Box<PublishedMetadata>),
+}
+
+/// Published metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishedMetadata {
+    /// The metadata.
+    pub image: MetadataImage,
+    /// The offset after the last record in it.
+    pub end: Offset,
+}
+
+impl From<NodeEvent> for KafkaEvent {
+    fn from(event: NodeEvent) -> KafkaEvent {
+        KafkaEvent::Node(event)
+    }
+}
+
+fn format_node(id: Option<NodeId>) -> String {
+    id.map_or_else(|| "none".into(), |id| id.to_string())
+}
+
+impl fmt::Display for KafkaEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KafkaEvent::Node(event) => event.fmt(f),
+            KafkaEvent::BrokerRegistered { broker, epoch } => {
+                write!(f, "broker {broker} registered, broker epoch {epoch}")
+            }
+            KafkaEvent::BrokerUnfenced { broker } => write!(f, "broker {broker} unfenced"),
+            KafkaEvent::BrokerFenced { broker, shutting_down: true } => {
+                write!(f, "broker {broker} fenced after its controlled shutdown")
+            }
+            KafkaEvent::BrokerFenced { broker, shutting_down: false } => {
+                write!(f, "broker {broker} fenced")
+            }
+            KafkaEvent::BrokerRemoved { broker } => write!(f, "broker {broker} unregistered"),
+            KafkaEvent::TopicCreated { topic, partitions, .. } => {
+                write!(f, "topic {topic} created, {partitions} partitions")
+            }
+            KafkaEvent::TopicDeleted { topic } => write!(f, "topic {topic} deleted"),
+            KafkaEvent::LeaderChanged { topic, partition, from, to, epoch } => write!(
+                f,
+                "{topic}-{partition} led by {} (was {}), leader epoch {epoch}",
+                format_node(*to),
+                format_node(*from)
+            ),
+            KafkaEvent::LeadersChanged { partitions } => {
+                write!(f, "{partitions} partitions have other leaders")
+            }
+            KafkaEvent::Denied { principal, host, api, reason } => {
+                write!(f, "{principal} at {host} may not call {api:?}: {reason}")
+            }
+            KafkaEvent::LoginFailed { listener, from, reason } => {
+                write!(f, "login from {from} on {listener} failed: {reason}")
+            }
+            KafkaEvent::Published(new) => write!(f, "metadata published up to {}", new.end),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Kafka's controllers and brokers as whole nodes without I/O.
+//!
+//! Each is one plain struct that implements [`Node`](quorate_node::io::Node). `quorate_node` has everything
+//! that they share with nodes of other state machines, such as the quorum, the disk jobs and the connections.
+//!
+//! - [`controller::ControllerNode`] combines a replica of Kafka's controller logic with the listeners of a
+//!   controller.
+//! - [`observer::ObserverNode`] follows the metadata log without a vote, and builds images.
+//! - [`broker::BrokerNode`] combines an observer, the metadata cache, and the listener for clients. It forwards
+//!   changes of the metadata to the active controller.
+//! - [`codec::KafkaCodec`] stores the metadata records in Kafka's format.
+//! - [`events`] and [`metrics`] are those of these nodes, with Kafka's names.
+//! - [`startup`] reads what a log directory contains for the start of a node, beyond the log.
+//!
+//! Guarantees of both kinds of node:
+//! - **Durable, visible, acknowledged.** An image is published before the responses that report its
+//!   changes.
+//! - **One response per request, in the order of the requests** of a connection, or the connection is
+//!   closed.
+//! - **An invalid request closes its connection** and never stops the node.
+//! - **A failed write is final.** The node stops acknowledging and reports the reason.
+//!
+//! # Example
+//!
+//! Drives a quorum of one with an in-memory disk until it is active:
+//!
+//! ```
+//! use std::{collections::VecDeque, path::Path, sync::Arc};
+//! use quorate_controller::{ControllerConfig, KafkaController};
+//! use quorate_engine::EngineConfig;
+//! use quorate_raft::Config;
+//! use quorate_node::disk::DiskWorker;
+//! use quorate_node::io::{Input, Node, Now, Output};
+//! use quorate_node::quorum::QuorumConfig;
+//! use quorate_node::snapshots::SnapshotConfig;
+//! use quorate_node::startup::initial_raft_state;
+//! use quorate_kafka_node::controller::{
+//!     SecurityConfig, ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig,
+//! };
+//! use quorate_storage::{LogConfig, MetadataLog, vfs::MemVfs};
+//! use quorate_types::{
+//!     DirectoryId, IncarnationId, MonoTime, NodeId, ReplicaKey, Rng, Uuid, VoterSet, WallTime,
+//! };
+//!
+//! let disk = Arc::new(MemVfs::new());
+//! let (log, recovered) = MetadataLog::open(disk, Path::new("/log"), LogConfig::default())?;
+//! let voters = Some(VoterSet::of_ids([1]));
+//! let boot = initial_raft_state(&recovered, voters, true)?;
+//! let mut worker = DiskWorker::new(log);
+//!
+//! let me = ReplicaKey::new(NodeId(1), Some(DirectoryId(Uuid([1; 16]))));
+//! let config = ControllerNodeConfig {
+//!     quorum: QuorumConfig {
+//!         raft: Config::new(me),
+//!         cluster_id: "example".into(),
+//!         listener: "CONTROLLER".into(),
+//!         bootstrap_servers: Vec::new(),
+//!         batch_cache_bytes: 1 << 20,
+//!         snapshots: SnapshotConfig::default(),
+//!     },
+//!     controller: KafkaController::new(ControllerConfig::new(NodeId(1), "example")),
+//!     engine: EngineConfig::default(),
+//!     registration: ControllerRegistrationConfig {
+//!         incarnation: IncarnationId(Uuid([2; 16])),
+//!         listeners: Vec::new(),
+//!     },
+//!     security: SecurityConfig::default(),
+//! };
+//! let mut now = Now { mono: MonoTime::ZERO, wall: WallTime(1_700_000_000_000) };
+//! let mut node = ControllerNode::new(config, boot, Rng::new(7), now)?;
+//!
+//! let mut inputs = VecDeque::new();
+//! while !node.is_active() {
+//!     // One round: all inputs, one `drive`, all events and outputs.
+//!     while let Some(input) = inputs.pop_front() {
+//!         node.handle(now, input);
+//!     }
+//!     node.drive(now);
+//!     while let Some(event) = node.poll_event() {
+//!         println!("{event}"); // active controller in epoch 1, …
+//!     }
+//!     let mut jobs = Vec::new();
+//!     while let Some(output) = node.poll() {
+//!         // A quorum of one needs no connections and frames.
+//!         if let Output::Disk(job) = output {
+//!             jobs.push(job);
+//!         }
+//!     }
+//!     inputs.extend(worker.execute_jobs(jobs).into_iter().map(Input::Disk));
+//!     // No input: advance the time.
+//!     if inputs.is_empty() {
+//!         now.mono = node.deadline().unwrap_or(now.mono).max(now.mono);
+//!     }
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+#![warn(missing_docs)]
+#![forbid(unsafe_code)]
+
+pub mod broker;
+pub mod codec;
+pub mod controller;
+pub mod delta_events;
+pub mod events;
+pub mod metrics;
+pub mod observer;
+pub mod startup;

@@ -1,0 +1,146 @@
+//! The table of Kafka's metrics beyond those of all nodes: Kafka's name, the name in Prometheus, and the value.
+
+use quorate_engine::Priority;
+use quorate_node::metrics::{
+    MetricDefinition, MetricKind, MetricValue, NODE_METRICS, PrometheusText, count_to_f64,
+    duration_to_ms, node_id_to_f64, offset_to_f64, write_metrics,
+};
+
+use super::{ControllerMetrics, KafkaMetrics};
+
+use MetricKind::{Counter, Gauge, Summary};
+use MetricValue::{Number, OptionalNumber, Samples};
+
+/// The metrics of controllers, one per line.
+#[rustfmt::skip]
+pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=ActiveControllerCount", "kafka_controller_kafkacontroller_activecontrollercount", Gauge, "1 on the active controller, 0 on the others.", Number(|c| f64::from(c.is_active))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=ActiveBrokerCount", "kafka_controller_kafkacontroller_activebrokercount", Gauge, "Registered brokers that are not fenced.", Number(|c| count_to_f64(c.brokers.len() - c.fenced_broker_count.min(c.brokers.len())))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=FencedBrokerCount", "kafka_controller_kafkacontroller_fencedbrokercount", Gauge, "Registered brokers that are fenced.", Number(|c| count_to_f64(c.fenced_broker_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=ControlledShutdownBrokerCount", "kafka_controller_kafkacontroller_controlledshutdownbrokercount", Gauge, "Registered brokers in controlled shutdown.", Number(|c| count_to_f64(c.shutting_down_broker_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=BrokerRegistrationState,broker=ID", "kafka_controller_kafkacontroller_brokerregistrationstate", Gauge, "The state of a broker's registration: 10 fenced, 20 in controlled shutdown, 30 active.", Samples(write_registration_states)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=TimeSinceLastHeartbeatReceivedMs,broker=ID", "kafka_controller_kafkacontroller_timesincelastheartbeatreceivedms", Gauge, "Milliseconds since the last heartbeat of a broker, at most the session timeout; only on the active controller.", Samples(write_heartbeat_ages)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=GlobalTopicCount", "kafka_controller_kafkacontroller_globaltopiccount", Gauge, "Topics.", Number(|c| count_to_f64(c.topic_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=GlobalPartitionCount", "kafka_controller_kafkacontroller_globalpartitioncount", Gauge, "Partitions.", Number(|c| count_to_f64(c.partition_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=OfflinePartitionsCount", "kafka_controller_kafkacontroller_offlinepartitionscount", Gauge, "Partitions without a leader.", Number(|c| count_to_f64(c.leaderless_partition_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=PreferredReplicaImbalanceCount", "kafka_controller_kafkacontroller_preferredreplicaimbalancecount", Gauge, "Partitions that are not led by their preferred replica.", Number(|c| count_to_f64(c.preferred_replica_imbalance_count))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=LastAppliedRecordOffset", "kafka_controller_kafkacontroller_lastappliedrecordoffset", Gauge, "Offset of the last applied record, which may be uncommitted on the active controller; -1 for none.", Number(|c| offset_to_f64(c.last_applied.map(|(last, _)| last)))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=LastAppliedRecordTimestamp", "kafka_controller_kafkacontroller_lastappliedrecordtimestamp", Gauge, "Append time of the last applied record, in milliseconds since 1970; -1 for none.", Number(|c| last_applied_timestamp(c) as f64)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=MetadataErrorCount", "kafka_controller_kafkacontroller_metadataerrorcount", Gauge, "Commands, tasks and records that failed because of a bug, since the start.", Number(|c| c.counts.metadata_errors as f64)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=NewActiveControllersCount", "kafka_controller_kafkacontroller_newactivecontrollerscount", Gauge, "New leaders of the quorum, including this controller, since the start.", Number(|c| c.counts.new_active_controllers as f64)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=TimedOutBrokerHeartbeatCount", "kafka_controller_kafkacontroller_timedoutbrokerheartbeatcount", Gauge, "Heartbeats that expired in the queue, since the start.", Number(|c| c.engine.expired(Priority::Heartbeat) as f64)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=EventQueueOperationsStartedCount", "kafka_controller_kafkacontroller_eventqueueoperationsstartedcount", Gauge, "Commands and tasks that left the queue to be processed, since the start.", Number(|c| c.engine.operations_started as f64)),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=EventQueueOperationsTimedOutCount", "kafka_controller_kafkacontroller_eventqueueoperationstimedoutcount", Gauge, "Commands that expired in the queue, since the start.", Number(|c| c.engine.total_expired() as f64)),
+    MetricDefinition::new("kafka.controller:type=ControllerEventManager,name=EventQueueTimeMs", "kafka_controller_controllereventmanager_eventqueuetimems", Summary, "Time that commands spent in the queue, in milliseconds.", Samples(write_queue_times)),
+    MetricDefinition::new("kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec", "kafka_controller_controllerstats_uncleanleaderelections_total", Counter, "Unclean leader elections, since the start.", Number(|c| c.counts.unclean_elections as f64)),
+    MetricDefinition::new("kafka.controller:type=ControllerStats,name=ElectionFromEligibleLeaderReplicasPerSec", "kafka_controller_controllerstats_electionfromeligibleleaderreplicas_total", Counter, "Leaders elected from the eligible leader replicas, since the start.", Number(|c| c.counts.elections_from_elr as f64)),
+    MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "Long operations, such as fencing a broker, that are paused between two steps.", Number(|c| count_to_f64(c.paused_job_count))),
+];
+
+/// The metrics of the metadata, and those of controllers that depend on the quorum or the event loop.
+#[rustfmt::skip]
+pub const KAFKA_METRICS: &[MetricDefinition<KafkaMetrics>] = &[
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=LastAppliedRecordLagMs", "kafka_controller_kafkacontroller_lastappliedrecordlagms", Gauge, "Milliseconds since the last applied record was appended.", OptionalNumber(|m| m.controller.as_ref().map(|c| (m.node.timestamp.0 - last_applied_timestamp(c)) as f64))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=LastCommittedRecordOffset", "kafka_controller_kafkacontroller_lastcommittedrecordoffset", Gauge, "Offset of the last record that is known to be committed; -1 for none.", OptionalNumber(|m| m.controller.as_ref().map(|_| offset_to_f64(m.node.quorum.high_watermark.map(|end| end - 1))))),
+    MetricDefinition::new("kafka.controller:type=KafkaController,name=IgnoredStaticVoters", "kafka_controller_kafkacontroller_ignoredstaticvoters", Gauge, "1 if controller.quorum.voters is set and the voters are in the log, 0 otherwise.", OptionalNumber(|m| m.controller.as_ref().map(|_| f64::from(m.node.quorum.ignores_static_voters)))),
+    MetricDefinition::new("kafka.controller:type=ControllerEventManager,name=AvgIdleRatio", "kafka_controller_controllereventmanager_avgidleratio", Gauge, "Idle share of the controller's thread, from 0 to 1.", OptionalNumber(|m| m.controller.as_ref().and(m.node.event_loop.idle_ratio))),
+    MetricDefinition::new("kafka.server:type=MetadataLoader,name=CurrentMetadataVersion", "kafka_server_metadataloader_currentmetadataversion", Gauge, "The level of metadata.version.", Number(|m| f64::from(m.metadata_version))),
+    MetricDefinition::new("kafka.server:type=MetadataLoader,name=CurrentControllerId", "kafka_server_metadataloader_currentcontrollerid", Gauge, "The id of the active controller; -1 if it is not known.", Number(|m| node_id_to_f64(m.node.quorum.leader))),
+    MetricDefinition::new("kafka.server:type=MetadataLoader,name=FinalizedLevel,featureName=NAME", "kafka_server_metadataloader_finalizedlevel", Gauge, "The finalized level of a feature.", Samples(write_feature_levels)),
+];
+
+/// Writes all metrics that have a value in Prometheus' text format.
+pub fn prometheus_text(metrics: &KafkaMetrics) -> String {
+    let mut text = PrometheusText::default();
+    if let Some(controller) = &metrics.controller {
+        write_metrics(&mut text, CONTROLLER_METRICS, controller);
+    }
+    write_metrics(&mut text, KAFKA_METRICS, metrics);
+    write_metrics(&mut text, NODE_METRICS, &metrics.node);
+    text.into()
+}
+
+fn last_applied_timestamp(controller: &ControllerMetrics) -> i64 {
+    controller.last_applied.map_or(-1, |(_, at)| at.0)
+}
+
+fn write_registration_states(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    for broker in &metrics.brokers {
+        text.write_sample("", &[("broker", &broker.id)], f64::from(broker.state as u8));
+    }
+}
+
+fn write_heartbeat_ages(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    for broker in &metrics.brokers {
+        if let Some(since) = broker.since_heartbeat {
+            text.write_sample("", &[("broker", &broker.id)], since.as_millis() as f64);
+        }
+    }
+}
+
+fn write_queue_times(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    let total_ms = duration_to_ms(metrics.engine.queue_time);
+    text.write_sample("_sum", &[], total_ms);
+    text.write_sample("_count", &[], metrics.engine.queue_time_count as f64);
+}
+
+fn write_feature_levels(metrics: &KafkaMetrics, text: &mut PrometheusText) {
+    for (name, level) in &metrics.features {
+        text.write_sample("", &[("featureName", &to_camel_case(name))], f64::from(*level));
+    }
+}
+
+/// A feature name in Kafka's style for metrics: `metadata.version` is `metadataVersion`.
+fn to_camel_case(name: &str) -> String {
+    let mut words = name.split('.');
+    let mut joined = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut letters = word.chars();
+        joined.extend(letters.next().into_iter().flat_map(char::to_uppercase));
+        joined.extend(letters.flat_map(char::to_lowercase));
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn feature_names_are_those_of_kafka() {
+        assert_eq!(to_camel_case("metadata.version"), "metadataVersion");
+        assert_eq!(
+            to_camel_case("eligible.leader.replicas.version"),
+            "eligibleLeaderReplicasVersion"
+        );
+        assert_eq!(to_camel_case("kraft"), "kraft");
+    }
+
+    #[test]
+    fn prometheus_names_follow_from_kafkas_names() {
+        fn names<M>(metrics: &[MetricDefinition<M>]) -> Vec<(&'static str, &'static str)> {
+            metrics.iter().map(|it| (it.mbean, it.name)).collect()
+        }
+        let all = [names(CONTROLLER_METRICS), names(NODE_METRICS), names(KAFKA_METRICS)].concat();
+        let (own, kafka): (Vec<_>, Vec<_>) = all.into_iter().partition(|(kafka, _)| *kafka == "–");
+        assert!(own.iter().all(|(_, name)| name.starts_with("quorate_")));
+        for (kafka, metric) in kafka {
+            let (bean, attribute) = kafka.split_once(", ").unwrap_or((kafka, ""));
+            let words =
+                bean.split([':', ',']).map(|word| word.split_once('=').unwrap_or(("", word)));
+            let kept = words.filter(|(key, _)| ["", "type", "name"].contains(key));
+            let mut words: Vec<String> = kept.map(|(_, word)| word.replace(['.'], "_")).collect();
+            words.retain(|word| !word.is_empty());
+            if let Some(kind) = words.get_mut(1) {
+                *kind = kind.replace('-', "");
+            }
+            words.extend((!attribute.is_empty()).then(|| attribute.replace('-', "_")));
+            let name = words.join("_").to_lowercase();
+            let name = match name.strip_suffix("persec") {
+                Some(name) => format!("{name}_total"),
+                None => name,
+            };
+            assert_eq!(metric, name, "{kafka}");
+        }
+    }
+}

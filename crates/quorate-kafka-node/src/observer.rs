@@ -1,0 +1,224 @@
+//! Follows the metadata log without a vote, and builds images from it.
+//!
+//! An [`ObserverNode`] fetches from the controllers, but accepts no connections and does not register. A
+//! [`BrokerNode`](crate::broker::BrokerNode) consists of one and the parts of a broker.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_metadata::{Delta, Loader, MetadataImage, SnapshotLoader};
+use quorate_node::batch_cache::EncodedBatch;
+use quorate_node::connection_pool::ConnIdAllocator;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Input, Node, Now, Output};
+use quorate_node::metrics::EventLoopMetrics;
+use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
+use quorate_node::replica::{Codec, decode_batches};
+use quorate_raft::{PersistentState, RecoveryError};
+use quorate_sasl::{Credentials, Nonces};
+use quorate_types::{MonoTime, OffsetAndEpoch, Rng};
+
+use crate::codec::KafkaCodec;
+use crate::delta_events::delta_events;
+use crate::events::{KafkaEvent, PublishedMetadata};
+use crate::metrics::KafkaMetrics;
+
+/// Bytes of committed batches that are loaded at a time.
+const LOAD_BYTES: usize = 4 * 1024 * 1024;
+
+/// The time limit for stopping Raft.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// An observer of the quorum. It does no I/O itself.
+pub struct ObserverNode {
+    quorum: Quorum,
+    loader: Loader,
+    /// The snapshot that is being loaded.
+    snapshot_loader: Option<SnapshotLoader>,
+    /// The newest image.
+    pub(crate) published_image: MetadataImage,
+    events: VecDeque<KafkaEvent>,
+    outputs: VecDeque<Output>,
+}
+
+impl ObserverNode {
+    /// Creates an observer from its recovered state.
+    ///
+    /// # Errors
+    /// If the recovered state does not fit the configuration.
+    pub fn new(
+        config: QuorumConfig,
+        recovered: PersistentState,
+        rng: Rng,
+        now: Now,
+    ) -> Result<ObserverNode, RecoveryError> {
+        let conn_ids = ConnIdAllocator::default();
+        ObserverNode::with_conn_ids(config, recovered, rng, now, conn_ids)
+    }
+
+    /// The same as a part of a node with other outbound connections.
+    pub(crate) fn with_conn_ids(
+        config: QuorumConfig,
+        recovered: PersistentState,
+        rng: Rng,
+        now: Now,
+        conn_ids: ConnIdAllocator,
+    ) -> Result<ObserverNode, RecoveryError> {
+        Ok(ObserverNode {
+            quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,
+            loader: Loader::new(),
+            snapshot_loader: None,
+            published_image: MetadataImage::default(),
+            events: VecDeque::new(),
+            outputs: VecDeque::new(),
+        })
+    }
+
+    /// Sets the credentials for controllers that require authentication.
+    pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
+        self.quorum.set_credentials(credentials, nonces);
+    }
+
+    /// The quorum, for inspection.
+    pub fn quorum(&self) -> &Quorum {
+        &self.quorum
+    }
+
+    /// Handles expired timers.
+    pub(crate) fn tick(&mut self, now: Now) {
+        self.quorum.tick(now);
+    }
+
+    /// Processes the events of the quorum, and publishes what was committed.
+    pub(crate) fn process_quorum(&mut self, now: Now) {
+        loop {
+            let mut any = self.process_quorum_events();
+            any |= self.load_committed();
+            any |= self.publish_image(now);
+            if !any {
+                break;
+            }
+        }
+        self.quorum.drain_outputs(&mut self.outputs);
+    }
+
+    fn push_event(&mut self, event: impl Into<KafkaEvent>) {
+        self.events.push_back(event.into());
+    }
+
+    fn stop_node(&mut self, fault: Option<String>) {
+        self.outputs.push_back(Output::Stopped { fault });
+    }
+
+    fn process_quorum_events(&mut self) -> bool {
+        let mut any = false;
+        while let Some(event) = self.quorum.poll() {
+            any = true;
+            match event {
+                // An observer accepts no quorum requests.
+                QuorumEvent::Response { .. } => {}
+                QuorumEvent::HighWatermark(offset) => self.loader.update_high_watermark(offset),
+                QuorumEvent::Leader { epoch, leader, .. } => {
+                    self.push_event(NodeEvent::QuorumLeader { epoch, leader });
+                }
+                // `load_committed` continues reading. An observer does not lead, so it confirms no reads.
+                QuorumEvent::ReadReady | QuorumEvent::ReadConfirmed { .. } => {}
+                QuorumEvent::SnapshotWritten(id) => {
+                    self.push_event(NodeEvent::SnapshotWritten { id })
+                }
+                QuorumEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
+                QuorumEvent::Fatal(reason) => self.stop_node(Some(reason)),
+                QuorumEvent::Stopped => self.stop_node(None),
+            }
+        }
+        any
+    }
+
+    /// Loads the snapshot or the committed batches that are available. Returns whether there were any.
+    fn load_committed(&mut self) -> bool {
+        let mut any = false;
+        loop {
+            let loaded = match self.quorum.read_committed(self.loader.end(), LOAD_BYTES) {
+                CommittedRead::Pending => break,
+                CommittedRead::Batches(batches) if batches.is_empty() => break,
+                CommittedRead::Batches(batches) => self.load_batches(batches),
+                CommittedRead::Snapshot { id, chunk } => self.load_snapshot(id, chunk),
+            };
+            if let Err(error) = loaded {
+                self.stop_node(Some(error));
+                break;
+            }
+            any = true;
+        }
+        any
+    }
+
+    fn load_batches(&mut self, batches: Vec<EncodedBatch>) -> Result<(), String> {
+        let batches = decode_batches::<KafkaCodec>(batches)?;
+        let loaded = self.loader.apply_committed(&batches);
+        loaded.map_err(|error| error.to_string())
+    }
+
+    fn load_snapshot(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), String> {
+        let loaded = SnapshotLoader::load_chunk(&mut self.snapshot_loader, id, chunk);
+        if let Some(snapshot) = loaded.map_err(|error| format!("snapshot {id}: {error}"))? {
+            if let Some(warning) = snapshot.warning() {
+                self.push_event(NodeEvent::Warning(warning));
+            }
+            self.loader.load_snapshot(snapshot);
+        }
+        Ok(())
+    }
+
+    fn publish_image(&mut self, now: Now) -> bool {
+        let Some((image, end)) = self.loader.poll_image() else {
+            return false;
+        };
+        let delta = Delta::new(std::mem::take(&mut self.published_image), image.clone());
+        self.events.extend(delta_events(&delta).events);
+        self.published_image = image.clone();
+        self.push_event(KafkaEvent::Published(Box::new(PublishedMetadata { image, end })));
+        let snapshot = self.loader.snapshot();
+        self.quorum.on_state_published(now, end, snapshot, |image, header, id| {
+            KafkaCodec::snapshot_content(image.clone(), header, id, now.wall)
+        });
+        true
+    }
+}
+
+impl Node for ObserverNode {
+    type Event = KafkaEvent;
+    type Metrics = KafkaMetrics;
+
+    fn handle(&mut self, now: Now, input: Input) {
+        match input {
+            Input::Shutdown => self.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
+            // An observer has no listener, and looks up no host names.
+            input => self.quorum.handle(now, input),
+        }
+    }
+
+    fn drive(&mut self, now: Now) {
+        self.tick(now);
+        self.process_quorum(now);
+    }
+
+    fn poll_event(&mut self) -> Option<KafkaEvent> {
+        self.events.pop_front()
+    }
+
+    fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<MonoTime> {
+        self.quorum.deadline()
+    }
+
+    fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
+        let node = self.quorum.metrics(now, event_loop);
+        let kraft_version = self.quorum.raft().kraft_version();
+        Some(KafkaMetrics::new(node, &self.published_image, kraft_version))
+    }
+}

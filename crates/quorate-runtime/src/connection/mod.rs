@@ -1,0 +1,411 @@
+//! Connections: frames are received for the node and sent for it, and not interpreted.
+//!
+//! Each connection has a task that reads and writes it. It ends when the node closes the
+//! connection, when the peer does, when an accepted connection is idle for too long, and when a
+//! quota is exceeded (`connection_quotas.rs`). Frames that the node has sent before are still
+//! written if the peer reads them.
+//!
+//! Memory is allocated for received bytes, not for the frame length that a peer announces.
+
+mod flow_control;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::Mutex;
+use quorate_node::events::{ConnectionErrorKind, NodeEvent};
+use quorate_node::io::{ConnId, Input};
+use quorate_types::MonoTime;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::flow_control::FlowControl;
+pub(crate) use self::writer::FrameSender;
+use self::writer::{FrameWriter, WriteStream};
+use crate::clock::Clock;
+use crate::connection_quotas::{ConnectionQuotas, ExceededLimit};
+use crate::inbox::{EventLoopMessage, Inbox};
+use crate::limits::Limits;
+
+/// The timeout for writing the last frames to a peer that does not read, when the connection is closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The minimum interval between equal warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The context that all connections of a node share.
+#[derive(Clone)]
+pub(crate) struct ConnectionContext {
+    pub(crate) runtime: Handle,
+    pub(crate) inbox: Inbox,
+    pub(crate) clock: Clock,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) shutdown: ShutdownTokens,
+    /// The quotas of accepted connections.
+    pub(crate) quotas: ConnectionQuotas,
+    /// Permits for unanswered requests of all accepted connections. The first request of each connection
+    /// needs none.
+    pub(crate) shared_request_permits: Arc<Semaphore>,
+    /// The id of the next accepted connection.
+    pub(crate) next_connection_id: Arc<AtomicU64>,
+    /// The time of the last report of each warning.
+    pub(crate) last_warning_times: Arc<Mutex<BTreeMap<String, MonoTime>>>,
+}
+
+/// Notifies the tasks of a node's sockets of its shutdown.
+#[derive(Clone)]
+pub(crate) struct ShutdownTokens {
+    /// All tasks end at once.
+    pub(crate) abort_token: CancellationToken,
+    /// Nothing is accepted or read any more; responses are still written. Also cancelled by `aborted`.
+    pub(crate) stop_token: CancellationToken,
+}
+
+impl ShutdownTokens {
+    pub(crate) fn new() -> ShutdownTokens {
+        let aborted = CancellationToken::new();
+        let stopping = aborted.child_token();
+        ShutdownTokens { abort_token: aborted, stop_token: stopping }
+    }
+}
+
+/// The stream of a new connection.
+pub(crate) enum ConnectionStream {
+    Plain(TcpStream),
+    Encrypted(Box<dyn EncryptedStream>),
+}
+
+/// A stream with TLS.
+pub(crate) trait EncryptedStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> EncryptedStream for T {}
+
+/// Lets a socket send small frames at once.
+pub(crate) fn set_nodelay(socket: &TcpStream) {
+    if let Err(error) = socket.set_nodelay(true) {
+        tracing::debug!(target: "quorate.connections", %error, "cannot set TCP_NODELAY");
+    }
+}
+
+/// The origin of an accepted connection.
+#[derive(Clone)]
+pub(crate) struct ConnectionOrigin {
+    pub(crate) listener: String,
+    pub(crate) address: IpAddr,
+}
+
+impl ConnectionOrigin {
+    /// An event about an error of the connection.
+    pub(crate) fn error_event(
+        &self,
+        kind: ConnectionErrorKind,
+        what: impl Into<String>,
+    ) -> NodeEvent {
+        NodeEvent::Connection {
+            listener: self.listener.clone(),
+            from: self.address.to_string(),
+            kind,
+            what: what.into(),
+        }
+    }
+
+    /// An event about a connection that was closed because of a limit.
+    pub(crate) fn limit_event(&self, reason: ExceededLimit) -> NodeEvent {
+        match reason {
+            ExceededLimit::TooManyConnections => self.error_event(
+                ConnectionErrorKind::TooManyConnections,
+                "closed: there are more connections than max.connections allows, and this one was idle \
+                 for longest",
+            ),
+            ExceededLimit::TooMuchMemory => self.error_event(
+                ConnectionErrorKind::MemoryLimit,
+                "closed: requests and responses of all connections take more memory than \
+                 queued.max.request.bytes allows, and this one has held most for longest",
+            ),
+        }
+    }
+}
+
+impl ConnectionContext {
+    pub(crate) fn new(runtime: Handle, clock: Clock, inbox: Inbox, limits: Limits) -> Self {
+        ConnectionContext {
+            runtime,
+            inbox,
+            clock,
+            shutdown: ShutdownTokens::new(),
+            quotas: ConnectionQuotas::new(clock, &limits),
+            shared_request_permits: Arc::new(Semaphore::new(limits.max_unanswered_requests)),
+            next_connection_id: Arc::default(),
+            last_warning_times: Arc::default(),
+            limits: Arc::new(limits),
+        }
+    }
+
+    /// Starts to read and write a connection. `opened` reports it to the node. Accepted connections have an
+    /// origin and flow control.
+    pub(crate) fn open_connection(
+        &self,
+        id: ConnId,
+        stream: ConnectionStream,
+        opened: Input,
+        accepted: Option<(ConnectionOrigin, Arc<FlowControl>)>,
+    ) {
+        let (read, write): (Box<dyn AsyncRead + Unpin + Send>, _) = match stream {
+            ConnectionStream::Plain(stream) => {
+                let (read, write) = stream.into_split();
+                (Box::new(read), WriteStream::Plain(Arc::new(write)))
+            }
+            ConnectionStream::Encrypted(stream) => {
+                let (read, write) = tokio::io::split(stream);
+                (Box::new(read), WriteStream::Encrypted(write))
+            }
+        };
+        let closing = self.shutdown.stop_token.child_token();
+        let (origin, flow) = accepted.unzip();
+        let (sender, writer) =
+            writer::frame_queue(write, flow.clone(), closing.clone().drop_guard());
+        self.inbox.send_message(EventLoopMessage::Opened { conn: id, sender, input: opened });
+        let connection =
+            Connection { context: self.clone(), id, origin, flow, close_token: closing };
+        let aborted = self.shutdown.abort_token.clone();
+        self.runtime
+            .spawn(async move { aborted.run_until_cancelled(connection.run(read, writer)).await });
+    }
+
+    /// Reports an event to the operator.
+    pub(crate) fn report_event(&self, event: NodeEvent) {
+        self.inbox.send_message(EventLoopMessage::Event(event));
+    }
+
+    /// Reports an error that may be repeated: the first time at once, then at most once per interval.
+    pub(crate) fn warn_at_intervals(&self, what: String, error: &io::Error) {
+        let now = self.clock.mono();
+        let mut warnings = self.last_warning_times.lock();
+        let last = warnings.get(&what);
+        if last.is_none_or(|last| now.since(*last) >= WARNING_INTERVAL) {
+            self.report_event(NodeEvent::Warning(format!("{what}: {error}")));
+            warnings.insert(what, now);
+        }
+    }
+}
+
+struct Connection {
+    context: ConnectionContext,
+    id: ConnId,
+    /// Of an accepted connection.
+    origin: Option<ConnectionOrigin>,
+    /// Of an accepted connection.
+    flow: Option<Arc<FlowControl>>,
+    /// Cancelled when the node closes the connection, or stops.
+    close_token: CancellationToken,
+}
+
+/// The reason why a connection is not read any more.
+enum CloseReason {
+    /// Everything was written after the node has closed the connection, or it cannot be written any more.
+    WriterEnded,
+    /// The node closed it, or stops.
+    Closed,
+    Idle,
+    LimitExceeded(ExceededLimit),
+    /// The peer closed it, it broke, or the peer sent an invalid frame length.
+    ReaderEnded(io::Result<()>),
+}
+
+impl Connection {
+    async fn run(self, read: impl AsyncRead + Unpin, writer: FrameWriter) {
+        let mut writing = pin!(writer.run());
+        let idle_timeout = self.flow.as_ref().and(self.context.limits.idle_timeout);
+        let end = tokio::select! {
+            biased;
+            () = &mut writing => CloseReason::WriterEnded,
+            () = self.close_token.cancelled() => CloseReason::Closed,
+            reason = self.wait_for_close_request() => CloseReason::LimitExceeded(reason),
+            () = self.wait_until_idle(idle_timeout) => CloseReason::Idle,
+            result = self.read_frames(read) => CloseReason::ReaderEnded(result),
+        };
+        self.report_connection_end(&end);
+        self.context.inbox.send_input(Input::Closed { conn: self.id });
+        if let (CloseReason::Closed, Some(flow)) = (&end, &self.flow) {
+            // A request may have been passed to the node after it had closed the connection.
+            flow.clear_unanswered_requests();
+        }
+        if let CloseReason::Closed | CloseReason::ReaderEnded(_) = end {
+            tokio::select! {
+                biased;
+                () = writing => {}
+                _ = self.wait_for_close_request() => {}
+                () = self.wait_until_idle(Some(CLOSE_TIMEOUT)) => {}
+            }
+        }
+    }
+
+    /// Waits until a limit requires that the connection is closed.
+    async fn wait_for_close_request(&self) -> ExceededLimit {
+        match &self.flow {
+            Some(flow) => flow.permit().wait_for_close_request().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn wait_until_idle(&self, timeout: Option<Duration>) {
+        match (timeout, &self.flow) {
+            (Some(timeout), Some(flow)) => flow.wait_until_idle(timeout).await,
+            (Some(timeout), None) => tokio::time::sleep(timeout).await,
+            (None, _) => std::future::pending().await,
+        }
+    }
+
+    async fn read_frames(&self, mut read: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut buffer = BytesMut::new();
+        loop {
+            while let Some(frame) = next_frame(&mut buffer, self.max_frame_bytes())? {
+                if let Some(flow) = &self.flow {
+                    flow.admit_request(&frame).await;
+                }
+                let conn = self.id;
+                let input = Input::Frame { conn, frame };
+                self.context.inbox.send_input(input);
+            }
+            buffer.reserve(bytes_to_reserve(&buffer));
+            let received = read.read_buf(&mut buffer).await?;
+            if received == 0 {
+                return Ok(());
+            }
+            if let Some(flow) = &self.flow {
+                flow.record_received_bytes(received);
+            }
+        }
+    }
+
+    fn max_frame_bytes(&self) -> usize {
+        match &self.flow {
+            Some(flow) => flow.max_frame_bytes(),
+            None => self.context.limits.max_frame_bytes,
+        }
+    }
+
+    /// Reports or logs the reason for the end of a connection.
+    fn report_connection_end(&self, end: &CloseReason) {
+        let conn = self.id;
+        match (end, &self.origin) {
+            (CloseReason::LimitExceeded(reason), Some(origin)) => {
+                self.context.report_event(origin.limit_event(*reason));
+            }
+            (CloseReason::ReaderEnded(Err(error)), Some(origin))
+                if error.kind() == io::ErrorKind::InvalidData =>
+            {
+                let event = origin
+                    .error_event(ConnectionErrorKind::InvalidLength, format!("closed: {error}"));
+                self.context.report_event(event);
+            }
+            (CloseReason::ReaderEnded(Err(error)), _) => {
+                tracing::debug!(target: "quorate.connections", ?conn, %error, "connection broken");
+            }
+            (CloseReason::Idle, _) => {
+                tracing::debug!(target: "quorate.connections", ?conn, "idle connection closed");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The buffer size to reserve for the next read: the rest of the current frame, but at most three times the
+/// received part.
+fn bytes_to_reserve(buffer: &BytesMut) -> usize {
+    const MIN: usize = 4096;
+    let announced = buffer
+        .first_chunk::<4>()
+        .map_or(0, |prefix| usize::try_from(i32::from_be_bytes(*prefix)).unwrap_or(0));
+    let missing = (4 + announced).saturating_sub(buffer.len());
+    missing.min(3 * buffer.len()).max(MIN)
+}
+
+/// Removes the next frame from the buffer if all of it was received.
+fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<Option<Bytes>> {
+    let Some(prefix) = buffer.first_chunk::<4>() else {
+        return Ok(None);
+    };
+    let announced = i32::from_be_bytes(*prefix);
+    let length = usize::try_from(announced).ok();
+    let Some(length) = length.filter(|length| *length <= max_bytes) else {
+        let what =
+            format!("the peer announced a frame of {announced} bytes; the limit is {max_bytes}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+    };
+    if buffer.len() < 4 + length {
+        return Ok(None);
+    }
+    buffer.advance(4);
+    Ok(Some(buffer.split_to(length).freeze()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_frames_are_returned() {
+        let mut buffer = BytesMut::from(&b"\0\0\0\x02ab\0\0\0\0\0\0\0\x03c"[..]);
+        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "ab");
+        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "");
+        assert_eq!(next_frame(&mut buffer, 100).unwrap(), None);
+        buffer.extend_from_slice(b"de");
+        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "cde");
+    }
+
+    #[test]
+    fn memory_is_reserved_in_proportion_to_received_bytes() {
+        assert_eq!(bytes_to_reserve(&BytesMut::new()), 4096);
+        let mut buffer = BytesMut::from(&10_000_000_i32.to_be_bytes()[..]);
+        assert_eq!(bytes_to_reserve(&buffer), 4096);
+        buffer.resize(100_000, 0);
+        assert_eq!(bytes_to_reserve(&buffer), 300_000);
+        buffer.resize(10_000_000, 0);
+        assert_eq!(bytes_to_reserve(&buffer), 4096);
+        assert_eq!(bytes_to_reserve(&BytesMut::from(&[0xff; 4][..])), 4096);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn closing_a_connection_reports_its_end() {
+        let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (peer, _accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let (inbox, messages) = Inbox::new();
+        let context =
+            ConnectionContext::new(Handle::current(), Clock::new(), inbox, Limits::default());
+        let conn = ConnId::Outbound(1);
+        context.open_connection(
+            conn,
+            ConnectionStream::Plain(peer.unwrap()),
+            Input::Connected { conn },
+            None,
+        );
+        let next = || messages.recv_timeout(CLOSE_TIMEOUT).unwrap();
+        let EventLoopMessage::Opened { sender, .. } = next() else {
+            panic!("the connection is not open");
+        };
+        drop(sender);
+        assert!(
+            matches!(next(), EventLoopMessage::Input(Input::Closed { conn: closed }) if closed == conn)
+        );
+    }
+
+    #[test]
+    fn an_invalid_length_is_rejected_before_the_frame_arrives() {
+        for prefix in [i32::MIN, -1, 101, i32::MAX] {
+            let mut buffer = BytesMut::from(&prefix.to_be_bytes()[..]);
+            assert!(next_frame(&mut buffer, 100).is_err(), "{prefix}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Connects to other nodes, and looks up host names.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::io::{Address, ConnId, Input};
+use quorate_sasl::Credentials;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::Semaphore;
+
+use crate::connection::{ConnectionContext, ConnectionStream, set_nodelay};
+use crate::tls::{ClientTls, is_tls_error};
+
+/// The maximum number of simultaneous lookups of host names. Each occupies a thread until the
+/// system's resolver returns, which may be long after the timeout.
+const DNS_LOOKUPS_MAX: usize = 8;
+
+/// The timeout for the lookups of one request. Host names without a result count as unknown.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How connections to other nodes are encrypted and authenticated. By default they are neither.
+#[derive(Debug, Clone, Default)]
+pub struct ClientSecurity {
+    /// The TLS configuration, if the nodes use TLS.
+    pub tls: Option<ClientTls>,
+    /// The credentials, if the nodes require SASL.
+    pub credentials: Option<Credentials>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Connector {
+    context: ConnectionContext,
+    tls: Option<ClientTls>,
+    dns_lookups: Arc<Semaphore>,
+}
+
+impl Connector {
+    pub(crate) fn new(context: ConnectionContext, tls: Option<ClientTls>) -> Connector {
+        Connector { context, tls, dns_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)) }
+    }
+
+    /// Connects in the background and reports the outcome to the node.
+    pub(crate) fn connect(&self, conn: ConnId, to: Address) {
+        let this = self.clone();
+        self.spawn_until_stopped(async move {
+            let connecting = this.connect_stream(&to);
+            let timeout = this.context.limits.connect_timeout;
+            let refused = match tokio::time::timeout(timeout, connecting).await {
+                Ok(Ok(stream)) => {
+                    let connected = Input::Connected { conn };
+                    return this.context.open_connection(conn, stream, connected, None);
+                }
+                Ok(Err(error)) => {
+                    if is_tls_error(&error) {
+                        let what = format!("TLS with {to} failed");
+                        this.context.warn_at_intervals(what, &error);
+                    }
+                    error.kind() == io::ErrorKind::ConnectionRefused
+                }
+                Err(_elapsed) => false,
+            };
+            let failed = Input::ConnectFailed { conn, refused };
+            this.context.inbox.send_input(failed);
+        });
+    }
+
+    async fn connect_stream(&self, to: &Address) -> io::Result<ConnectionStream> {
+        let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
+        set_nodelay(&stream);
+        Ok(match &self.tls {
+            Some(tls) => ConnectionStream::Encrypted(tls.connect(&to.host, stream).await?),
+            None => ConnectionStream::Plain(stream),
+        })
+    }
+
+    /// Looks up host names in the background and reports those with an address to the node.
+    pub(crate) fn find_resolvable_hosts(&self, lookup: u64, hosts: BTreeSet<String>) {
+        let this = self.clone();
+        self.spawn_until_stopped(async move {
+            let mut found = BTreeSet::new();
+            let lookups = async {
+                for host in hosts {
+                    if this.host_has_address(host.clone()).await {
+                        found.insert(host);
+                    }
+                }
+            };
+            // After a timeout the results so far are used.
+            let _ = tokio::time::timeout(LOOKUP_TIMEOUT, lookups).await;
+            let hosts = found;
+            this.context.inbox.send_input(Input::Resolved { lookup, hosts });
+        });
+    }
+
+    async fn host_has_address(&self, host: String) -> bool {
+        let Ok(permit) = self.dns_lookups.clone().acquire_owned().await else {
+            return false;
+        };
+        // A task of its own keeps the permit for as long as the lookup occupies its thread.
+        let lookup = tokio::spawn(async move {
+            let found = lookup_host((host, 0)).await;
+            drop(permit);
+            found.is_ok_and(|mut addresses| addresses.next().is_some())
+        });
+        lookup.await.unwrap_or(false)
+    }
+
+    /// Runs a task until the node stops.
+    fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let stopping = self.context.shutdown.stop_token.clone();
+        self.context.runtime.spawn(async move { stopping.run_until_cancelled(task).await });
+    }
+}

@@ -1,0 +1,219 @@
+//! The event loop: the thread that owns a node, passes inputs and time to it, and executes its outputs.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_node::disk::DiskJob;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use tokio::sync::oneshot;
+
+use crate::clock::Clock;
+use crate::connection::FrameSender;
+use crate::connector::Connector;
+use crate::fair_queue::FairQueue;
+use crate::inbox::EventLoopMessage;
+use crate::loop_times::EventLoopTimes;
+use crate::node_handle::OnEvent;
+
+/// The maximum number of inputs in a round. They share one sync of the log, but wait for each other.
+const ROUND_INPUTS_MAX: usize = 4096;
+
+/// The time limit for handling the inputs of a round.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// The maximum wait for an input if the node has no deadline.
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
+
+/// The reason why the event loop has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ExitReason {
+    Stopped,
+    /// The node cannot continue, for this reason.
+    Failed(String),
+    Crashed,
+}
+
+/// [`EventLoopMessage::Crash`] was received, or all senders are dropped.
+struct CrashRequested;
+
+pub(crate) struct EventLoop<N: Node> {
+    pub(crate) node: N,
+    pub(crate) clock: Clock,
+    pub(crate) messages: Receiver<EventLoopMessage>,
+    pub(crate) disk_jobs: Sender<DiskJob>,
+    pub(crate) background_jobs: Sender<DiskJob>,
+    pub(crate) connector: Connector,
+    pub(crate) on_event: OnEvent<N::Event>,
+    /// The callers that wait for metrics. Their type depends on the node, so they have a queue of their own.
+    pub(crate) metrics_requests: Receiver<oneshot::Sender<N::Metrics>>,
+    pub(crate) senders: BTreeMap<ConnId, FrameSender>,
+    /// The inputs of accepted connections, which take turns.
+    pub(crate) input_queue: FairQueue<ConnId, Input>,
+    /// The number of rounds so far.
+    pub(crate) round: u64,
+    pub(crate) loop_times: EventLoopTimes,
+}
+
+impl<N: Node> EventLoop<N> {
+    pub(crate) fn run(mut self) -> ExitReason {
+        let mut round_start = self.clock.mono();
+        loop {
+            let now = self.clock.now();
+            self.node.drive(now);
+            self.loop_times.record_drive_time(now.mono, self.clock.mono());
+            if let Some(reason) = self.execute_outputs() {
+                return reason;
+            }
+            let wait_start = self.clock.mono();
+            self.loop_times.record_round_time(round_start, wait_start);
+            let wait = match self.node.deadline() {
+                _ if !self.input_queue.is_empty() => Duration::ZERO,
+                Some(deadline) => deadline.since(wait_start),
+                None => IDLE_WAIT,
+            };
+            let message = self.messages.recv_timeout(wait);
+            let now = self.clock.now();
+            self.loop_times.record_idle_time(wait_start, now.mono);
+            round_start = now.mono;
+            let result = match message {
+                Ok(message) => self.handle_inputs(now, Some(message)),
+                Err(RecvTimeoutError::Timeout) => self.handle_inputs(now, None),
+                Err(RecvTimeoutError::Disconnected) => Err(CrashRequested),
+            };
+            if let Err(CrashRequested) = result {
+                return ExitReason::Crashed;
+            }
+        }
+    }
+
+    /// Handles the inputs of one round.
+    fn handle_inputs(
+        &mut self,
+        start: Now,
+        mut first: Option<EventLoopMessage>,
+    ) -> Result<(), CrashRequested> {
+        let mut now = start;
+        for _ in 0..ROUND_INPUTS_MAX {
+            while let Some(message) = first.take().or_else(|| self.messages.try_recv().ok()) {
+                self.handle_message(now, message)?;
+            }
+            let Some(input) = self.input_queue.pop() else {
+                break;
+            };
+            self.handle_input(now, input);
+            now = self.clock.now();
+            if now.mono.since(start.mono) >= ROUND_TIME_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues inputs of accepted connections, and handles everything else at once.
+    fn handle_message(
+        &mut self,
+        now: Now,
+        message: EventLoopMessage,
+    ) -> Result<(), CrashRequested> {
+        let input = match message {
+            EventLoopMessage::Input(input) => input,
+            EventLoopMessage::Opened { conn, sender, input } => {
+                self.senders.insert(conn, sender);
+                input
+            }
+            EventLoopMessage::Event(event) => {
+                (self.on_event)(event.into());
+                return Ok(());
+            }
+            EventLoopMessage::MetricsRequested => {
+                for response in self.metrics_requests.try_iter() {
+                    let metrics = self.node.metrics(now, self.loop_times.metrics(now.mono));
+                    // The caller may have stopped waiting.
+                    let _ = metrics.map(|metrics| response.send(metrics));
+                }
+                return Ok(());
+            }
+            EventLoopMessage::Crash => return Err(CrashRequested),
+        };
+        match input.conn() {
+            Some(conn @ ConnId::Accepted(_)) => {
+                let is_urgent = input.is_urgent();
+                self.input_queue.push(conn, input, is_urgent);
+            }
+            Some(ConnId::Outbound(_)) | None => self.handle_input(now, input),
+        }
+        Ok(())
+    }
+
+    fn handle_input(&mut self, now: Now, input: Input) {
+        if let Input::Closed { conn } = &input {
+            self.senders.remove(conn);
+        }
+        self.node.handle(now, input);
+    }
+
+    /// Reports the events of the round and executes its outputs. Frames are sent last, so that the disk works meanwhile.
+    fn execute_outputs(&mut self) -> Option<ExitReason> {
+        while let Some(event) = self.node.poll_event() {
+            (self.on_event)(event);
+        }
+        let mut frames = Vec::new();
+        let reason = self.execute_outputs_except_frames(&mut frames);
+        self.round += 1;
+        for (conn, frame) in frames {
+            match (frame, self.senders.get_mut(&conn)) {
+                (Some(frame), Some(sender)) => sender.send_frame(frame, self.round),
+                (Some(_), None) => {}
+                (None, _) => drop(self.senders.remove(&conn)),
+            }
+        }
+        reason
+    }
+
+    /// Collects the frames to send in `frames`; `None` stands for closing the connection.
+    fn execute_outputs_except_frames(
+        &mut self,
+        frames: &mut Vec<(ConnId, Option<Bytes>)>,
+    ) -> Option<ExitReason> {
+        while let Some(output) = self.node.poll() {
+            match output {
+                Output::Connect { conn, to } => self.connector.connect(conn, to),
+                Output::Resolve { lookup, hosts } => {
+                    self.connector.find_resolvable_hosts(lookup, hosts)
+                }
+                Output::Send { conn, frame } => frames.push((conn, Some(frame))),
+                Output::Close { conn } => frames.push((conn, None)),
+                // Takes effect before the response is sent that lets the peer continue.
+                Output::Authenticated { conn } => {
+                    if let Some(sender) = self.senders.get(&conn) {
+                        sender.raise_frame_limit();
+                    }
+                }
+                Output::Throttle { conn, duration } => {
+                    if let Some(sender) = self.senders.get(&conn) {
+                        sender.throttle(duration);
+                    }
+                }
+                Output::Disk(job) => {
+                    let thread = match job.is_background() {
+                        true => &self.background_jobs,
+                        false => &self.disk_jobs,
+                    };
+                    if thread.send(job).is_err() {
+                        let reason = "a disk thread has ended unexpectedly";
+                        return Some(ExitReason::Failed(reason.into()));
+                    }
+                }
+                Output::Stopped { fault: None } => return Some(ExitReason::Stopped),
+                Output::Stopped { fault: Some(fault) } => {
+                    (self.on_event)(NodeEvent::Warning(fault.clone()).into());
+                    return Some(ExitReason::Failed(fault));
+                }
+            }
+        }
+        None
+    }
+}

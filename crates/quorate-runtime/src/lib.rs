@@ -1,0 +1,117 @@
+//! The runtime of quorate nodes: threads, sockets, files, timers.
+//!
+//! It passes bytes and time to any [`Node`](quorate_node::io::Node) and makes no decision of a node. The
+//! controllers and brokers of Kafka run on it, and the replicas of `quorate-service`.
+//!
+//! A running node ([`NodeHandle`]) consists of:
+//!
+//! | Part | Task |
+//! |---|---|
+//! | the **event loop**, a thread | owns the node: passes inputs and time to it, reports its events, and executes its outputs |
+//! | the **disk thread** | owns the log: writes all that is queued, syncs once, and reports |
+//! | the **background thread** | file operations that no commit waits for |
+//! | **tokio tasks** | own the sockets: read and write whole frames |
+//! | a **handshake thread** for each listener with TLS | computes the TLS handshakes of accepted connections |
+//!
+//! They communicate through queues. All nodes of a process may share one tokio runtime, and must share one
+//! [`Clock`].
+//!
+//! - [`LogDirectory`] opens the directory of a node, and [`format_if_new`] formats it.
+//! - [`NodeHandle`] starts a node, reads its metrics, and stops it, cleanly or as in a crash.
+//! - [`tls`] configures the encryption of listeners and connections. It needs the feature `tls`.
+//!
+//! # Example
+//!
+//! A node that returns every frame to its sender, on a real socket:
+//!
+//! ```
+//! use std::collections::VecDeque;
+//! use std::io::{Read, Write};
+//! use std::net::{TcpListener, TcpStream};
+//! use std::path::Path;
+//! use std::sync::Arc;
+//! use quorate_runtime::{Clock, Limits, ListenerSocket, NodeHandle, RuntimeConfig};
+//! use quorate_node::disk::DiskWorker;
+//! use quorate_node::events::NodeEvent;
+//! use quorate_node::io::{Input, Node, Now, Output};
+//! use quorate_node::metrics::NodeMetrics;
+//! use quorate_storage::{LogConfig, MetadataLog, vfs::MemVfs};
+//! use quorate_types::MonoTime;
+//!
+//! #[derive(Default)]
+//! struct Echo(VecDeque<Output>);
+//!
+//! impl Node for Echo {
+//!     type Event = NodeEvent;
+//!     type Metrics = NodeMetrics;
+//!
+//!     fn handle(&mut self, _: Now, input: Input) {
+//!         match input {
+//!             Input::Frame { conn, frame } => self.0.push_back(Output::Send { conn, frame }),
+//!             Input::Shutdown => self.0.push_back(Output::Stopped { fault: None }),
+//!             _ => {}
+//!         }
+//!     }
+//!     fn drive(&mut self, _: Now) {}
+//!     fn poll(&mut self) -> Option<Output> {
+//!         self.0.pop_front()
+//!     }
+//!     fn deadline(&self) -> Option<MonoTime> {
+//!         None
+//!     }
+//! }
+//!
+//! let listener = TcpListener::bind("127.0.0.1:0")?;
+//! let (log, _) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), LogConfig::default())?;
+//! let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+//! let runtime = RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
+//! let node = NodeHandle::start(
+//!     "echo",
+//!     Echo::default(),
+//!     DiskWorker::new(log),
+//!     ListenerSocket::plaintext("ECHO", listener),
+//!     &runtime,
+//!     Box::new(|event| println!("{event}")),
+//! )?;
+//!
+//! let mut client = TcpStream::connect(node.address())?;
+//! // Each frame begins with its length.
+//! client.write_all(b"\0\0\0\x05hello")?;
+//! let mut response = [0; 9];
+//! client.read_exact(&mut response)?;
+//! assert_eq!(&response, b"\0\0\0\x05hello");
+//!
+//! node.shutdown()?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+#![warn(missing_docs)]
+#![forbid(unsafe_code)]
+
+mod acceptor;
+mod clock;
+mod connection;
+mod connection_quotas;
+mod connector;
+mod disk_thread;
+mod event_loop;
+mod fair_queue;
+mod inbox;
+mod limits;
+mod log_directory;
+mod loop_times;
+mod node_handle;
+mod rng;
+#[cfg(feature = "tls")]
+pub mod tls;
+#[cfg(not(feature = "tls"))]
+#[path = "no_tls.rs"]
+pub mod tls;
+
+pub use clock::Clock;
+pub use connector::ClientSecurity;
+pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
+pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};
+pub use node_handle::{
+    ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
+};
+pub use rng::{os_random_bytes, os_seeded_rng};

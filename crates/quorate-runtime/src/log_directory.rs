@@ -1,0 +1,118 @@
+//! Formats and opens a node's log directory.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_node::startup::VoteLost;
+use quorate_storage::vfs::Vfs;
+use quorate_storage::{
+    FormatSpec, LogConfig, MetaProperties, MetadataLog, RecoveredState, StorageError, format,
+};
+use quorate_types::{DirectoryId, NodeId};
+
+/// The approximate size of the newest record batches that a node keeps in memory.
+pub const BATCH_CACHE_BYTES: usize = 4 * 1024 * 1024;
+
+/// The reason why a node cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The log directory cannot be read or written, or belongs to another node.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The file with the node's vote is lost.
+    #[error(transparent)]
+    VoteLost(#[from] VoteLost),
+    /// The log does not fit the node's configuration.
+    #[error("{path}: {error}")]
+    Raft {
+        /// The log directory.
+        path: String,
+        /// The cause.
+        error: String,
+    },
+    /// `meta.properties` has no `directory.id`, which every node needs.
+    #[error(
+        "{path}/meta.properties has no directory.id; restore the file, or empty and format the directory \
+         and let the node join the cluster again"
+    )]
+    NoDirectoryId {
+        /// The log directory.
+        path: String,
+    },
+    /// A socket or thread cannot be used.
+    #[error("cannot start: {0}")]
+    Io(#[from] std::io::Error),
+    /// The node cannot start for a reason of its own.
+    #[error(transparent)]
+    Other(Box<dyn Error + Send + Sync>),
+}
+
+impl StartError {
+    /// Raft cannot start with the log in this directory.
+    pub fn from_raft_error(directory: &Path, error: impl Display) -> StartError {
+        StartError::Raft { path: directory.display().to_string(), error: error.to_string() }
+    }
+
+    /// An error that only this kind of node has.
+    pub fn other(error: impl Into<Box<dyn Error + Send + Sync>>) -> StartError {
+        StartError::Other(error.into())
+    }
+}
+
+/// An opened log directory.
+pub struct LogDirectory {
+    /// Access to its files.
+    pub vfs: Arc<dyn Vfs>,
+    /// The directory's id.
+    pub id: DirectoryId,
+    /// The log.
+    pub log: MetadataLog,
+    /// The state that was recovered from it.
+    pub recovered_state: RecoveredState,
+}
+
+impl LogDirectory {
+    /// Opens a log directory in this file system, which must belong to this node and cluster.
+    ///
+    /// # Errors
+    /// If it belongs to others, or cannot be read.
+    pub fn open(
+        vfs: Arc<dyn Vfs>,
+        path: &Path,
+        cluster_id: &str,
+        node: NodeId,
+        config: LogConfig,
+    ) -> Result<LogDirectory, StartError> {
+        let properties = MetaProperties::read(&*vfs, path)?;
+        properties.check_owner(path, cluster_id, node)?;
+        let Some(id) = properties.directory else {
+            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        };
+        let (log, recovered) = MetadataLog::open(vfs.clone(), path, config)?;
+        for note in &recovered.notes {
+            tracing::warn!(node = node.0, "{note}");
+        }
+        Ok(LogDirectory { vfs, id, log, recovered_state: recovered })
+    }
+}
+
+/// Formats a log directory in this file system. Returns `false` if it was formatted already.
+///
+/// # Errors
+/// If the directory cannot be written or belongs to another node.
+pub fn format_if_new(vfs: &dyn Vfs, path: &Path, spec: &FormatSpec) -> Result<bool, StartError> {
+    match MetaProperties::read(vfs, path) {
+        Ok(properties) => {
+            properties.check_owner(path, &spec.cluster_id, spec.node)?;
+            Ok(false)
+        }
+        Err(StorageError::NotFormatted { .. } | StorageError::DirectoryNotFound { .. }) => {
+            format(vfs, path, spec)?;
+            Ok(true)
+        }
+        Err(error) => Err(error.into()),
+    }
+}

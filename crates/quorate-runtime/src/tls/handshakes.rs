@@ -1,0 +1,91 @@
+//! Performs the TLS handshakes of accepted connections.
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_node::events::ConnectionErrorKind;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::handshake_thread::HandshakeThread;
+use super::{ServerTls, certificate_subject};
+use crate::acceptor::{Acceptor, PendingConnection};
+use crate::connection::ConnectionStream;
+
+/// The approximate memory of a handshake in progress.
+const HANDSHAKE_BYTES: usize = 32 * 1024;
+
+/// The handshakes of a listener.
+#[derive(Clone)]
+pub(crate) struct Handshakes {
+    tls: ServerTls,
+    thread: Arc<HandshakeThread>,
+}
+
+impl Handshakes {
+    /// Starts the thread of the handshakes, which ends when `stopping` is cancelled.
+    pub(crate) fn start(
+        tls: ServerTls,
+        thread_name: String,
+        stopping: CancellationToken,
+    ) -> io::Result<Handshakes> {
+        let thread = Arc::new(HandshakeThread::start(thread_name, stopping)?);
+        Ok(Handshakes { tls, thread })
+    }
+
+    /// Performs a handshake, and opens the connection if that succeeds.
+    pub(crate) fn begin_handshake(
+        &self,
+        acceptor: Arc<Acceptor>,
+        pending: PendingConnection,
+        stream: TcpStream,
+    ) {
+        let handshake = self.clone().perform_handshake(acceptor, pending, stream);
+        self.thread.spawn(handshake);
+    }
+
+    async fn perform_handshake(
+        self,
+        acceptor: Arc<Acceptor>,
+        pending: PendingConnection,
+        stream: TcpStream,
+    ) {
+        let accepting = TlsAcceptor::from(self.tls.0.current()).accept(stream);
+        let PendingConnection { origin, permit } = &pending;
+        permit.add_memory(HANDSHAKE_BYTES);
+        let limits = &acceptor.context.limits;
+        let handshake = self.thread.run_handshake(origin.address, accepting.into_fallible());
+        let result = tokio::select! {
+            biased;
+            reason = permit.wait_for_close_request() => {
+                return acceptor.context.report_event(origin.limit_event(reason));
+            }
+            result = tokio::time::timeout(limits.tls_handshake_timeout, handshake) => result,
+        };
+        permit.release_memory(HANDSHAKE_BYTES);
+        let (error, _stream) = match result {
+            Ok(Ok(stream)) => {
+                let certificates = stream.get_ref().1.peer_certificates();
+                let certificate = certificates.and_then(<[_]>::first);
+                match certificate.map(certificate_subject) {
+                    // With SASL, the principal is the user that authenticates.
+                    Some(None) if !acceptor.requires_sasl => {
+                        let error = "the certificate has no subject for the principal";
+                        (error.to_owned(), None)
+                    }
+                    subject => {
+                        let stream = ConnectionStream::Encrypted(Box::new(stream));
+                        return acceptor.open_connection(pending, stream, subject.flatten());
+                    }
+                }
+            }
+            Ok(Err((error, stream))) => (error.to_string(), Some(stream)),
+            Err(_elapsed) => ("the handshake timed out".to_owned(), None),
+        };
+        let what = format!("closed: TLS failed: {error}");
+        let event = origin.error_event(ConnectionErrorKind::Tls, what);
+        acceptor.context.report_event(event);
+        tokio::time::sleep(limits.tls_failure_delay).await;
+    }
+}
