@@ -13,7 +13,6 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
 use crate::applied_state::{AppliedState, StateSnapshot};
@@ -341,19 +340,14 @@ impl<C: Controller> Engine<C> {
             self.reported_stable_end = end;
             self.outputs.push_back(Output::Stable { end });
         }
-        let early = i64::from(planted(Bug::ReplyBeforeCommit)) * 2;
-        while let Some(ready) = self.pending_responses.pop_ready(end + early) {
+        while let Some(ready) = self.pending_responses.pop_ready(end) {
             self.outputs.push_back(Output::Response { id: ready.id, result: Ok(ready.response) });
         }
     }
 
     /// Drops the leader's state and rejects the commands that are not known to be committed.
     fn end_leadership(&mut self, leader: LeaderState<C>) {
-        let mut committed = self.high_watermark;
-        if planted(Bug::RepliesKeptWhenDeposed) {
-            committed = Offset(i64::MAX);
-        }
-        for id in self.pending_responses.take_uncommitted(committed) {
+        for id in self.pending_responses.take_uncommitted(self.high_watermark) {
             self.respond_with_error(id, CommandError::OutcomeUnknown);
         }
         for job in leader.paused_jobs {

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, MonoTime, Offset, WallTime};
 
 use crate::applied_state::AppliedState;
@@ -95,10 +94,8 @@ impl<C: Controller> LeaderState<C> {
     /// Advances `committed` to the latest checkpoint before `high_watermark`.
     pub fn advance_committed(&mut self, high_watermark: Offset, committed: &mut AppliedState<C>) {
         self.uncommitted_step_ends.retain(|end| *end > high_watermark);
-        let ignore_commit = planted(Bug::UncommittedMetadataShown);
-        let is_committed = |checkpoint: &RoundCheckpoint<C>| {
-            checkpoint.state_after.end() <= high_watermark || ignore_commit
-        };
+        let is_committed =
+            |checkpoint: &RoundCheckpoint<C>| checkpoint.state_after.end() <= high_watermark;
         while self.checkpoints.front().is_some_and(is_committed) {
             if let Some(checkpoint) = self.checkpoints.pop_front() {
                 *committed = checkpoint.state_after;

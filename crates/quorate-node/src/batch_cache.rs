@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_protocol::batch::MAX_BATCH_BYTES;
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, Offset};
 
 /// An encoded batch and its offsets.
@@ -98,8 +97,7 @@ impl BatchCache {
             return None;
         }
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
-        let first = self.batches.partition_point(|batch| batch.end <= from)
-            + usize::from(planted(Bug::ReadSkipsBatch));
+        let first = self.batches.partition_point(|batch| batch.end <= from);
         let mut read = Vec::new();
         let mut bytes = 0;
         for batch in self.batches.iter().skip(first) {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use quorate_raft::{DiskSeq, ElectionState};
 use quorate_storage::vfs::replace_file;
 use quorate_storage::{MetadataLog, PartialSnapshot, QuorumState, Retention, StorageError};
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{KRaftVersion, NodeId, Offset, OffsetAndEpoch, VoterSet, WallTime};
 
 use crate::background::BackgroundWorker;
@@ -335,7 +334,6 @@ impl DiskWorker {
     fn sync_log(&mut self, upto: DiskSeq) -> DiskDone {
         match self.log.sync() {
             Ok(_) => DiskDone::Durable { upto },
-            Err(_) if planted(Bug::FailedSyncIgnored) => DiskDone::Durable { upto },
             Err(error) => self.fail_write(upto, &error),
         }
     }

@@ -20,7 +20,6 @@ use quorate_protocol::batch::{BatchView, MAX_BATCH_BYTES, data_batch_size};
 use quorate_protocol::messages::Response;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
 use crate::batch_cache::EncodedBatch;
@@ -277,7 +276,6 @@ impl<C: Codec> Replica<C> {
                 QuorumEvent::Leader { epoch, leader, epoch_start } => {
                     match epoch_start {
                         Some(start) => self.engine.become_leader(epoch, start),
-                        None if planted(Bug::ControllerNotDeposed) => {}
                         None => self.engine.step_down(),
                     }
                     for id in self.unconfirmed_responses.drain() {

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_types::MonoTime;
-use quorate_types::planted::{Bug, planted};
 
 use crate::rpc::Response;
 use crate::{DiskSeq, RequestId};
@@ -34,7 +33,7 @@ impl DiskQueue {
 
     /// Defers a response until the current election state is durable. Returns it if it already is.
     pub(crate) fn defer_response(&mut self, to: RequestId, body: Response) -> Option<Response> {
-        if self.is_election_durable() || planted(Bug::VoteAnsweredBeforeSync) {
+        if self.is_election_durable() {
             return Some(body);
         }
         self.deferred.entry(self.election_seq).or_default().push((to, body));

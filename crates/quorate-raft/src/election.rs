@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Endpoint, Epoch, ErrorCode, MonoTime, NodeId, ReplicaKey};
 
 use crate::request_manager::{Peer, RequestKind};
@@ -23,7 +22,7 @@ impl<P> Raft<P> {
         let (error, granted) = match self.check_vote_request(vote) {
             Err(error) => (error, false),
             Ok(()) => {
-                let keeps_epoch = self.has_live_leader() && !planted(Bug::LeaseIgnored);
+                let keeps_epoch = self.has_live_leader();
                 if self.is_newer_epoch(vote.epoch) && !keeps_epoch {
                     self.become_unattached(vote.epoch, None);
                 }
@@ -67,14 +66,13 @@ impl<P> Raft<P> {
         if vote.candidate.id == self.config.local.id || vote.epoch > self.election.epoch {
             return false;
         }
-        let up_to_date =
-            vote.last >= self.log.end_offset_and_epoch() || planted(Bug::VoteIgnoresLog);
+        let up_to_date = vote.last >= self.log.end_offset_and_epoch();
         if vote.pre_vote {
             return up_to_date && !self.has_live_leader();
         }
         let free = match (&self.role, self.election.voted) {
             (RoleState::Unattached | RoleState::Prospective(_), Some(voted)) => {
-                voted.matches(vote.candidate) || planted(Bug::SecondVoteInEpoch)
+                voted.matches(vote.candidate)
             }
             (RoleState::Unattached | RoleState::Prospective(_), None) => {
                 self.election.leader.is_none()
@@ -251,7 +249,7 @@ impl<P> Raft<P> {
         if self.shutdown_deadline.is_some() {
             return Some(self.now);
         }
-        if self.other_voters().is_empty() || planted(Bug::LeaderWithoutMajorityStays) {
+        if self.other_voters().is_empty() {
             return None;
         }
         let timeout = self.config.check_quorum_timeout();

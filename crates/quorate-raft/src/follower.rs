@@ -4,7 +4,6 @@
 //! A fetch acknowledges all records before its offset, so a controller sends it only when they are
 //! durable. After a truncation every node waits until the truncation is durable.
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Voter};
 
 use crate::request_manager::{Peer, PeerReadiness, RequestKind};
@@ -68,7 +67,6 @@ impl<P> Raft<P> {
     /// Whether all records that a fetch would acknowledge are durable.
     fn can_fetch(&self) -> bool {
         let counts = self.config.is_controller || self.voters().contains(self.config.local);
-        let counts = counts && !planted(Bug::FollowerAcknowledgesUnsynced);
         self.installing.is_none() && self.log.is_durable_for_fetch(counts)
     }
 
@@ -193,11 +191,8 @@ impl<P> Raft<P> {
         if theirs.offset.0 < 0 || theirs.epoch < Epoch(0) {
             return self.back_off(peer);
         }
-        let mut to = self.log.truncation_point(theirs);
-        let mut committed = self.high_watermark.unwrap_or(self.log.start());
-        if planted(Bug::CommittedRecordsCutOff) {
-            (to, committed) = (self.log.start(), self.log.start());
-        }
+        let to = self.log.truncation_point(theirs);
+        let committed = self.high_watermark.unwrap_or(self.log.start());
         if to < committed {
             return self.fail_permanently(FatalError::TruncatesCommitted { to, committed });
         }

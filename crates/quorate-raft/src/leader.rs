@@ -1,7 +1,6 @@
 //! The leader: it appends records, serves fetches, advances the high watermark and announces
 //! itself.
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, ReplicaKey};
 
 use crate::leader_state::LeaderState;
@@ -235,15 +234,8 @@ impl<P> Raft<P> {
     /// Advances the high watermark to the offset that a majority has on disk. It must lie in the
     /// current epoch and be durable on this node as well.
     pub(crate) fn advance_leader_high_watermark(&mut self) {
-        let mut durable_end = self.log.durable_end();
-        if planted(Bug::LeaderCountsUnsynced) {
-            durable_end = self.log.end();
-        }
-        let (local, mut voters) = (self.config.local, self.voter_set_history.voters());
-        if planted(Bug::VotersInForceOnceCommitted) {
-            voters =
-                self.voter_set_history.members_before(self.high_watermark.unwrap_or_default()).1;
-        }
+        let durable_end = self.log.durable_end();
+        let (local, voters) = (self.config.local, self.voter_set_history.voters());
         let RoleState::Leader(leader_state) = &mut self.role else {
             return;
         };

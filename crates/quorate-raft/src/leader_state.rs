@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Voter, VoterSet};
 
 use crate::linearizable_reads::PendingReads;
@@ -165,15 +164,8 @@ impl LeaderState {
         let ends = voters.replica_keys().map(|key| {
             if own && key.id == local.id { Some(durable_end) } else { self.progress_of(key).end }
         });
-        let mut ends: Vec<_> = ends.collect();
-        if planted(Bug::ObserversCounted) {
-            let replicas = self.progress.iter();
-            let observers = replicas.filter(|(replica, _)| !voters.contains(**replica));
-            ends.extend(observers.map(|(_, progress)| progress.end));
-        }
-        majority_end(ends)
-            .map(|end| end.min(durable_end))
-            .filter(|end| *end > self.epoch_start || planted(Bug::OldEpochCommittedByCount))
+        let ends: Vec<_> = ends.collect();
+        majority_end(ends).map(|end| end.min(durable_end)).filter(|end| *end > self.epoch_start)
     }
 }
 

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 
 use crate::rpc::FetchResult;
@@ -190,7 +189,7 @@ impl Log {
         if let (Some(latest), Some(earliest)) = (self.latest_snapshot(), self.earliest_snapshot()) {
             let before = offset < self.start;
             let other_start = offset == self.start && epoch != earliest.epoch;
-            let too_old = epoch < earliest.epoch || planted(Bug::SnapshotOlderThanLog);
+            let too_old = epoch < earliest.epoch;
             if offset == Offset::ZERO || before || other_start || too_old {
                 return FetchResult::Snapshot(latest);
             }
@@ -198,7 +197,7 @@ impl Log {
         let is_empty = self.start == Offset::ZERO && offset == Offset::ZERO;
         let end = self.end_offset_for_epoch(epoch);
         let diverges = end.epoch != epoch || end.offset < offset;
-        if diverges && !is_empty && !planted(Bug::DivergenceOverlooked) {
+        if diverges && !is_empty {
             FetchResult::Diverging(end)
         } else if offset < self.end {
             FetchResult::Records(offset..self.end)

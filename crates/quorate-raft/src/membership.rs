@@ -5,7 +5,6 @@
 //! committed, so that two voter sets in force always have overlapping majorities. An appended
 //! change stays pending until it is committed, even if its request times out.
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{
     ControlRecord, Endpoint, ErrorCode, KRaftVersion, MonoTime, Offset, ReplicaKey, VersionRange,
     Voter, VoterSet,
@@ -186,22 +185,17 @@ impl<P> Raft<P> {
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower));
         };
-        let at_once = planted(Bug::TwoVoterChangesAtOnce);
-        if leader_state.voter_change.is_some() && !at_once {
+        if leader_state.voter_change.is_some() {
             return Err(change_pending_error());
         }
-        let earlier = self.high_watermark;
-        let committed = leader_state
-            .high_watermark
-            .or(earlier.filter(|_| planted(Bug::VoterChangeBeforeCommit)))
-            .ok_or_else(unknown_high_watermark_error)?;
+        let committed = leader_state.high_watermark.ok_or_else(unknown_high_watermark_error)?;
         if let Some(asked) = asked
             && self.kraft_version() == KRaftVersion::STATIC
         {
             return Err(asked.static_quorum_error());
         }
         match self.voter_set_history.last_voters_offset() {
-            Some(at) if at >= committed && !at_once => Err(uncommitted_voters_error(at, committed)),
+            Some(at) if at >= committed => Err(uncommitted_voters_error(at, committed)),
             _ => Ok(()),
         }
     }

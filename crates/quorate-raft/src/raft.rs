@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{
     Endpoint, Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
     VoterSet,
@@ -299,7 +298,7 @@ impl<P> Raft<P> {
                 self.schedule_tick(at);
             }
         }
-        if self.disk.is_election_durable() || planted(Bug::CandidateAsksBeforeSync) {
+        if self.disk.is_election_durable() {
             self.send_requests();
         }
         self.confirm_reads();
@@ -555,10 +554,7 @@ impl<P> Raft<P> {
             RoleState::Leader(_) => self.advance_leader_high_watermark(),
             RoleState::Follower(follower) => {
                 if let Some(theirs) = follower.leader_hw {
-                    let mut committed = theirs.min(self.log.durable_end());
-                    if planted(Bug::HighWatermarkBeyondLog) {
-                        committed = theirs;
-                    }
+                    let committed = theirs.min(self.log.durable_end());
                     self.raise_high_watermark(committed);
                 }
             }

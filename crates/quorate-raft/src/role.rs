@@ -46,7 +46,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{
     ControlRecord, Endpoint, Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
     ReplicaKey,
@@ -156,19 +155,13 @@ impl<P> Raft<P> {
         saved: Option<ElectionState>,
     ) -> Result<(), RecoveryError> {
         let log_epoch = self.log.last_epoch();
-        let mut saved = match saved {
+        let saved = match saved {
             Some(saved) => saved,
             None if self.config.is_controller && log_epoch > Epoch(0) => {
                 return Err(RecoveryError::VoteLost { log_epoch });
             }
             None => ElectionState::default(),
         };
-        if planted(Bug::VoteForgottenOnRestart) {
-            saved.voted = None;
-        }
-        if planted(Bug::EpochTakenBackOnRestart) {
-            saved.epoch = log_epoch;
-        }
         let epoch = saved.epoch.max(log_epoch);
         if !is_valid_epoch(epoch) {
             return Err(RecoveryError::ImpossibleEpoch { epoch });

@@ -5,7 +5,6 @@
 //! the state in memory is reset to it. A change of leader before (3) deletes the partial file.
 //! Between (3) and (4) the node neither fetches nor campaigns.
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset, OffsetAndEpoch, VoterSet};
 
 use crate::request_manager::{Peer, RequestKind};
@@ -62,8 +61,7 @@ impl<P> Raft<P> {
     /// The leader no longer has the records after the end of this log and names a snapshot.
     pub(crate) fn on_snapshot_offered(&mut self, peer: Peer, id: OffsetAndEpoch) {
         let sane = id.offset > Offset::ZERO && is_valid_offset(id.offset) && id.epoch > Epoch(0);
-        let behind = self.high_watermark.is_some_and(|known| id.offset < known)
-            && !planted(Bug::SnapshotOlderThanLog);
+        let behind = self.high_watermark.is_some_and(|known| id.offset < known);
         if !sane || behind || self.log.snapshot_size(id).is_some() {
             return self.back_off(peer);
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{NodeId, VoterSet};
 
 /// The votes received so far.
@@ -36,8 +35,7 @@ impl Votes {
 
     /// Whether a majority of the voters has granted its vote.
     pub(crate) fn is_won(&self, voters: &VoterSet) -> bool {
-        let twice = usize::from(planted(Bug::OwnVoteCountedTwice));
-        self.granting_voters(voters).count() + twice >= voters.majority()
+        self.granting_voters(voters).count() >= voters.majority()
     }
 
     /// Whether a majority can no longer be reached.

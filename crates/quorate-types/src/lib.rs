@@ -21,7 +21,6 @@ mod error;
 mod id;
 mod offset;
 mod panic;
-pub mod planted;
 mod rng;
 mod scram;
 mod time;

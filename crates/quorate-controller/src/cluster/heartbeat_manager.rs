@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::MetadataImage;
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use super::broker_control_state::BrokerControlState;
@@ -176,7 +175,7 @@ impl BrokerHeartbeatManager {
         };
         self.brokers
             .iter()
-            .filter(move |(_, state)| is_expired(state) && !planted(Bug::SessionsNeverExpire))
+            .filter(move |(_, state)| is_expired(state))
             .map(|(id, state)| (*id, state.broker_epoch))
     }
 

@@ -28,7 +28,6 @@ use quorate_raft::{
     Batch, Config, DiskOp, DiskSeq, FatalError, Input, OutboundId, PersistentState, Raft, ReadId,
     RecoveryError, RequestId, Role, UpgradeError,
 };
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng};
 
 use self::disk_reads::{DiskReads, PendingRead, READ_AHEAD_BYTES, ReadAhead};
@@ -544,9 +543,7 @@ impl Quorum {
                 self.append_to_cache([batch])
             }
             DiskOp::Truncate { end } => {
-                if !planted(Bug::TruncatedBatchesServed) {
-                    self.batch_cache.truncate(end);
-                }
+                self.batch_cache.truncate(end);
                 self.snapshot_scheduler.on_log_truncated(end);
                 self.counts.record_truncation(end);
                 disk::DiskWrite::Truncate { end }

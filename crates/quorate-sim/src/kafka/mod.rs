@@ -7,8 +7,6 @@ pub mod cluster;
 mod faults;
 mod forged_requests;
 pub mod invariants;
-#[cfg(feature = "planted-faults")]
-pub mod mutants;
 pub mod process;
 mod report;
 mod run;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchError, BatchHeader};
-use quorate_types::planted::{Bug, planted};
 use quorate_types::{Epoch, KRaftVersion, Offset, OffsetAndEpoch};
 
 use super::leader_epochs::EpochStarts;
@@ -140,11 +139,7 @@ impl MetadataLog {
         self.stop_on_error(|log| {
             let path = log.partition_dir.join(file_names::QUORUM_STATE);
             let bytes = state.encode(kraft_version);
-            if planted(Bug::VoteWrittenInPlace) {
-                log.write_file(&path, &bytes)?;
-            } else {
-                replace_file(&*log.vfs, &path, &bytes).context("write", &path)?;
-            }
+            replace_file(&*log.vfs, &path, &bytes).context("write", &path)?;
             if !log.has_vote_marker {
                 vote_marker::write_vote_marker(&*log.vfs, &log.log_dir)?;
                 log.has_vote_marker = true;
@@ -358,9 +353,7 @@ impl MetadataLog {
                 let last = &self.state.read().last_segment;
                 (Arc::clone(&last.file), last.path.clone())
             };
-            if !planted(Bug::LogNotSynced) {
-                file.sync().context("sync", &path)?;
-            }
+            file.sync().context("sync", &path)?;
             self.has_unsynced_writes = false;
         }
         Ok(())

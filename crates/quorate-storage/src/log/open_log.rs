@@ -4,8 +4,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_types::planted::{Bug, planted};
-
 use super::LogConfig;
 use super::metadata_log::MetadataLog;
 use super::recovery::{RecoveryPlan, RepairAction, plan_recovery};
@@ -39,9 +37,7 @@ impl MetadataLog {
         }
         let state = open_segments(&*vfs, &dir, &plan)?;
         // A killed process may have written data that is not on the disk yet.
-        if !planted(Bug::OpenedLogNotSynced) {
-            state.last_segment.file.sync().context("sync", &state.last_segment.path)?;
-        }
+        state.last_segment.file.sync().context("sync", &state.last_segment.path)?;
         vfs.sync_dir(&dir).context("sync", &dir)?;
         let has_vote = vote_marker::has_quorum_state(&*vfs, log_dir);
         if has_vote {

@@ -17,7 +17,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_types::planted::{Bug, planted};
 
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
@@ -146,7 +145,7 @@ pub fn replace_file(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<()> 
     file.sync()?;
     vfs.rename(temporary, path)?;
     match path.parent() {
-        Some(dir) if !planted(Bug::RenameNotSynced) => vfs.sync_dir(dir),
-        _ => Ok(()),
+        Some(dir) => vfs.sync_dir(dir),
+        None => Ok(()),
     }
 }
