@@ -60,7 +60,7 @@ struct Load<'a> {
 impl ReplicaPlacer for FewestReplicasPlacer {
     fn place(
         &self,
-        _rng: &mut Rng,
+        rng: &mut Rng,
         topic: &dyn TopicDescriber,
         spec: PlacementSpec,
         brokers: &[UsableBroker],
@@ -75,18 +75,24 @@ impl ReplicaPlacer for FewestReplicasPlacer {
             leaders: broker.leader_count,
         };
         let mut loads: Vec<Load<'_>> = brokers.iter().map(load).collect();
-        Ok((0..spec.partitions).map(|_| place_partition(&mut loads, factor)).collect())
+        // The result must not depend on the order of `brokers`.
+        loads.sort_by_key(|load| load.broker.id);
+        Ok((0..spec.partitions).map(|_| place_partition(rng, &mut loads, factor)).collect())
     }
 }
 
 /// Chooses the replicas of one partition, in as many racks as possible.
-fn place_partition(loads: &mut [Load<'_>], factor: usize) -> Vec<NodeId> {
+fn place_partition(rng: &mut Rng, loads: &mut [Load<'_>], factor: usize) -> Vec<NodeId> {
+    // Chance decides between equal brokers. Otherwise the same brokers would always share their partitions, and one
+    // of them would get all the load when another fails.
+    rng.shuffle(loads);
+
     let mut chosen: Vec<usize> = Vec::new();
     while chosen.len() < factor {
         let cost = |index: &usize| {
             let Load { broker, topic_replicas: of_topic, replicas, .. } = loads[*index];
             let in_rack = chosen.iter().filter(|other| loads[**other].broker.rack == broker.rack);
-            (in_rack.count(), broker.fenced, of_topic, replicas, broker.id)
+            (in_rack.count(), broker.fenced, of_topic, replicas)
         };
         let free = (0..loads.len()).filter(|index| !chosen.contains(index));
         let Some(next) = free.min_by_key(cost) else { break };

@@ -135,7 +135,8 @@ fn the_placer_and_the_policy_decide_about_new_topics() {
     assert_eq!(send_create_topic(&client, placed(2)).unwrap().error_code, ErrorCode::None);
     let exists = |response: &MetadataResponse| response.topics[0].partitions.len() == 1;
     let metadata = wait_for_metadata(&client, "placed", exists);
-    assert_eq!(metadata.topics[0].partitions[0].replica_nodes, [4, 2]);
+    let replicas = &metadata.topics[0].partitions[0].replica_nodes;
+    assert!(matches!(replicas[..], [4, 2 | 3]), "{replicas:?}");
     for (broker, _) in brokers {
         broker.crash();
     }

@@ -15,29 +15,26 @@
 //! let suite = Suite::new().replica_weight(|broker| if broker.id.0 == 0 { 2 } else { 1 });
 //! let violation = suite.check(&StripedPlacer).unwrap_err();
 //! assert_eq!(violation.property, Property::ReplicaBalance);
+//!
+//! // A placer that keeps the replicas of partitions in fixed groups of brokers would need this.
+//! Suite::new().without(Property::FollowerSpread).check(&StripedPlacer).unwrap();
 //! ```
 
+mod balance;
 mod property;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_types::{DirectoryId, NodeId, Rng, catch_panic};
 
-use self::property::{BrokerCounts, check_partition};
+use self::balance::BalanceCluster;
+use self::property::check_partition;
 pub use self::property::{CheckFailure, Property, check_cluster};
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
-
-/// The clusters for the balance of many partitions: the number of racks, of brokers in each, and of replicas.
-const BALANCE_CLUSTERS: [(usize, usize, i16); 7] =
-    [(1, 1, 1), (1, 4, 1), (1, 4, 3), (2, 2, 2), (3, 1, 3), (3, 2, 2), (4, 3, 3)];
-
-/// The number of partitions for each broker. Five standard deviations of a random placement are a quarter.
-const PARTITIONS_PER_BROKER: usize = 400;
-
-/// The allowed difference from a broker's share.
-const BALANCE_TOLERANCE: f64 = 0.25;
 
 /// How many brokers the message of a violation lists.
 const MAX_LISTED_BROKERS: usize = 15;
@@ -67,7 +64,7 @@ impl std::error::Error for Violation {}
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:?} is violated: {}", self.property, self.details)?;
-        writeln!(f, "seed {}, {:?}, on", self.seed, self.spec)?;
+        writeln!(f, "seed {}, topic {}, {:?}, on", self.seed, self.topic.name, self.spec)?;
         for broker in self.brokers.iter().take(MAX_LISTED_BROKERS) {
             let rack = broker.rack.as_deref().unwrap_or("(none)");
             let fenced = if broker.fenced { ", fenced" } else { "" };
@@ -101,7 +98,8 @@ pub struct Suite {
     configs: &'static [(&'static str, &'static str)],
     seed: u64,
     cases: usize,
-    last_property: Property,
+    /// A bit for each property that is not checked.
+    skipped_properties: u32,
     replica_weight: fn(&UsableBroker) -> u32,
     leader_weight: fn(&UsableBroker) -> u32,
 }
@@ -116,11 +114,11 @@ impl Suite {
     /// All properties, with equal shares.
     pub const fn new() -> Suite {
         Suite {
-            topic: "topic",
+            topic: "topic-*",
             configs: &[],
             seed: 1,
             cases: 300,
-            last_property: Property::TopicBalance,
+            skipped_properties: 0,
             replica_weight: |_| 1,
             leader_weight: |_| 1,
         }
@@ -129,11 +127,21 @@ impl Suite {
     /// Only the properties that a controller requires.
     #[must_use]
     pub const fn required_only(mut self) -> Suite {
-        self.last_property = Property::Deterministic;
+        self.skipped_properties |= u32::MAX << (Property::Deterministic as u32 + 1);
         self
     }
 
-    /// The name and the effective configurations of the topic, for placers that depend on them.
+    /// Switches a property off, for a placer that violates it on purpose.
+    #[must_use]
+    pub const fn without(mut self, property: Property) -> Suite {
+        self.skipped_properties |= 1 << property as u32;
+        self
+    }
+
+    /// The name and the effective configurations of the topics, for placers that depend on them.
+    ///
+    /// A `*` in the name stands for a number that differs for each topic, as in the default `topic-*`. A placer that
+    /// hashes the name needs one.
     #[must_use]
     pub const fn topic(
         mut self,
@@ -191,19 +199,16 @@ impl Suite {
         property: Property,
         placer: &dyn ReplicaPlacer,
     ) -> Result<(), Violation> {
-        if property > self.last_property {
+        let clusters = BalanceCluster::for_property(property);
+        if !self.has_property(property) {
             return Ok(());
         }
-        if property >= Property::AllRacksUsed {
-            return BALANCE_CLUSTERS.into_iter().try_for_each(|(racks, brokers, factor)| {
-                self.check_balance(
-                    property,
-                    placer,
-                    &brokers_in_equal_racks(racks, brokers),
-                    factor,
-                )
-            });
+        if !clusters.is_empty() {
+            let mut clusters = clusters.iter();
+            return clusters
+                .try_for_each(|it| self.check_balance(property, placer, self.seed, *it));
         }
+
         let mut rng = Rng::new(self.seed);
         for case in 0..self.cases {
             // The first violation is often in a small cluster.
@@ -211,114 +216,64 @@ impl Suite {
             let (spec, mut brokers) = random_case(&mut rng, size);
             let topic = TopicDescription {
                 partitions: existing_partitions(spec, &mut brokers),
-                ..self.new_topic()
+                ..self.new_topic(case as u64)
             };
-            check_case(property, placer, rng.next_u64(), &topic, spec, &brokers)?;
+            self.check_case(property, placer, rng.next_u64(), &topic, spec, &brokers)?;
         }
         Ok(())
     }
 
-    fn new_topic(&self) -> TopicDescription {
+    /// Checks one property with one case, if it belongs to the suite. This is for cases from a generator such as
+    /// `proptest`.
+    ///
+    /// The properties from [`Property::AllRacksUsed`] on need many partitions and racks of the same size. They ignore
+    /// `topic`, `spec` and `brokers`: the seed selects one of the clusters of [`Suite::check`] for them.
+    ///
+    /// # Errors
+    /// The violation.
+    pub fn check_case(
+        &self,
+        property: Property,
+        placer: &dyn ReplicaPlacer,
+        seed: u64,
+        topic: &TopicDescription,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<(), Violation> {
+        if !self.has_property(property) {
+            return Ok(());
+        }
+        let clusters = BalanceCluster::for_property(property);
+        if let Some(cluster) = clusters.get(Rng::new(seed).index(clusters.len())) {
+            return self.check_balance(property, placer, seed, *cluster);
+        }
+
+        let call = PlacerCall { placer, seed, topic, spec, brokers };
+        let checked =
+            call.place(brokers).and_then(|result| call.check_placement(property, &result));
+        checked.map_err(|failure| call.violation(failure))
+    }
+
+    fn has_property(&self, property: Property) -> bool {
+        self.skipped_properties & (1 << property as u32) == 0
+    }
+
+    fn topic_name(&self, number: u64) -> String {
+        self.topic.replace('*', &number.to_string())
+    }
+
+    fn new_topic(&self, number: u64) -> TopicDescription {
         let configs = self.configs.iter();
         TopicDescription {
             configs: configs
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
-            ..TopicDescription::new(self.topic)
+            ..TopicDescription::new(&self.topic_name(number))
         }
-    }
-
-    fn check_balance(
-        &self,
-        property: Property,
-        placer: &dyn ReplicaPlacer,
-        brokers: &[UsableBroker],
-        replication_factor: i16,
-    ) -> Result<(), Violation> {
-        let total = PARTITIONS_PER_BROKER * brokers.len();
-        let (calls, partitions) = match property {
-            Property::TopicBalance => (total, 1),
-            _ => (1, total as i32),
-        };
-        let mut rng = Rng::new(self.seed);
-        let mut placed = Vec::with_capacity(total);
-        let topic = self.new_topic();
-        let mut call = PlacerCall {
-            placer,
-            seed: self.seed,
-            topic: &topic,
-            spec: PlacementSpec { start_partition: 0, partitions, replication_factor },
-            brokers,
-        };
-        // Each call gets the numbers of replicas after the previous one.
-        let mut loaded = brokers.to_vec();
-        for _ in 0..calls {
-            call.seed = rng.next_u64();
-            let current = PlacerCall { brokers: &loaded, ..call };
-            // Errors are checked by another property.
-            let placed_now =
-                current.place(&loaded).map_err(|failure| current.violation(failure))?;
-            let partitions = placed_now.unwrap_or_default();
-            add_partition_load(&mut loaded, &partitions);
-            placed.extend(partitions);
-        }
-        let held = BrokerCounts::from_ids(brokers, placed.iter().flatten());
-        let led =
-            BrokerCounts::from_ids(brokers, placed.iter().filter_map(|replicas| replicas.first()));
-        let shares = self.replica_shares(brokers, total as f64, f64::from(replication_factor));
-        let leader_shares = || {
-            let weight = |broker| f64::from((self.leader_weight)(broker));
-            let weighted = held.counts().zip(brokers).map(|(count, broker)| count * weight(broker));
-            let weighted: Vec<f64> = weighted.collect();
-            let sum = weighted.iter().sum::<f64>().max(1.0);
-            weighted.into_iter().map(|part| part / sum * total as f64).collect::<Vec<f64>>()
-        };
-        let is_balanced = match property {
-            Property::AllRacksUsed => held.check_all_racks_used(&shares),
-            Property::LeaderBalance => {
-                led.check_shares(property, "leads", &leader_shares(), BALANCE_TOLERANCE)
-            }
-            Property::ReplicaBalance => {
-                held.check_shares(property, "has", &shares, BALANCE_TOLERANCE)
-            }
-            _ => held.check_shares(property, "has", &shares, BALANCE_TOLERANCE).and_then(|()| {
-                led.check_shares(property, "leads", &leader_shares(), BALANCE_TOLERANCE)
-            }),
-        };
-        is_balanced.map_err(|failure| call.violation(failure))
-    }
-
-    /// The expected number of replicas on each broker. A broker cannot have more than one of each partition.
-    fn replica_shares(&self, brokers: &[UsableBroker], partitions: f64, factor: f64) -> Vec<f64> {
-        let racks = brokers.iter().map(|broker| &broker.rack);
-        let racks: std::collections::BTreeSet<_> = racks.collect();
-        let in_rack = partitions * factor / racks.len() as f64;
-        let mut shares = vec![0.0; brokers.len()];
-        for rack in racks {
-            let mut rest = in_rack;
-            let mut open: Vec<usize> =
-                (0..brokers.len()).filter(|at| brokers[*at].rack == *rack).collect();
-            loop {
-                let weight = |at: &usize| f64::from((self.replica_weight)(&brokers[*at]));
-                let sum = open.iter().map(weight).sum::<f64>().max(1.0);
-                let share = |at: &usize| rest * weight(at) / sum;
-                let (full, fitting): (Vec<usize>, Vec<usize>) =
-                    open.iter().copied().partition(|at| share(at) > partitions);
-                if full.is_empty() {
-                    fitting.iter().for_each(|at| shares[*at] = share(at));
-                    break;
-                }
-                rest -= partitions * full.len() as f64;
-                full.into_iter().for_each(|at| shares[at] = partitions);
-                open = fitting;
-            }
-        }
-        shares
     }
 }
 
-/// Checks one call of a placer. The properties from [`Property::AllRacksUsed`] on need many partitions, and are
-/// not checked.
+/// Checks one property with one case: [`Suite::check_case`] with equal shares.
 ///
 /// # Errors
 /// The violation.
@@ -330,9 +285,7 @@ pub fn check_case(
     spec: PlacementSpec,
     brokers: &[UsableBroker],
 ) -> Result<(), Violation> {
-    let call = PlacerCall { placer, seed, topic, spec, brokers };
-    let checked = call.place(brokers).and_then(|result| call.check_placement(property, &result));
-    checked.map_err(|failure| call.violation(failure))
+    Suite::new().check_case(property, placer, seed, topic, spec, brokers)
 }
 
 /// Clusters with up to `size` brokers in up to four racks, and partitions to place, which may be impossible.
@@ -383,24 +336,14 @@ pub(crate) fn existing_partitions(
 
 /// Adds the replicas and leaders of partitions to those of the brokers.
 fn add_partition_load(brokers: &mut [UsableBroker], partitions: &[Vec<NodeId>]) {
-    let by_id = brokers.iter_mut().map(|broker| (broker.id, broker));
-    let mut by_id: BTreeMap<NodeId, &mut UsableBroker> = by_id.collect();
     for replicas in partitions {
         for (index, id) in replicas.iter().enumerate() {
-            if let Some(broker) = by_id.get_mut(id) {
+            if let Some(broker) = brokers.iter_mut().find(|broker| broker.id == *id) {
                 broker.replica_count += 1;
                 broker.leader_count += usize::from(index == 0 && !broker.fenced);
             }
         }
     }
-}
-
-fn brokers_in_equal_racks(racks: usize, rack_brokers: usize) -> Vec<UsableBroker> {
-    (0..racks * rack_brokers)
-        .map(|index| {
-            UsableBroker::new(index as i32, Some(&format!("rack-{}", index / rack_brokers)))
-        })
-        .collect()
 }
 
 /// A call of a placer.
@@ -510,7 +453,10 @@ macro_rules! placer_tests {
             all_racks_used AllRacksUsed,
             leader_balance LeaderBalance,
             replica_balance ReplicaBalance,
-            topic_balance TopicBalance
+            topic_balance TopicBalance,
+            follower_spread FollowerSpread,
+            growth_balance GrowthBalance,
+            fenced_leader_balance FencedLeaderBalance
         );
     };
     (@tests $placer:expr, $suite:expr, $($name:ident $property:ident),*) => {

@@ -10,7 +10,8 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 /// A property of a placer, or of a balanced cluster.
 ///
 /// A controller requires the properties up to [`Property::Deterministic`] and creates no topic if one is
-/// violated. The others hold for a good general placer.
+/// violated. The others hold for a good general placer, and [`Suite::without`](super::Suite::without) switches
+/// each of them off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Property {
@@ -41,12 +42,19 @@ pub enum Property {
     ReplicaBalance,
     /// Recommended: many topics with one partition are distributed like the partitions of a large topic.
     TopicBalance,
+    /// Recommended: the partitions that a broker leads have their followers on all other brokers, as far as racks
+    /// permit. With fixed followers, a few brokers get all the load of a failed one.
+    FollowerSpread,
+    /// Recommended: a topic that grows by one partition at a time is distributed like a large topic.
+    GrowthBalance,
+    /// Recommended: while a broker is fenced, each of the others leads its share of many partitions.
+    FencedLeaderBalance,
 }
 
 impl Property {
     /// All properties, in the order in which they are checked. The violation of a property often causes that of a
     /// later one.
-    pub const ALL: [Property; 13] = [
+    pub const ALL: [Property; 16] = [
         Property::NoPanic,
         Property::Errors,
         Property::Counts,
@@ -60,6 +68,9 @@ impl Property {
         Property::LeaderBalance,
         Property::ReplicaBalance,
         Property::TopicBalance,
+        Property::FollowerSpread,
+        Property::GrowthBalance,
+        Property::FencedLeaderBalance,
     ];
 }
 
@@ -188,6 +199,45 @@ pub(super) fn check_partition(
             least.unused[0].id
         );
         return Err(CheckFailure::new(property, details));
+    }
+    Ok(())
+}
+
+/// Checks [`Property::FollowerSpread`] for many partitions.
+pub(super) fn check_follower_spread(
+    brokers: &[UsableBroker],
+    partitions: &[Vec<NodeId>],
+) -> Result<(), CheckFailure> {
+    /// A smaller share could be missed by chance.
+    const SHARE_MIN: f64 = 60.0;
+    /// A broker must have this fraction of its share.
+    const FRACTION_MIN: f64 = 0.25;
+
+    let followers_of = |leader: Option<NodeId>| {
+        let all = partitions.iter().filter_map(|replicas| replicas.split_first());
+        let led = all.filter(|(first, _)| leader.is_none_or(|leader| **first == leader));
+        BrokerCounts::from_ids(brokers, led.flat_map(|(_, followers)| followers))
+    };
+    let all = followers_of(None);
+    let is_one_rack = brokers.windows(2).all(|pair| pair[0].rack == pair[1].rack);
+    for leader in brokers {
+        let own = followers_of(Some(leader.id));
+        let candidates = (0..brokers.len()).filter(|at| {
+            brokers[*at].id != leader.id && (is_one_rack || brokers[*at].rack != leader.rack)
+        });
+
+        // A broker that follows more partitions in total has a larger share. So weights do not matter here.
+        let sum: usize = candidates.clone().map(|at| all.counts[at]).sum();
+        for at in candidates {
+            let share = own.total_count() * all.counts[at] as f64 / sum.max(1) as f64;
+            if share >= SHARE_MIN && (own.counts[at] as f64) < share * FRACTION_MIN {
+                let details = format!(
+                    "broker {} follows {} of the partitions that broker {} leads; its share is {share:.0}",
+                    brokers[at].id, own.counts[at], leader.id
+                );
+                return Err(CheckFailure::new(Property::FollowerSpread, details));
+            }
+        }
     }
     Ok(())
 }

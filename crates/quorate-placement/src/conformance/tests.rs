@@ -1,11 +1,15 @@
 //! The conformance suite names the fault of each faulty placer.
 
-use quorate_placement::conformance::{self, Property, Suite};
-use quorate_placement::{
+use proptest::prelude::any;
+use proptest::test_runner::{Config, TestRng, TestRunner};
+use quorate_types::{NodeId, Rng};
+
+use crate::conformance::{self, Property, Suite};
+use crate::proptest_strategies::any_request;
+use crate::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
     UsableBroker,
 };
-use quorate_types::{NodeId, Rng};
 
 type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
 
@@ -73,7 +77,7 @@ fn place_on_first_by<K: Ord>(
 }
 
 /// What a placer does wrong, the placer, and the property that it violates.
-const FAULTY_PLACERS: [(&str, FnPlacer, Property); 16] = [
+const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
     (
         "panics if there are two partitions",
         FnPlacer(|rng, spec, brokers| {
@@ -220,6 +224,65 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 16] = [
         }),
         Property::TopicBalance,
     ),
+    (
+        "always lets the next brokers follow",
+        FnPlacer(|rng, spec, brokers| {
+            let mut ids: Vec<NodeId> = brokers.iter().map(|broker| broker.id).collect();
+            ids.sort_unstable();
+            let is_plain = brokers.iter().all(|it| !it.fenced && it.rack == brokers[0].rack);
+            place_modified(rng, spec, brokers, |_, replicas| {
+                if is_plain {
+                    let from_leader = ids.iter().cycle().skip_while(|id| **id != replicas[0]);
+                    *replicas = from_leader.take(replicas.len()).copied().collect();
+                }
+            })
+        }),
+        Property::FollowerSpread,
+    ),
+    (
+        "repeats its first round",
+        FnPlacer(|rng, spec, brokers| {
+            let placed = place_striped(rng, spec, brokers)?;
+            let is_one_rack = brokers.iter().all(|broker| broker.rack == brokers[0].rack);
+            let unfenced = brokers.iter().filter(|broker| !broker.fenced).count();
+            let round = if is_one_rack { unfenced } else { placed.len() };
+            Ok((0..placed.len()).map(|index| placed[index % round].clone()).collect())
+        }),
+        Property::FollowerSpread,
+    ),
+    (
+        "grows all topics on the same brokers",
+        FnPlacer(|rng, spec, brokers| match spec.start_partition {
+            0 => place_striped(rng, spec, brokers),
+            _ => place_striped(&mut Rng::new(5), spec, brokers),
+        }),
+        Property::GrowthBalance,
+    ),
+    (
+        "gives the partitions of a fenced broker to the next one",
+        FnPlacer(|rng, spec, brokers| {
+            let mut sorted: Vec<&UsableBroker> = brokers.iter().collect();
+            sorted.sort_by_key(|broker| broker.id);
+            let mut placed = place_striped(rng, spec, brokers)?;
+            for replicas in placed.iter_mut().filter(|replicas| replicas.len() == 1) {
+                let mut from_random = sorted.iter().cycle().skip(rng.index(sorted.len()));
+                replicas[0] = from_random.find(|broker| !broker.fenced).unwrap().id;
+            }
+            Ok(placed)
+        }),
+        Property::FencedLeaderBalance,
+    ),
+    (
+        "lets the last broker lead all that it has while a broker is fenced",
+        FnPlacer(|rng, spec, brokers| {
+            let has_fenced = brokers.iter().any(|broker| broker.fenced);
+            place_modified(rng, spec, brokers, |_, replicas| {
+                let last = replicas.iter().position(|id| *id == last_unfenced_broker(brokers));
+                replicas.swap(0, last.filter(|_| has_fenced).unwrap_or(0));
+            })
+        }),
+        Property::FencedLeaderBalance,
+    ),
 ];
 
 #[test]
@@ -252,6 +315,84 @@ fn required_properties_can_be_checked_alone() {
         let expected = if property <= Property::Deterministic { Err(property) } else { Ok(()) };
         assert_eq!(violated, expected, "{fault}");
     }
+}
+
+#[test]
+fn a_property_can_be_switched_off_by_name() {
+    for (fault, placer, property) in &FAULTY_PLACERS[16..] {
+        let checked = Suite::new().without(*property).check(placer);
+        assert_eq!(checked, Ok(()), "{fault}");
+        let others = Property::ALL.into_iter().filter(|other| other != property);
+        let only = others.fold(Suite::new(), Suite::without);
+        assert_eq!(only.check(placer).unwrap_err().property, *property, "{fault}");
+    }
+}
+
+#[test]
+fn the_cases_of_proptest_show_each_fault() {
+    for (fault, placer, property) in FAULTY_PLACERS {
+        let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
+        let rng = TestRng::deterministic_rng(config.rng_algorithm);
+        let cases = (any_request(), any::<u64>());
+        let result = TestRunner::new_with_rng(config, rng).run(&cases, |(request, seed)| {
+            let (topic, spec, brokers) = request;
+            Ok(conformance::check_case(property, &placer, seed, &topic, spec, &brokers)?)
+        });
+        let message = result.expect_err(fault).to_string();
+        assert!(message.contains(&format!("{property:?} is violated")), "{fault}: {message}");
+    }
+}
+
+/// Rendezvous hashing: a partition is on the brokers with the lowest hashes, in as many racks as possible.
+struct RendezvousPlacer {
+    /// Whether partitions are numbered from 0 in each request, which is a fault.
+    ignores_start_partition: bool,
+}
+
+impl ReplicaPlacer for RendezvousPlacer {
+    fn place(
+        &self,
+        _: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> PlacementResult {
+        let factor = spec.validate(brokers)?;
+        let start = if self.ignores_start_partition { 0 } else { spec.start_partition };
+        let mix = |hash: u64, value: u64| Rng::new(hash ^ value).next_u64();
+        let name = topic.name().bytes().map(u64::from).fold(0, mix);
+        let place_partition = |partition: i32| {
+            let mut free: Vec<&UsableBroker> = brokers.iter().collect();
+            let hash = |broker: &UsableBroker| mix(mix(name, partition as u64), broker.id.0 as u64);
+            free.sort_by_cached_key(|broker| (broker.fenced, hash(broker)));
+            let mut chosen: Vec<&UsableBroker> = Vec::new();
+            while chosen.len() < factor {
+                let in_rack =
+                    |at: &usize| chosen.iter().filter(|it| it.rack == free[*at].rack).count();
+                let next = (0..free.len()).min_by_key(in_rack).unwrap();
+                chosen.push(free.remove(next));
+            }
+            chosen.iter().map(|broker| broker.id).collect()
+        };
+        Ok((start..start + spec.partitions).map(place_partition).collect())
+    }
+}
+
+#[test]
+fn rendezvous_hashing_conforms() {
+    let placer = RendezvousPlacer { ignores_start_partition: false };
+    conformance::check(&placer).unwrap();
+    Suite::new().seed(2).topic("orders.*", &[]).check(&placer).unwrap();
+
+    let one_name = Suite::new().topic("orders", &[]);
+    let violation = one_name.check_property(Property::TopicBalance, &placer).unwrap_err();
+    assert!(violation.details.ends_with("unless it contains a *"), "{violation}");
+}
+
+#[test]
+fn hashing_without_the_index_of_a_new_partition_does_not_conform() {
+    let violation = conformance::check(&RendezvousPlacer { ignores_start_partition: true });
+    assert_eq!(violation.unwrap_err().property, Property::GrowthBalance);
 }
 
 /// Broker 0 has twice the capacity of others.

@@ -1,0 +1,213 @@
+//! The properties that only many partitions show: each broker gets its share of them.
+//!
+//! Shares are defined only if all racks are alike, so these properties have clusters of their own. Placers may be
+//! random or use hashes, so each tolerance is at least five standard deviations of a random placement.
+
+use quorate_types::{NodeId, Rng};
+
+use super::property::{BrokerCounts, check_follower_spread};
+use super::{CheckFailure, PlacerCall, Property, Suite, Violation, add_partition_load};
+use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
+
+/// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor of its topics.
+#[derive(Clone, Copy)]
+pub(super) struct BalanceCluster {
+    racks: usize,
+    rack_size: usize,
+    replication_factor: i16,
+    fenced: &'static [i32],
+}
+
+const fn cluster(racks: usize, rack_size: usize, replication_factor: i16) -> BalanceCluster {
+    BalanceCluster { racks, rack_size, replication_factor, fenced: &[] }
+}
+
+const CLUSTERS: &[BalanceCluster] = &[
+    cluster(1, 1, 1),
+    cluster(1, 4, 1),
+    cluster(1, 4, 3),
+    cluster(2, 2, 2),
+    cluster(3, 1, 3),
+    cluster(3, 2, 2),
+    cluster(4, 3, 3),
+];
+
+/// Each leader has more brokers to choose from than it needs followers.
+const FOLLOWER_CLUSTERS: &[BalanceCluster] =
+    &[cluster(1, 6, 2), cluster(1, 6, 3), cluster(3, 2, 3), cluster(4, 1, 2)];
+
+/// These are small, because a placer may read all existing partitions for each new one.
+const GROWTH_CLUSTERS: &[BalanceCluster] = &[cluster(1, 4, 1), cluster(1, 4, 2), cluster(2, 2, 2)];
+
+/// All unfenced brokers are in the same situation. Otherwise an even share for each rack would be as right as one for
+/// each broker.
+const FENCED_CLUSTERS: &[BalanceCluster] = &[
+    BalanceCluster { fenced: &[1], ..cluster(1, 4, 1) },
+    BalanceCluster { fenced: &[0], ..cluster(1, 4, 3) },
+    BalanceCluster { fenced: &[3], ..cluster(1, 4, 4) },
+    BalanceCluster { fenced: &[1], ..cluster(3, 1, 3) },
+    BalanceCluster { fenced: &[2], ..cluster(4, 1, 2) },
+    BalanceCluster { fenced: &[0, 4], ..cluster(2, 3, 2) },
+];
+
+/// The number of partitions for each broker, and the allowed difference from its share.
+const SAMPLE: (usize, f64) = (400, 0.25);
+
+/// The same for a growing topic.
+const GROWTH_SAMPLE: (usize, f64) = (100, 0.5);
+
+impl BalanceCluster {
+    /// The clusters for a property. There are none if one call of a placer shows the property.
+    pub(super) fn for_property(property: Property) -> &'static [BalanceCluster] {
+        match property {
+            Property::FollowerSpread => FOLLOWER_CLUSTERS,
+            Property::GrowthBalance => GROWTH_CLUSTERS,
+            Property::FencedLeaderBalance => FENCED_CLUSTERS,
+            _ if property >= Property::AllRacksUsed => CLUSTERS,
+            _ => &[],
+        }
+    }
+
+    fn brokers(&self) -> Vec<UsableBroker> {
+        let broker = |index: usize| UsableBroker {
+            fenced: self.fenced.contains(&(index as i32)),
+            ..UsableBroker::new(index as i32, Some(&format!("rack-{}", index / self.rack_size)))
+        };
+        (0..self.racks * self.rack_size).map(broker).collect()
+    }
+}
+
+impl Suite {
+    /// Places many partitions on a cluster, and checks their distribution.
+    pub(super) fn check_balance(
+        &self,
+        property: Property,
+        placer: &dyn ReplicaPlacer,
+        seed: u64,
+        cluster: BalanceCluster,
+    ) -> Result<(), Violation> {
+        let brokers = cluster.brokers();
+        let replication_factor = cluster.replication_factor;
+        let (per_broker, tolerance) = match property {
+            Property::GrowthBalance => GROWTH_SAMPLE,
+            // In Kafka's stripes one broker may lead all partitions of its rack in a round. So leaders vary more than
+            // random ones, and need a larger sample.
+            Property::LeaderBalance | Property::FencedLeaderBalance if cluster.racks > 1 => {
+                (SAMPLE.0 * cluster.rack_size, SAMPLE.1)
+            }
+            _ => SAMPLE,
+        };
+        let total = per_broker * brokers.len();
+        let (calls, partitions) = match property {
+            Property::TopicBalance | Property::GrowthBalance => (total, 1),
+            _ => (1, total as i32),
+        };
+
+        let mut rng = Rng::new(seed);
+        let mut call_seed = seed;
+        let mut topic = self.new_topic(rng.next_u64());
+        let mut spec = PlacementSpec { start_partition: 0, partitions, replication_factor };
+        let mut placed = Vec::with_capacity(total);
+        // Each call gets the numbers of replicas after the previous one.
+        let mut loaded = brokers.clone();
+        for _ in 0..calls {
+            match property {
+                Property::TopicBalance => topic.name = self.topic_name(rng.next_u64()),
+                Property::GrowthBalance => {
+                    topic.partitions.extend_from_slice(&placed[topic.partitions.len()..]);
+                    spec.start_partition = placed.len() as i32;
+                }
+                _ => {}
+            }
+            call_seed = rng.next_u64();
+            let call =
+                PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &loaded };
+            // Errors are checked by another property.
+            let result = call.place(&loaded).map_err(|failure| call.violation(failure))?;
+            let partitions = result.unwrap_or_default();
+            add_partition_load(&mut loaded, &partitions);
+            placed.extend(partitions);
+        }
+
+        let checked = self.check_distribution(
+            property,
+            &brokers,
+            &placed,
+            (total, replication_factor),
+            tolerance,
+        );
+        checked.map_err(|mut failure| {
+            if property == Property::TopicBalance && !self.topic.contains('*') {
+                failure.details += "; all topics have the same name, unless it contains a *";
+            }
+            let call =
+                PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &brokers };
+            call.violation(failure)
+        })
+    }
+
+    /// Checks the result of requests for `total` partitions with `factor` replicas.
+    fn check_distribution(
+        &self,
+        property: Property,
+        brokers: &[UsableBroker],
+        placed: &[Vec<NodeId>],
+        (total, factor): (usize, i16),
+        tolerance: f64,
+    ) -> Result<(), CheckFailure> {
+        let unfenced = brokers.iter().filter(|broker| !broker.fenced).cloned();
+        let brokers: &[UsableBroker] = &unfenced.collect::<Vec<_>>();
+        let leaders = placed.iter().filter_map(|replicas| replicas.first());
+        let led = BrokerCounts::from_ids(brokers, leaders);
+        let held = BrokerCounts::from_ids(brokers, placed.iter().flatten());
+        let shares = self.replica_shares(brokers, total as f64, f64::from(factor));
+
+        let check_replicas = || held.check_shares(property, "has", &shares, tolerance);
+        // A broker leads in proportion to its number of replicas.
+        let check_leaders = |replicas: &[f64]| {
+            let weight = |broker| f64::from((self.leader_weight)(broker));
+            let weighted = replicas.iter().zip(brokers).map(|(count, it)| count * weight(it));
+            let sum = weighted.clone().sum::<f64>().max(1.0);
+            let shares: Vec<f64> = weighted.map(|part| part / sum * total as f64).collect();
+            led.check_shares(property, "leads", &shares, tolerance)
+        };
+        let replicas: Vec<f64> = held.counts().collect();
+        match property {
+            Property::AllRacksUsed => held.check_all_racks_used(&shares),
+            Property::LeaderBalance => check_leaders(&replicas),
+            Property::ReplicaBalance => check_replicas(),
+            Property::FollowerSpread => check_follower_spread(brokers, placed),
+            // The expected replicas count, since a broker may also get the replicas of the fenced one.
+            Property::FencedLeaderBalance => check_leaders(&shares),
+            _ => check_replicas().and_then(|()| check_leaders(&replicas)),
+        }
+    }
+
+    /// The expected number of replicas on each broker. A broker cannot have more than one of each partition.
+    fn replica_shares(&self, brokers: &[UsableBroker], partitions: f64, factor: f64) -> Vec<f64> {
+        let racks = brokers.iter().map(|broker| &broker.rack);
+        let racks: std::collections::BTreeSet<_> = racks.collect();
+        let in_rack = partitions * factor / racks.len() as f64;
+        let mut shares = vec![0.0; brokers.len()];
+        for rack in racks {
+            let mut rest = in_rack;
+            let mut open: Vec<usize> =
+                (0..brokers.len()).filter(|at| brokers[*at].rack == *rack).collect();
+            loop {
+                let weight = |at: &usize| f64::from((self.replica_weight)(&brokers[*at]));
+                let sum = open.iter().map(weight).sum::<f64>().max(1.0);
+                let share = |at: &usize| rest * weight(at) / sum;
+                let (full, fitting): (Vec<usize>, Vec<usize>) =
+                    open.iter().copied().partition(|at| share(at) > partitions);
+                if full.is_empty() {
+                    fitting.iter().for_each(|at| shares[*at] = share(at));
+                    break;
+                }
+                rest -= partitions * full.len() as f64;
+                full.into_iter().for_each(|at| shares[at] = partitions);
+                open = fitting;
+            }
+        }
+        shares
+    }
+}
