@@ -131,8 +131,16 @@ impl<M: StateMachine> AppliedState<M> {
 
     /// The content of a snapshot. `None` while a transaction is open.
     pub fn snapshot(&self) -> Option<StateSnapshot<'_, M::State>> {
-        let AppliedState { ref state, end, last_append_time, .. } = *self;
-        self.transaction.is_none().then_some(StateSnapshot { state, end, last_append_time })
+        // A snapshot cannot hold an open transaction: a node that loads it could not apply the abort.
+        if self.transaction.is_some() {
+            return None;
+        }
+
+        Some(StateSnapshot {
+            state: &self.state,
+            end: self.end,
+            last_append_time: self.last_append_time,
+        })
     }
 
     /// The state with the records of the open transaction.
@@ -165,6 +173,7 @@ impl<M: StateMachine> AppliedState<M> {
                 });
             }
         }
+
         self.end.offset += 1;
         Ok(())
     }
@@ -184,16 +193,22 @@ impl<M: StateMachine> AppliedState<M> {
     fn try_apply_batch(&mut self, batch: &Batch<M::Record>) -> Result<(), ApplyError<M::Error>> {
         let Batch { base, end, .. } = *batch;
         let expected = self.end.offset;
+
         if end <= expected {
             return Ok(());
         }
+
+        // A node that skips a record, or applies one twice, differs from the others from then on.
         if base != expected {
             return Err(ApplyError::OffsetGap { expected, base, end });
         }
+
+        // A control batch has offsets but no records.
         let records = batch.records.len();
         if records > 0 && end - base != records as i64 {
             return Err(ApplyError::RecordCountMismatch { base, end, records });
         }
+
         for record in &batch.records {
             self.apply_record(record)?;
         }

@@ -85,6 +85,8 @@ impl<C> CommandQueue<C> {
         if self.is_empty() {
             return None;
         }
+
+        // Some queue has a command, so the pass after the refill finds one.
         loop {
             for queue in Priority::ALL.map(Priority::index) {
                 if self.remaining_quantums[queue] > 0
@@ -116,8 +118,7 @@ impl<C> CommandQueue<C> {
 
     /// When the next command expires.
     pub fn next_expiry(&self) -> Option<MonoTime> {
-        let commands = self.queues.iter().flatten();
-        commands.filter_map(|command| command.expires_at).min()
+        self.queues.iter().flatten().filter_map(|command| command.expires_at).min()
     }
 
     /// Whether no command is queued.

@@ -1,6 +1,6 @@
 //! The engine and its roles.
 //!
-//! | EngineRole | Becomes | When |
+//! | Role | Becomes | When |
 //! |---|---|---|
 //! | standby | elected | this node leads an epoch |
 //! | elected | leader | in the next round after everything before the epoch is applied |
@@ -109,6 +109,10 @@ impl<C: Controller> Engine<C> {
         match &mut self.role {
             EngineRole::Failed { resign } => *resign = Some(epoch),
             EngineRole::Leader(leader) if epoch <= leader.epoch => {}
+
+            // An epoch has at most one leader (Raft, section 5.2), and no epoch lies between these
+            // two. So no other leader has written to the log, and the speculative state is still
+            // valid.
             EngineRole::Leader(leader)
                 if epoch == leader.epoch.next() && leader.speculative.end() <= start =>
             {
@@ -117,6 +121,9 @@ impl<C: Controller> Engine<C> {
                     self.outputs.push_back(Output::Active { epoch });
                 }
             }
+
+            // Another leader may have replaced this node's uncommitted records, so the state is
+            // rebuilt from the committed ones.
             _ => {
                 self.step_down();
                 self.role = EngineRole::Elected { epoch, start };
@@ -145,7 +152,10 @@ impl<C: Controller> Engine<C> {
             return;
         }
         self.high_watermark = high_watermark;
+
+        // A standby advances in `apply_committed`. A leader has applied its records already.
         if let EngineRole::Leader(leader) = &mut self.role {
+            // The commit may have made room in a full log.
             leader.blocked_until = None;
             leader.advance_committed(high_watermark, &mut self.committed);
             self.report_stable_state();
@@ -158,6 +168,9 @@ impl<C: Controller> Engine<C> {
         if self.next_apply_offset().is_none() {
             return;
         }
+
+        // `apply_batches` undoes its changes after an error, but not after a panic. Readers must
+        // not see half a batch.
         let before = self.committed.clone();
         match catch_panic(|| self.committed.apply_batches(batches)) {
             Ok(Ok(())) => self.report_stable_state(),
@@ -179,6 +192,7 @@ impl<C: Controller> Engine<C> {
         if matches!(self.role, EngineRole::Leader(_)) {
             self.step_down();
         }
+
         if !matches!(self.role, EngineRole::Failed { .. }) {
             self.committed = AppliedState::from_snapshot(state, end, last_append_time);
             self.report_stable_state();
@@ -190,51 +204,21 @@ impl<C: Controller> Engine<C> {
     pub fn process(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
         match self.role {
             EngineRole::Failed { ref mut resign } => {
+                // A failed node handles no command. As leader it would block the whole cluster.
                 if let Some(epoch) = resign.take() {
                     log.resign(epoch);
                 }
             }
+            // The log before `start` holds everything that earlier leaders have acknowledged
+            // (Raft, section 5.4). A command that does not see all of it could contradict it.
             EngineRole::Elected { epoch, start } if self.committed.end() >= start => {
-                let leader = catch_panic(|| {
-                    LeaderState::new(&self.controller, epoch, start, &self.committed, now)
-                });
-                self.role = match leader {
-                    Ok(leader) => EngineRole::Leader(Box::new(leader)),
-                    Err(panic) => {
-                        let cause = ErrorCause::Panicked(panic);
-                        let error = EngineError::Bootstrap { epoch, cause };
-                        self.outputs.push_back(Output::Error(error));
-                        log.resign(epoch);
-                        EngineRole::Standby
-                    }
-                };
+                self.start_leadership(epoch, start, now, log);
             }
             _ => {}
         }
-        let is_due = self.deadline().is_some_and(|due| due <= now);
-        if let EngineRole::Leader(leader) = &mut self.role
-            && is_due
-        {
-            leader.advance_committed(self.high_watermark, &mut self.committed);
-            let epoch = leader.epoch;
-            let mut round = RoundContext {
-                controller: &self.controller,
-                config: &self.config,
-                rng: &mut self.rng,
-                leader,
-                queue: &mut self.queue,
-                pending_responses: &mut self.pending_responses,
-                outputs: &mut self.outputs,
-                log: &mut *log,
-                stats: &mut self.stats,
-                now,
-                wall_time,
-            };
-            if let Err(LeadershipLost) = round.run_round() {
-                log.resign(epoch);
-                self.step_down();
-            }
-            self.report_stable_state();
+
+        if self.deadline().is_some_and(|due| due <= now) {
+            self.run_round(now, wall_time, log);
         }
     }
 
@@ -247,25 +231,27 @@ impl<C: Controller> Engine<C> {
     /// may change it.
     pub fn deadline(&self) -> Option<MonoTime> {
         const AT_ONCE: Option<MonoTime> = Some(MonoTime::ZERO);
+
         match &self.role {
             EngineRole::Standby => None,
-            EngineRole::Failed { resign } => resign.and(AT_ONCE),
+            EngineRole::Failed { resign: Some(_) } => AT_ONCE,
+            EngineRole::Failed { resign: None } => None,
             EngineRole::Elected { start, .. } if self.committed.end() >= *start => AT_ONCE,
             EngineRole::Elected { .. } => None,
             EngineRole::Leader(leader) => {
+                // A blocked leader handles no command, but queued commands still expire.
                 if let Some(until) = leader.blocked_until {
                     let expiry = self.queue.next_expiry();
-                    Some(expiry.map_or(until, |expiry| expiry.min(until)))
-                } else if self.pending_responses.len() >= self.config.pending_responses_max {
-                    self.queue.next_expiry()
-                } else if !leader.is_active
-                    || !self.queue.is_empty()
-                    || leader.can_run_step(self.config.uncommitted_steps_max)
-                {
-                    AT_ONCE
-                } else {
-                    leader.next_task_due()
+                    return Some(expiry.map_or(until, |expiry| expiry.min(until)));
                 }
+                if self.pending_responses.len() >= self.config.pending_responses_max {
+                    return self.queue.next_expiry();
+                }
+
+                let has_work = !leader.is_active
+                    || !self.queue.is_empty()
+                    || leader.can_run_step(self.config.uncommitted_steps_max);
+                if has_work { AT_ONCE } else { leader.next_task_due() }
             }
         }
     }
@@ -333,7 +319,62 @@ impl<C: Controller> Engine<C> {
         }
     }
 
-    /// Reports the stable state first, then the responses that waited for it.
+    /// Creates the leader's state. If the controller panics, this node resigns so that another can lead.
+    fn start_leadership(
+        &mut self,
+        epoch: Epoch,
+        start: Offset,
+        now: MonoTime,
+        log: &mut dyn Log<C::Record>,
+    ) {
+        match catch_panic(|| LeaderState::new(&self.controller, epoch, start, &self.committed, now))
+        {
+            Ok(leader) => self.role = EngineRole::Leader(Box::new(leader)),
+            Err(panic) => {
+                let cause = ErrorCause::Panicked(panic);
+                self.outputs.push_back(Output::Error(EngineError::Bootstrap { epoch, cause }));
+                log.resign(epoch);
+                self.role = EngineRole::Standby;
+            }
+        }
+    }
+
+    /// Runs one round, if this node leads.
+    fn run_round(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
+        let EngineRole::Leader(leader) = &mut self.role else {
+            return;
+        };
+
+        // A new leader has yet to follow the high watermark that was reported before it started.
+        leader.advance_committed(self.high_watermark, &mut self.committed);
+
+        let epoch = leader.epoch;
+        let mut round = RoundContext {
+            controller: &self.controller,
+            config: &self.config,
+            rng: &mut self.rng,
+            leader,
+            queue: &mut self.queue,
+            pending_responses: &mut self.pending_responses,
+            outputs: &mut self.outputs,
+            log: &mut *log,
+            stats: &mut self.stats,
+            now,
+            wall_time,
+        };
+        if let Err(LeadershipLost) = round.run_round() {
+            // The log and the engine must agree on who leads. Otherwise the cluster keeps a
+            // leader that handles no command.
+            log.resign(epoch);
+            self.step_down();
+        }
+
+        // A command without records may have nothing to wait for.
+        self.report_stable_state();
+    }
+
+    /// Reports the stable state first, then the responses that waited for it. In this order a client that
+    /// has its response also reads its write.
     fn report_stable_state(&mut self) {
         let (_, end) = self.committed.stable_state();
         if end > self.reported_stable_end {
@@ -350,15 +391,20 @@ impl<C: Controller> Engine<C> {
         for id in self.pending_responses.take_uncommitted(self.high_watermark) {
             self.respond_with_error(id, CommandError::OutcomeUnknown);
         }
+
+        // The next leader does not continue a paused command, but may commit its earlier steps.
         for job in leader.paused_jobs {
             if let JobKind::Command(command) = job.kind {
                 self.respond_with_error(command.id, CommandError::OutcomeUnknown);
             }
         }
+
+        // These commands have appended nothing, so it is safe to send them to the next leader.
         let queued: Vec<CommandId> = self.queue.drain().map(|command| command.id).collect();
         for id in queued {
             self.respond_with_error(id, CommandError::NotActive);
         }
+
         if leader.is_active {
             let epoch = leader.epoch;
             self.outputs.push_back(Output::Inactive { epoch });
@@ -372,9 +418,12 @@ impl<C: Controller> Engine<C> {
             _ => None,
         };
         self.role = EngineRole::Failed { resign };
+
+        // The stable state never advances again, so no pending response would become ready.
         for id in self.pending_responses.take_uncommitted(Offset::ZERO) {
             self.respond_with_error(id, CommandError::OutcomeUnknown);
         }
+
         let error = EngineError::Committed { cause };
         self.outputs.push_back(Output::Error(error));
     }
@@ -395,6 +444,7 @@ impl<C: Controller> fmt::Debug for Engine<C> {
             EngineRole::Leader(leader) => format!("leader of epoch {}", leader.epoch),
             EngineRole::Failed { .. } => "failed".to_string(),
         };
+
         f.debug_struct("Engine")
             .field("role", &role)
             .field("committed", &self.committed)

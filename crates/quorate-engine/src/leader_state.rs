@@ -52,7 +52,9 @@ impl<C: Controller> LeaderState<C> {
         committed: &AppliedState<C>,
         now: MonoTime,
     ) -> LeaderState<C> {
-        let tasks = controller.tasks().into_iter();
+        let task_schedule =
+            controller.tasks().into_iter().map(|(task, delay)| (task, now + delay)).collect();
+
         LeaderState {
             epoch,
             speculative: committed.clone(),
@@ -61,7 +63,7 @@ impl<C: Controller> LeaderState<C> {
             blocked_until: None,
             checkpoints: VecDeque::new(),
             epoch_starts: vec![(start, epoch)],
-            task_schedule: tasks.map(|(task, delay)| (task, now + delay)).collect(),
+            task_schedule,
             task_delayed_since: None,
             paused_jobs: VecDeque::new(),
             uncommitted_step_ends: VecDeque::new(),
@@ -101,12 +103,15 @@ impl<C: Controller> LeaderState<C> {
                 *committed = checkpoint.state_after;
             }
         }
-        // The records between two checkpoints are the log's own.
+
+        // The records between two checkpoints are the log's own. A round that is partly committed
+        // has no state of its own, so `committed` stops at its base.
         let next_base = self.checkpoints.front().map(|checkpoint| checkpoint.base);
         let end = next_base.map_or(high_watermark, |base| base.min(high_watermark));
         if end > committed.end() {
             committed.skip_control_records(end, self.epoch_before(end));
         }
+
         if self.checkpoints.is_empty() && end > self.speculative.end() {
             self.speculative.skip_control_records(end, self.epoch);
         }
@@ -114,7 +119,11 @@ impl<C: Controller> LeaderState<C> {
 
     /// Removes the task that is due for the longest time from the schedule.
     pub fn take_due_task(&mut self, now: MonoTime) -> Option<C::Task> {
-        let (task, _) = self.next_task().filter(|(_, due)| *due <= now)?;
+        let (task, due) = self.next_task()?;
+        if due > now {
+            return None;
+        }
+
         self.task_schedule.remove(&task);
         self.task_delayed_since = None;
         Some(task)
@@ -128,6 +137,7 @@ impl<C: Controller> LeaderState<C> {
         if self.next_task_due().is_none_or(|due| due > now) {
             return false;
         }
+
         let since = *self.task_delayed_since.get_or_insert(now);
         since + TASK_DELAY_MAX <= now
     }
@@ -142,14 +152,14 @@ impl<C: Controller> LeaderState<C> {
     }
 
     fn next_task(&self) -> Option<(C::Task, MonoTime)> {
-        let tasks = self.task_schedule.iter().map(|(task, due)| (*task, *due));
-        tasks.min_by_key(|(_, due)| *due)
+        self.task_schedule.iter().map(|(task, due)| (*task, *due)).min_by_key(|(_, due)| *due)
     }
 
     /// The epoch of the record before `end`.
     fn epoch_before(&self, end: Offset) -> Epoch {
-        let starts_before = |(start, _): &&(Offset, Epoch)| *start < end;
-        let start = self.epoch_starts.iter().rev().find(starts_before);
-        start.map_or(self.epoch, |(_, epoch)| *epoch)
+        self.epoch_starts
+            .iter()
+            .rfind(|(start, _)| *start < end)
+            .map_or(self.epoch, |(_, epoch)| *epoch)
     }
 }

@@ -99,10 +99,12 @@ impl<R: Clone> Log<R> for MemoryLog<R> {
         if !self.is_leader || epoch != self.epoch || base != self.end() {
             return Err(AppendError::NotLeader);
         }
+
         let is_too_large = |batch: &&[R]| batch.len() > self.batch_records_max;
         if batches.iter().any(is_too_large) {
             return Err(AppendError::TooLarge);
         }
+
         for records in batches {
             assert!(!records.is_empty(), "an empty batch");
             let batch = Batch::data(self.end(), epoch, self.wall_time, records.to_vec());

@@ -50,10 +50,11 @@ impl<R> PendingResponses<R> {
 
     /// The open transaction ends before `end`: its responses wait for that.
     pub fn on_transaction_end(&mut self, end: Offset) {
-        let is_in_transaction =
-            |pending: &&mut PendingResponse<R>| pending.transaction_start_offset.is_some();
-        let responses = self.responses.iter_mut().rev();
-        for pending in responses.take_while(is_in_transaction) {
+        // At most one transaction is open, so its responses are the newest.
+        for pending in self.responses.iter_mut().rev() {
+            if pending.transaction_start_offset.is_none() {
+                break;
+            }
             pending.transaction_start_offset = None;
             pending.wait_for = end;
         }
@@ -63,27 +64,28 @@ impl<R> PendingResponses<R> {
     pub fn take_aborted(&mut self) -> Vec<CommandId> {
         let first =
             self.responses.partition_point(|pending| pending.transaction_start_offset.is_none());
-        let aborted = self.responses.drain(first..);
-        aborted.map(|pending| pending.id).collect()
+        self.responses.drain(first..).map(|pending| pending.id).collect()
     }
 
     /// Removes the oldest response if everything it waits for is before `stable_end`.
     pub fn pop_ready(&mut self, stable_end: Offset) -> Option<PendingResponse<R>> {
         // Nothing in an open transaction is stable, so its responses are not ready.
-        let is_ready = |pending: &PendingResponse<R>| pending.wait_for <= stable_end;
-        self.responses.front().is_some_and(is_ready).then_some(())?;
+        if self.responses.front()?.wait_for > stable_end {
+            return None;
+        }
         self.responses.pop_front()
     }
 
     /// Removes the responses to commands that may or may not be committed, when the leadership is lost and
     /// everything before `high_watermark` is known to be committed.
     pub fn take_uncommitted(&mut self, high_watermark: Offset) -> Vec<CommandId> {
+        // The next leader may abort a transaction that is left open, even if its records are
+        // committed.
         let is_committed = |pending: &PendingResponse<R>| {
             pending.transaction_start_offset.is_none() && pending.wait_for <= high_watermark
         };
         let committed = self.responses.partition_point(is_committed);
-        let uncommitted = self.responses.drain(committed..);
-        uncommitted.map(|pending| pending.id).collect()
+        self.responses.drain(committed..).map(|pending| pending.id).collect()
     }
 
     pub fn len(&self) -> usize {

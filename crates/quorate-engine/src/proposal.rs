@@ -26,7 +26,7 @@ const EARLY_RETURN: EarlyReturn = EarlyReturn { _private: () };
 /// The progress of a paused command, in the controller's own type.
 pub(crate) type Progress = Box<dyn Any + Send>;
 
-/// The reason for a [`EarlyReturn`].
+/// The reason for an [`EarlyReturn`].
 #[derive(Debug)]
 pub(crate) enum EarlyReturnReason<E> {
     /// The command continues in a later round.
@@ -94,17 +94,24 @@ impl<'a, C: Controller> Proposal<'a, C> {
     /// When the record cannot be applied, or exceeds the size of an atomic proposal. From then on every
     /// push fails, and the proposal is dropped whatever the controller returns.
     pub fn push(&mut self, record: C::Record) -> Result<(), EarlyReturn> {
+        // A controller may ignore the error of a push. The state can be half changed by then, so no
+        // further record may be applied to it.
         if self.result.early_return_reason.is_some() {
             return Err(EARLY_RETURN);
         }
+
         if !self.result.allow_split && self.result.records.len() >= self.context.batch_records_max {
             self.result.early_return_reason = Some(EarlyReturnReason::TooLarge);
             return Err(EARLY_RETURN);
         }
+
+        // The record is applied before it is appended. Once it is committed, a record that cannot
+        // be applied stops every node.
         if let Err(error) = self.context.state.apply_record(&record) {
             self.result.early_return_reason = Some(EarlyReturnReason::ApplyFailed(error));
             return Err(EARLY_RETURN);
         }
+
         self.result.records.push(record);
         Ok(())
     }
@@ -140,6 +147,7 @@ impl<'a, C: Controller> Proposal<'a, C> {
     /// Other commands run between two steps, and a new leader does not continue the command. So each step
     /// must leave a valid state, and must check again what it relies on.
     pub fn pause(&mut self, progress: impl Any + Send) -> EarlyReturn {
+        // An earlier failure takes precedence: the records of this step must not be appended.
         self.result
             .early_return_reason
             .get_or_insert_with(|| EarlyReturnReason::Paused(Box::new(progress)));

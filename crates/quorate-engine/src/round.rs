@@ -78,7 +78,7 @@ type OutcomeAndProposal<C> = (
 struct RoundProgress<C: Controller> {
     /// A state from before the latest proposal, to restore.
     restore_point: AppliedState<C>,
-    /// The records appended since the checkpoint.
+    /// The records appended since the restore point.
     records_since_restore_point: Vec<C::Record>,
     jobs: usize,
     records: usize,
@@ -100,10 +100,14 @@ impl<C: Controller> RoundContext<'_, C> {
             }
             return Ok(());
         }
+
+        // The log may have appended control records. Commands must see the true offsets of their
+        // own records.
         let log_end = self.log.end();
         if log_end > self.leader.speculative.end() {
             self.leader.speculative.skip_control_records(log_end, self.leader.epoch);
         }
+
         let base = self.leader.speculative.end();
         let mut round = RoundProgress {
             restore_point: self.leader.speculative.clone(),
@@ -113,9 +117,13 @@ impl<C: Controller> RoundContext<'_, C> {
             bytes: 0,
         };
         let result = self.run_jobs_of_round(&mut round);
+
         if round.records == 0 {
             return result;
         }
+
+        // This also follows a lost leadership, because earlier jobs of the round have appended
+        // records.
         self.leader.push_checkpoint(base, self.wall_time);
         let flushed = self.log.flush(self.leader.epoch);
         result.and(flushed.map_err(|_| LeadershipLost))
@@ -126,10 +134,14 @@ impl<C: Controller> RoundContext<'_, C> {
         if self.pending_responses.len() >= self.config.pending_responses_max {
             return true;
         }
+
         let until = &mut self.leader.blocked_until;
         if until.is_none_or(|until| until <= self.now) {
-            let is_full = self.log.is_full();
-            *until = is_full.then_some(self.now + self.config.log_full_backoff);
+            *until = if self.log.is_full() {
+                Some(self.now + self.config.log_full_backoff)
+            } else {
+                None
+            };
         }
         until.is_some()
     }
@@ -137,6 +149,7 @@ impl<C: Controller> RoundContext<'_, C> {
     fn run_jobs_of_round(&mut self, round: &mut RoundProgress<C>) -> Result<(), LeadershipLost> {
         // A command that starts in this round runs its second step in a later one.
         let can_run_step = self.leader.can_run_step(self.config.uncommitted_steps_max);
+
         while let Some(kind) = self.next_job(round) {
             self.record_job_start(&kind);
             if let JobKind::Command(command) = &kind {
@@ -144,6 +157,7 @@ impl<C: Controller> RoundContext<'_, C> {
             }
             self.run_controller_job(round, kind.into())?;
         }
+
         if can_run_step && let Some(job) = self.leader.paused_jobs.pop_front() {
             self.run_controller_job(round, job)?;
         }
@@ -153,8 +167,10 @@ impl<C: Controller> RoundContext<'_, C> {
     /// The bootstrap goes first, then heartbeats, then tasks, then the other commands.
     fn next_job(&mut self, round: &RoundProgress<C>) -> Option<JobKind<C>> {
         if !self.leader.is_active {
-            return (round.jobs == 0).then_some(JobKind::Bootstrap);
+            return if round.jobs == 0 { Some(JobKind::Bootstrap) } else { None };
         }
+
+        // The caller drives the log on the same thread, so a long round would delay replication.
         if round.jobs >= self.config.round_commands_max
             || round.records >= self.config.round_records_max
             || round.bytes >= self.config.round_bytes_max
@@ -162,12 +178,15 @@ impl<C: Controller> RoundContext<'_, C> {
         {
             return None;
         }
-        if (self.queue.is_priority_empty(Priority::Heartbeat)
-            || self.leader.is_task_overdue(self.now))
-            && let Some(task) = self.leader.take_due_task(self.now)
-        {
+
+        // A task may expire sessions, so it must first see the heartbeats that are queued. But a
+        // steady stream of heartbeats must not delay it for ever.
+        let can_run_task = self.queue.is_priority_empty(Priority::Heartbeat)
+            || self.leader.is_task_overdue(self.now);
+        if can_run_task && let Some(task) = self.leader.take_due_task(self.now) {
             return Some(JobKind::Task(task));
         }
+
         while let Some(command) = self.queue.pop() {
             if !command.is_expired(self.now) {
                 return Some(JobKind::Command(command));
@@ -188,6 +207,7 @@ impl<C: Controller> RoundContext<'_, C> {
 
     fn expire_command(&mut self, command: &QueuedCommand<C::Command>) {
         self.stats.record_expired(command.priority);
+
         let LeaderState { soft, speculative, .. } = &mut *self.leader;
         let state = speculative.latest_state();
         match catch_panic(|| self.controller.on_command_expired(soft, state, &command.command)) {
@@ -203,15 +223,19 @@ impl<C: Controller> RoundContext<'_, C> {
         job: Job<C>,
     ) -> Result<(), LeadershipLost> {
         round.jobs += 1;
+
         let base = self.leader.speculative.end();
         let (outcome, mut proposal) = match self.call_controller(&job) {
             Ok(handled) => handled,
             Err(cause) => return self.fail_job(round, job.kind, cause),
         };
+
+        // The records of a dry run were applied when they were pushed.
         if proposal.dry_run && !proposal.records.is_empty() {
             self.undo_proposal(round);
             proposal.records.clear();
         }
+
         match self.append_records(base, &proposal) {
             Ok(()) => {
                 let finished = self.finish_job(base, job, outcome, &proposal);
@@ -222,6 +246,8 @@ impl<C: Controller> RoundContext<'_, C> {
             Err(AppendError::TooLarge) => self.fail_job(round, job.kind, ErrorCause::TooLarge),
             Err(AppendError::NotLeader) => {
                 if let JobKind::Command(command) = job.kind {
+                    // The earlier steps of a paused command are in the log and may still be
+                    // committed.
                     let error = match job.progress {
                         None => CommandError::NotActive,
                         Some(_) => CommandError::OutcomeUnknown,
@@ -248,22 +274,27 @@ impl<C: Controller> RoundContext<'_, C> {
             step_records_max: self.config.step_records_max,
             progress: job.progress.as_deref(),
         });
+
+        // The controller may be a user's code. Its panic fails this job only.
         let controller = self.controller;
-        let outcome = catch_panic(|| match &job.kind {
+        let returned = catch_panic(|| match &job.kind {
             JobKind::Bootstrap => {
-                let result = controller.bootstrap(&mut proposal);
-                result.map(|()| JobOutcome::Bootstrapped)
+                controller.bootstrap(&mut proposal).map(|()| JobOutcome::Bootstrapped)
             }
             JobKind::Task(task) => {
-                let result = controller.run_task(&mut proposal, *task);
-                result.map(JobOutcome::TaskDone)
+                controller.run_task(&mut proposal, *task).map(JobOutcome::TaskDone)
             }
             JobKind::Command(command) => {
-                let result = controller.handle(&mut proposal, &command.command);
-                result.map(JobOutcome::Response)
+                controller.handle(&mut proposal, &command.command).map(JobOutcome::Response)
             }
         });
-        let outcome = outcome.unwrap_or_else(|panic| Err(proposal.fail_with_panic(panic)));
+        let outcome = match returned {
+            Ok(outcome) => outcome,
+            Err(panic) => Err(proposal.fail_with_panic(panic)),
+        };
+
+        // The proposal's reason overrides the result, because the controller may have ignored a
+        // failed push.
         let mut proposal = proposal.finish();
         match (outcome, proposal.early_return_reason.take()) {
             (_, Some(EarlyReturnReason::Paused(progress))) => {
@@ -272,7 +303,7 @@ impl<C: Controller> RoundContext<'_, C> {
             (Ok(outcome), None) => Ok((outcome, proposal)),
             (_, Some(EarlyReturnReason::ApplyFailed(error))) => Err(ErrorCause::ApplyFailed(error)),
             (_, Some(EarlyReturnReason::Panicked(panic))) => Err(ErrorCause::Panicked(panic)),
-            // A `EarlyReturn` that does not come from this proposal counts as too large.
+            // An `EarlyReturn` that does not come from this proposal counts as too large.
             (_, Some(EarlyReturnReason::TooLarge) | None) => Err(ErrorCause::TooLarge),
         }
     }
@@ -287,10 +318,14 @@ impl<C: Controller> RoundContext<'_, C> {
         if records.is_empty() {
             return Ok(());
         }
+
         let mut batch_len = records.len();
         if proposal.allow_split {
             batch_len = batch_len.min(self.config.batch_records_max.max(1));
         }
+
+        // Only the log knows the encoded size of a batch. A rejected append changes nothing, so it
+        // can be repeated with smaller batches.
         loop {
             let batches: Vec<&[C::Record]> = records.chunks(batch_len).collect();
             match self.log.append(self.leader.epoch, base, &batches) {
@@ -304,11 +339,15 @@ impl<C: Controller> RoundContext<'_, C> {
 
     /// Restores the state before the latest proposal.
     fn undo_proposal(&mut self, round: &mut RoundProgress<C>) {
+        // A clone before each job would make every job copy the parts of the state that it changes.
+        // Failures are rare, so they pay instead: the records since the restore point are applied
+        // again.
         let mut state = round.restore_point.clone();
         for record in round.records_since_restore_point.drain(..) {
             let applied = state.apply_record(&record);
             assert!(applied.is_ok(), "an appended record cannot be applied again");
         }
+
         round.restore_point = state.clone();
         self.leader.speculative = state;
     }
@@ -321,16 +360,21 @@ impl<C: Controller> RoundContext<'_, C> {
         cause: ErrorCause<C::Error>,
     ) -> Result<(), LeadershipLost> {
         self.undo_proposal(round);
+
         let epoch = self.leader.epoch;
         match job {
             JobKind::Command(command) => {
                 let (controller, soft) = (self.controller, &mut self.leader.soft);
                 let reverted = catch_panic(|| controller.on_command_failed(soft));
+
+                // A command that is too large is the client's error, and nothing that an operator
+                // has to see.
                 if matches!(cause, ErrorCause::TooLarge) {
                     self.respond_with_error(command.id, CommandError::TooLarge);
                 } else {
                     self.fail_command(command.id, cause);
                 }
+
                 reverted.map_err(|panic| self.fail_soft_state(panic))
             }
             JobKind::Task(task) => {
@@ -363,10 +407,14 @@ impl<C: Controller> RoundContext<'_, C> {
         proposal: &ProposalResult<C::Record, C::Error>,
     ) -> Result<(), LeadershipLost> {
         let updated = catch_panic(|| self.update_soft_state(base, &job.kind, &outcome, proposal));
+
+        // The records are in the log even if the controller has panicked, so the job is completed
+        // before the panic is reported.
         for (offset, record) in (base.0..).zip(&proposal.records) {
             self.update_transaction_responses(C::transaction_marker(record), Offset(offset + 1));
         }
         self.process_outcome(job.kind, outcome, !proposal.records.is_empty());
+
         updated.map_err(|panic| self.fail_soft_state(panic))
     }
 
@@ -391,6 +439,7 @@ impl<C: Controller> RoundContext<'_, C> {
         for (offset, record) in (base.0..).map(Offset).zip(&proposal.records) {
             self.controller.on_record_appended(soft, state, record, offset, self.now);
         }
+
         if let (JobKind::Command(command), JobOutcome::Response(response)) = (job, outcome)
             && !proposal.dry_run
         {
@@ -440,6 +489,8 @@ impl<C: Controller> RoundContext<'_, C> {
                 self.leader.schedule_task(task, self.now + delay);
             }
             (JobKind::Command(command), JobOutcome::Response(response)) => {
+                // A command without records also waits for `end`: its response reveals the
+                // speculative state, which a change of leader can still discard.
                 let transaction = self.leader.speculative.transaction_start_offset();
                 self.pending_responses.push(command.id, response, end, transaction);
             }

@@ -94,8 +94,8 @@ impl<C: Controller> SingleNode<C> {
     /// # Errors
     /// When the engine rejected it.
     pub fn execute(&mut self, command: C::Command) -> Result<C::Response, CommandError> {
-        let response = self.execute_with_round_limit(command, usize::MAX);
-        response.unwrap_or(Err(CommandError::OutcomeUnknown))
+        self.execute_with_round_limit(command, usize::MAX)
+            .unwrap_or(Err(CommandError::OutcomeUnknown))
     }
 
     /// Executes a command in at most `rounds_max` rounds. Returns `None` if there are more.
@@ -123,6 +123,8 @@ impl<C: Controller> SingleNode<C> {
         rounds_max: usize,
     ) -> Option<Result<C::Response, CommandError>> {
         self.advance_time_with_round_limit(Duration::ZERO, rounds_max);
+
+        // No batch fits a limit of zero records.
         let batch_records_max = std::mem::take(&mut self.log.batch_records_max);
         let response = self.execute_with_round_limit(command, rounds_max);
         self.log.batch_records_max = batch_records_max;
@@ -173,6 +175,7 @@ impl<C: Controller> SingleNode<C> {
                 self.set_time(until);
                 return true;
             };
+
             self.set_time(due.max(self.now));
             self.process();
         }
@@ -198,6 +201,7 @@ impl<C: Controller> SingleNode<C> {
             let offsets = (batch.base.0..).map(Offset);
             records.extend(offsets.zip(batch.records));
         }
+
         records.retain(|(offset, _)| *offset >= from);
         records
     }
@@ -244,6 +248,7 @@ impl<C: Controller> SingleNode<C> {
         let (epoch, start) = self.log.become_leader();
         let from = self.engine.next_apply_offset().unwrap_or(self.log.end());
         self.engine.apply_committed(&self.log.read(from, self.log.end()));
+
         self.engine.become_leader(epoch, start);
         self.process();
     }
@@ -258,6 +263,7 @@ impl<C: Controller> SingleNode<C> {
         self.log.wall_time = self.wall_time;
         self.engine.process(self.now, self.wall_time, &mut self.log);
         self.engine.update_high_watermark(self.log.end());
+
         while let Some(output) = self.engine.poll() {
             match output {
                 Output::Response { id, result } => {

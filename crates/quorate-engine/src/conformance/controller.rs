@@ -130,7 +130,7 @@ impl<C: Controller> Suite<C> {
         }
     }
 
-    /// Also checks [`Property::FailedCommands`]. `soft_state_description` returns what a command may count in the soft state.
+    /// Also checks [`Property::FailedCommands`]. `describe` returns what a command may count in the soft state.
     #[must_use]
     pub fn describe_soft_state(
         mut self,
@@ -162,8 +162,7 @@ where
     /// # Errors
     /// The first violation.
     pub fn check(&self) -> Result<(), Violation<Property>> {
-        let mut properties = Property::ALL.into_iter();
-        properties.try_for_each(|property| self.check_property(property))
+        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
@@ -179,6 +178,7 @@ where
             |rng, steps| {
                 let mut again = rng.clone();
                 let (node, results) = self.run_history(rng, steps)?;
+
                 match property {
                     Property::Deterministic => {
                         *steps = Steps::default();
@@ -203,9 +203,11 @@ where
         let mut results = Vec::new();
         let mut errors = 0;
         check_errors(&node, &mut errors)?;
+
         for _ in 0..STEPS_PER_HISTORY {
             let end = node.end();
             let mut response = String::new();
+
             match rng.below(12) {
                 0 => {
                     let time = rng.duration(Duration::ZERO, STEP_INTERVAL_MAX);
@@ -230,6 +232,7 @@ where
                     let before = self.soft_state_description(&node);
                     let result = node.execute_as_too_large(command, ROUNDS_MAX);
                     check_errors(&node, &mut errors)?;
+
                     if matches!(result, Some(Err(CommandError::TooLarge))) {
                         compare_soft_states(&self.soft_state_description(&node), &before)?;
                     }
@@ -237,15 +240,14 @@ where
                 _ => {
                     let command = (self.new_command)(rng, &node);
                     steps.add(format_args!("{command:?}"));
-                    let result =
-                        node.execute_with_round_limit(command, ROUNDS_MAX).ok_or_else(|| {
-                            let details =
-                                format!("a command is not done after {ROUNDS_MAX} rounds");
-                            (Property::Terminates, details)
-                        })?;
+                    let Some(result) = node.execute_with_round_limit(command, ROUNDS_MAX) else {
+                        let details = format!("a command is not done after {ROUNDS_MAX} rounds");
+                        return Err((Property::Terminates, details));
+                    };
                     response = format!("{result:?}");
                 }
             }
+
             check_errors(&node, &mut errors)?;
             results.push(format!("{response}, with the records {:?}", node.records_from(end)));
         }
@@ -254,8 +256,10 @@ where
 
     /// The description of the soft state, if the suite has one.
     fn soft_state_description(&self, node: &SingleNode<C>) -> String {
-        let describe = self.describe_soft_state.as_ref();
-        describe.map_or_else(String::new, |describe| describe(node.soft_state()))
+        match &self.describe_soft_state {
+            Some(describe) => describe(node.soft_state()),
+            None => String::new(),
+        }
     }
 }
 
@@ -263,6 +267,7 @@ fn compare_soft_states(after: &String, before: &String) -> CheckResult {
     if after == before {
         return Ok(());
     }
+
     let difference = describe_difference(after, before);
     let details = format!("after the failed command the soft state is {difference}");
     Err((Property::FailedCommands, details))
@@ -275,6 +280,7 @@ fn check_errors<C: Controller>(node: &SingleNode<C>, checked: &mut usize) -> Che
     let Some(error) = new.first() else {
         return Ok(());
     };
+
     let property = match error {
         EngineError::Bootstrap { .. } => Property::Bootstrap,
         EngineError::SoftState { .. } => Property::SoftState,
@@ -293,6 +299,7 @@ fn compare_results(first: &[String], second: &[String], steps: &mut Steps) -> Ch
     let Some(wrong) = first.iter().zip(second).position(|(a, b)| a != b) else {
         return Ok(());
     };
+
     // The first step is the election.
     steps.0.truncate(wrong + 2);
     let difference = describe_difference(&second[wrong], &first[wrong]);
@@ -307,8 +314,10 @@ where
 {
     let mut standby = AppliedState::<C>::new();
     let property = Property::SameStateOnStandby;
-    let applied = standby.apply_batches(node.log().batches());
-    applied.map_err(|error| (property, format!("a standby cannot apply the log: {error}")))?;
+    if let Err(error) = standby.apply_batches(node.log().batches()) {
+        return Err((property, format!("a standby cannot apply the log: {error}")));
+    }
+
     let (state, _) = standby.stable_state();
     if state == node.state() {
         return Ok(());

@@ -150,8 +150,11 @@ impl LogUnderTest for MemoryLog<u64> {
     }
 
     fn oversized_batch(&self) -> Option<Vec<u64>> {
-        let is_limited = self.batch_records_max < 10_000;
-        is_limited.then(|| vec![0; self.batch_records_max + 1])
+        // Without a low limit an oversized batch would be too expensive to build.
+        if self.batch_records_max >= 10_000 {
+            return None;
+        }
+        Some(vec![0; self.batch_records_max + 1])
     }
 
     fn become_leader(&mut self) -> (Epoch, Offset) {
@@ -168,8 +171,7 @@ impl LogUnderTest for MemoryLog<u64> {
 /// # Errors
 /// The first violation.
 pub fn check<L: LogUnderTest>(new_log: impl Fn() -> L) -> Result<(), Violation<Property>> {
-    let mut properties = Property::ALL.into_iter();
-    properties.try_for_each(|property| check_property(property, &new_log))
+    Property::ALL.into_iter().try_for_each(|property| check_property(property, &new_log))
 }
 
 /// Checks one property.
@@ -189,8 +191,7 @@ pub fn check_property<L: LogUnderTest>(
             last_record: 0,
             suspected_property: None,
         };
-        let subject = new_log();
-        History { log_under_test: subject, model }.run_history(property)
+        History { log_under_test: new_log(), model }.run_history(property)
     })
 }
 
@@ -216,9 +217,12 @@ struct ExpectedLog<'a, R> {
 
 impl<L: LogUnderTest> History<'_, L> {
     fn run_history(&mut self, property: Property) -> CheckResult {
+        // The history starts with correct use, so that a later fault is due to the step in the
+        // middle.
         self.become_leader();
         self.run_rounds()?;
         self.check_committed()?;
+
         match property {
             Property::IsFull => self.append_until_full()?,
             Property::UnexpectedBase => self.append_at_unexpected_bases()?,
@@ -248,6 +252,8 @@ impl<L: LogUnderTest> History<'_, L> {
             }
             _ => {}
         }
+
+        // Some damage shows only when the log is used again.
         self.run_rounds()?;
         self.check_committed()
     }
@@ -273,14 +279,16 @@ impl<L: LogUnderTest> History<'_, L> {
                 let details = "is_full() returns true, but everything is committed";
                 return self.model.fail(Property::IsFull, details.to_owned());
             }
+
             self.run_round()?;
         }
         Ok(())
     }
 
     fn run_round(&mut self) -> CheckResult {
-        let appends = 1 + self.model.rng.index(3);
-        let appends: Vec<_> = (0..appends).map(|_| self.new_batches()).collect();
+        let append_count = 1 + self.model.rng.index(3);
+        let appends: Vec<_> = (0..append_count).map(|_| self.new_batches()).collect();
+
         let mut log = self.log_under_test.log();
         for batches in appends {
             self.model.append(&mut log, batches)?;
@@ -301,13 +309,16 @@ impl<L: LogUnderTest> History<'_, L> {
 
     fn append_at_unexpected_bases(&mut self) -> CheckResult {
         let (valid, invalid) = (self.new_batches(), self.new_batches());
+
         let mut log = self.log_under_test.log();
         self.model.append(&mut log, valid)?;
+
         self.model.suspected_property = Some(Property::UnexpectedBase);
         let end = log.end();
         for base in [end - 1, end + 1] {
             self.model.append_invalid(&mut log, base, &invalid, AppendError::NotLeader)?;
         }
+
         self.model.flush(&mut log)
     }
 
@@ -315,14 +326,18 @@ impl<L: LogUnderTest> History<'_, L> {
         let Some(oversized) = self.log_under_test.oversized_batch() else {
             return Ok(());
         };
+
         let (first, mut invalid, last) =
             (self.new_batches(), self.new_batches(), self.new_batches());
         invalid.push(oversized);
+
         let mut log = self.log_under_test.log();
         self.model.append(&mut log, first)?;
+
         self.model.suspected_property = Some(Property::AllOrNothing);
         let end = log.end();
         self.model.append_invalid(&mut log, end, &invalid, AppendError::TooLarge)?;
+
         self.model.append(&mut log, last)?;
         self.model.flush(&mut log)
     }
@@ -331,10 +346,13 @@ impl<L: LogUnderTest> History<'_, L> {
         let batches = self.new_batches();
         let mut log = self.log_under_test.log();
         let base = log.end();
+
+        // A log that buffers appends may notice only in the flush that it does not lead.
         let mut result = self.model.try_append(&mut log, epoch, base, &batches);
         if result.is_ok() {
             result = self.model.try_flush(&mut log, epoch);
         }
+
         match result {
             Err(AppendError::NotLeader) => Ok(()),
             Err(error) => {
@@ -355,15 +373,16 @@ impl<L: LogUnderTest> History<'_, L> {
             *last_record += 1;
             self.log_under_test.record(*last_record)
         };
+
         let lens: Vec<u64> = (0..1 + rng.below(3)).map(|_| 1 + rng.below(4)).collect();
-        let batches = lens.into_iter();
-        batches.map(|len| (0..len).map(|_| new_record()).collect()).collect()
+        lens.into_iter().map(|len| (0..len).map(|_| new_record()).collect()).collect()
     }
 
     /// Commits everything and compares it with the accepted batches.
     fn check_committed(&mut self) -> CheckResult {
         self.model.steps.add(format_args!("commit"));
         let committed = self.log_under_test.commit();
+
         let (found, expected) = (records(&committed), records(&self.model.accepted));
         let count = found.len().max(expected.len());
         if let Some(wrong) = (0..count).find(|at| found.get(*at) != expected.get(*at)) {
@@ -380,9 +399,10 @@ impl<L: LogUnderTest> History<'_, L> {
             );
             return self.model.fail(Property::Order, details);
         }
+
+        // A log may merge batches, but must not split one.
         let is_whole = |batch: &&Batch<L::Record>| {
-            let mut committed = committed.iter();
-            committed.any(|whole| whole.base <= batch.base && batch.end <= whole.end)
+            committed.iter().any(|whole| whole.base <= batch.base && batch.end <= whole.end)
         };
         match self.model.accepted.iter().find(|batch| !is_whole(batch)) {
             Some(Batch { base, end, .. }) => {
@@ -396,11 +416,13 @@ impl<L: LogUnderTest> History<'_, L> {
 
 /// The records of batches, with their offsets and epochs.
 fn records<R>(batches: &[Batch<R>]) -> Vec<(Offset, Epoch, &R)> {
-    let records = batches.iter().flat_map(|batch| {
-        let offsets = (batch.base.0..).map(Offset);
-        offsets.zip(&batch.records).map(|(offset, record)| (offset, batch.epoch, record))
-    });
-    records.collect()
+    let mut records = Vec::new();
+    for batch in batches {
+        for (offset, record) in (batch.base.0..).zip(&batch.records) {
+            records.push((Offset(offset), batch.epoch, record));
+        }
+    }
+    records
 }
 
 impl<R: Clone + Debug> ExpectedLog<'_, R> {
@@ -415,11 +437,13 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
             let details = format!("an append at the end failed with {error:?}");
             return self.fail(Property::AcceptsAppends, details);
         }
+
         for records in batches {
             let batch = Batch::data(end, self.epoch, WallTime(0), records);
             end = batch.end;
             self.accepted.push(batch);
         }
+
         let found = log.end();
         if found != end {
             let details = format!("after the append end() returns {found} instead of {end}");
@@ -442,6 +466,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         if result == Err(error) && new_end == end {
             return Ok(());
         }
+
         let details = format!(
             "an append at {base} returned {result:?} instead of Err({error:?}), and the end moved from {end} to {new_end}"
         );
@@ -465,8 +490,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         base: Offset,
         batches: &[Vec<R>],
     ) -> Result<(), AppendError> {
-        let step = format_args!("append({epoch}, {base}, {batches:?})");
-        self.steps.add(step);
+        self.steps.add(format_args!("append({epoch}, {base}, {batches:?})"));
         let batches: Vec<&[R]> = batches.iter().map(Vec::as_slice).collect();
         log.append(epoch, base, &batches)
     }

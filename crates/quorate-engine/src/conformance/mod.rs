@@ -79,13 +79,16 @@ impl<P: fmt::Debug> fmt::Debug for Violation<P> {
 impl<P: fmt::Debug> fmt::Display for Violation<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:?} is violated: {}", self.property, self.details)?;
+
         let omitted = self.steps.len().saturating_sub(LISTED_STEPS);
         match omitted {
             0 => writeln!(f, "The steps with seed {}:", self.seed)?,
             _ => writeln!(f, "The steps with seed {}, after {omitted} more:", self.seed)?,
         }
-        let listed = self.steps.iter().skip(omitted);
-        listed.into_iter().try_for_each(|step| writeln!(f, "  {step}"))
+        for step in &self.steps[omitted..] {
+            writeln!(f, "  {step}")?;
+        }
+        Ok(())
     }
 }
 
@@ -118,6 +121,7 @@ impl Write for LimitedText {
             None => self.0.push_str(text),
             Some((end, _)) => {
                 self.0.push_str(&text[..end]);
+                // The error stops the formatting of the rest.
                 return Err(fmt::Error);
             }
         }
@@ -136,16 +140,17 @@ fn check_histories<P: Copy + PartialEq>(
 ) -> Result<(), Violation<P>> {
     let is_reported =
         |violated| violated == property || violated == no_panic || fatal.contains(&violated);
+
     for seed in 1..=histories {
         let mut steps = Steps::default();
-        let result = catch_panic(|| run(&mut Rng::new(seed), &mut steps));
-        let result =
-            result.unwrap_or_else(|panic| Err((no_panic, format!("the last step {panic}"))));
-        match result {
-            Err((property, details)) if is_reported(property) => {
-                return Err(Violation { property, details, seed, steps: steps.0 });
-            }
-            _ => {}
+        let (property, details) = match catch_panic(|| run(&mut Rng::new(seed), &mut steps)) {
+            Ok(Ok(())) => continue,
+            Ok(Err(failure)) => failure,
+            Err(panic) => (no_panic, format!("the last step {panic}")),
+        };
+
+        if is_reported(property) {
+            return Err(Violation { property, details, seed, steps: steps.0 });
         }
     }
     Ok(())
@@ -154,9 +159,9 @@ fn check_histories<P: Copy + PartialEq>(
 /// Excerpts of two different values, from shortly before the first difference.
 fn describe_difference(actual: &impl fmt::Debug, expected: &impl fmt::Debug) -> String {
     let (actual, expected) = (format!("{actual:?}"), format!("{expected:?}"));
-    let pairs = actual.chars().zip(expected.chars());
-    let equal = pairs.take_while(|(a, b)| a == b).count();
+    let equal = actual.chars().zip(expected.chars()).take_while(|(a, b)| a == b).count();
     let start = equal.saturating_sub(EXCERPT_CHARS_BEFORE);
+
     let excerpt = |text: &str| {
         let mut rest = text.chars().skip(start);
         let excerpt: String = rest.by_ref().take(EXCERPT_CHARS).collect();

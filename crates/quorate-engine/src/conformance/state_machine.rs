@@ -163,8 +163,7 @@ where
     /// # Errors
     /// The first violation.
     pub fn check(&self) -> Result<(), Violation<Property>> {
-        let mut properties = Property::ALL.into_iter();
-        properties.try_for_each(|property| self.check_property(property))
+        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
@@ -178,6 +177,7 @@ where
             changed.set(changed.get() || *history.state.latest_state() != M::State::default());
             history.check(property, self.reload.as_ref(), rng, steps)
         })?;
+
         if property == Property::ChangesState && !changed.get() {
             return Err(Violation {
                 property,
@@ -198,12 +198,14 @@ where
         steps.add(format_args!("create the records"));
         let mut state = AppliedState::<M>::new();
         let mut records = Vec::new();
+
         for record in (self.new_records)(rng) {
             let before = state.clone();
             let Err(error) = apply_next_record(&mut state, &record, steps) else {
                 records.push(record);
                 continue;
             };
+
             let (content, expected) = (state.latest_state(), before.latest_state());
             if self.errors_keep_state && content != expected {
                 let difference = describe_difference(content, expected);
@@ -266,6 +268,7 @@ where
                 let mut expected = AppliedState::new();
                 apply_valid_records(property, &mut state, first, steps)?;
                 apply_valid_records(property, &mut expected, first, steps)?;
+
                 steps.add(format_args!("clone the first state, and continue with the original"));
                 let clone = state.clone();
                 apply_valid_records(property, &mut state, rest, steps)?;
@@ -275,10 +278,12 @@ where
             Property::Snapshot | Property::ContinuesAfterSnapshot => {
                 let mut state = AppliedState::<M>::new();
                 apply_valid_records(property, &mut state, first, steps)?;
+
                 // There are no snapshots during a transaction.
                 let Some((reload, snapshot)) = reload.zip(state.snapshot()) else {
                     return Ok(());
                 };
+
                 let StateSnapshot { state: content, end, last_append_time } = snapshot;
                 steps.add(format_args!("write a snapshot at offset {}, and load it", end.offset));
                 let loaded = reload(content).map_err(|error| {
@@ -287,6 +292,7 @@ where
                 })?;
                 let mut loaded = AppliedState::from_snapshot(loaded, end, last_append_time);
                 compare_states(Property::Snapshot, &loaded, &state)?;
+
                 let property = Property::ContinuesAfterSnapshot;
                 apply_valid_records(property, &mut loaded, rest, steps)?;
                 compare_states(property, &loaded, &self.state)
@@ -302,6 +308,7 @@ where
         while !rest.is_empty() {
             let (piece, later) = rest.split_at(1 + rng.index(rest.len()));
             rest = later;
+
             let batch = Batch::data(state.end(), Epoch(1), WallTime(0), piece.to_vec());
             steps.add(format_args!(
                 "clone the state, and apply a batch with the records {}..{}",
@@ -313,6 +320,7 @@ where
                 return Err((Property::Pieces, details));
             }
         }
+
         compare_states(Property::Pieces, &state, &self.state)
     }
 }
