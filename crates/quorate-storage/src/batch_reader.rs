@@ -38,6 +38,7 @@ impl BatchReader {
         if self.error.is_some() {
             return Ok(None);
         }
+
         loop {
             match BatchView::first(&self.buffer) {
                 Ok(Some(batch)) => {
@@ -66,8 +67,9 @@ impl BatchReader {
     /// Returns false at the end of the file.
     fn read_more(&mut self) -> Result<bool, StorageError> {
         let end = self.position + self.buffer.len() as u64;
-        let more = read_chunk(&*self.file, end, MAX_BATCH_BYTES as u64);
-        let more = more.context("read", &self.path)?;
+        let more =
+            read_chunk(&*self.file, end, MAX_BATCH_BYTES as u64).context("read", &self.path)?;
+
         let mut buffer = BytesMut::from(&self.buffer[..]);
         buffer.extend_from_slice(&more);
         self.buffer = buffer.freeze();

@@ -37,12 +37,15 @@ pub(crate) fn parse_file_name(name: &str) -> Option<LogFileKind> {
     if name.ends_with(".part") || name.ends_with(".tmp") {
         return Some(LogFileKind::Temporary);
     }
+
+    // Kafka renames a file before it deletes it.
     if let Some(name) = name.strip_suffix(".deleted") {
         return match parse_file_name(name)? {
             LogFileKind::Segment(base) => Some(LogFileKind::DeletedSegment(base)),
             _ => Some(LogFileKind::Temporary),
         };
     }
+
     let (stem, kind) = name.split_once('.')?;
     match kind {
         "log" => parse_padded_number(stem, 20).map(|base| LogFileKind::Segment(Offset(base))),
@@ -76,8 +79,10 @@ fn parse_snapshot_id(stem: &str) -> Option<OffsetAndEpoch> {
 }
 
 fn parse_padded_number(text: &str, digits: usize) -> Option<i64> {
-    let only_digits = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
-    only_digits.then(|| text.parse().ok()).flatten()
+    if text.len() != digits || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[cfg(test)]

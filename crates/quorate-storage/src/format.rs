@@ -43,15 +43,18 @@ impl FormatSpec {
             .filter(|(name, level)| *level > 0 && name != "kraft.version")
             .collect();
         features.sort_by_key(|(name, _)| (name != "metadata.version", name.clone()));
-        let features = features.into_iter().map(|(name, level)| {
+
+        let mut records = Vec::new();
+        for (name, level) in features {
             let record = FeatureLevelRecord {
                 name: name.clone(),
                 feature_level: *level,
                 ..FeatureLevelRecord::default()
             };
-            VersionedRecord { version: 0, data: record.into() }
-        });
-        features.chain(self.records.iter().cloned()).collect()
+            records.push(VersionedRecord { version: 0, data: record.into() });
+        }
+        records.extend_from_slice(&self.records);
+        records
     }
 }
 
@@ -65,13 +68,20 @@ pub fn format(vfs: &dyn Vfs, log_dir: &Path, spec: &FormatSpec) -> Result<(), St
     if vfs.exists(&meta_path) {
         return Err(StorageError::AlreadyFormatted { path: meta_path });
     }
-    match MetaProperties::read(vfs, log_dir) {
-        Err(error @ StorageError::MissingMetaProperties { .. }) => return Err(error),
-        _ => vfs.create_dir_all(log_dir).context("create", log_dir)?,
+
+    // A new directory id would present the existing log and vote as those of another replica
+    // (KIP-853).
+    if let Err(error @ StorageError::MissingMetaProperties { .. }) =
+        MetaProperties::read(vfs, log_dir)
+    {
+        return Err(error);
     }
+    vfs.create_dir_all(log_dir).context("create", log_dir)?;
+
     let header = SnapshotHeader { last_contained_log_timestamp: WallTime(0), quorum: None };
     let path = log_dir.join(file_names::BOOTSTRAP_CHECKPOINT);
     write_checkpoint(vfs, &path, &header, &spec.bootstrap_records(), spec.at)?;
+
     if let Some(voters) = &spec.initial_voters {
         let dir = log_dir.join(file_names::METADATA_PARTITION_DIR);
         vfs.create_dir_all(&dir).context("create", &dir)?;
@@ -83,6 +93,8 @@ pub fn format(vfs: &dyn Vfs, log_dir: &Path, spec: &FormatSpec) -> Result<(), St
         write_checkpoint(vfs, &path, &header, &[], spec.at)?;
         vfs.set_read_only(&path).context("change permissions of", &path)?;
     }
+
+    // This file comes last, so an interrupted format can be run again.
     let meta = MetaProperties {
         cluster_id: Some(spec.cluster_id.clone()),
         node: Some(spec.node),
@@ -99,19 +111,27 @@ fn write_checkpoint(
     records: &[VersionedRecord],
     at: WallTime,
 ) -> Result<(), StorageError> {
-    let encode = || {
-        let values = records.iter().map(VersionedRecord::encode_frame);
-        let values = values.collect::<Result<Vec<Bytes>, _>>();
-        let values = values.map_err(|error| SnapshotError::Write(error.into()))?;
-        let (mut writer, header) = SnapshotWriter::new(Epoch(0), header, at)?;
-        let mut bytes = header.to_vec();
-        if !values.is_empty() {
-            bytes.extend_from_slice(&writer.encode_data_batch(at, &values)?);
-        }
-        bytes.extend_from_slice(&writer.finish(at)?);
-        Ok(bytes)
-    };
-    let bytes = encode()
+    let bytes = encode_checkpoint(header, records, at)
         .map_err(|error| StorageError::InvalidSnapshot { path: path.to_path_buf(), error })?;
     replace_file(vfs, path, &bytes).context("write", path)
+}
+
+fn encode_checkpoint(
+    header: &SnapshotHeader,
+    records: &[VersionedRecord],
+    at: WallTime,
+) -> Result<Vec<u8>, SnapshotError> {
+    let values = records
+        .iter()
+        .map(VersionedRecord::encode_frame)
+        .collect::<Result<Vec<Bytes>, _>>()
+        .map_err(|error| SnapshotError::Write(error.into()))?;
+
+    let (mut writer, header) = SnapshotWriter::new(Epoch(0), header, at)?;
+    let mut bytes = header.to_vec();
+    if !values.is_empty() {
+        bytes.extend_from_slice(&writer.encode_data_batch(at, &values)?);
+    }
+    bytes.extend_from_slice(&writer.finish(at)?);
+    Ok(bytes)
 }

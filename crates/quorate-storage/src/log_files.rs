@@ -34,6 +34,9 @@ impl LogFiles<'_> {
             }
             entries => (inner, entries),
         };
+
+        // The entries are sorted by name, and the names have a fixed length, so both lists are
+        // ascending.
         let mut files = LogFiles { vfs, segments: Vec::new(), snapshots: Vec::new(), dir };
         for entry in entries.context("read", &files.dir)? {
             match file_names::parse_file_name(&entry.name) {
@@ -42,11 +45,11 @@ impl LogFiles<'_> {
                 _ => {}
             }
         }
-        // The entries are sorted by name, and the names have a fixed length.
-        match files.segments.is_empty() && files.snapshots.is_empty() {
-            true => Err(StorageError::NoLog { dir: files.dir }),
-            false => Ok(files),
+
+        if files.segments.is_empty() && files.snapshots.is_empty() {
+            return Err(StorageError::NoLog { dir: files.dir });
         }
+        Ok(files)
     }
 
     /// The directory of the files.

@@ -41,6 +41,7 @@ impl MetaProperties {
             }
             read => read.context("read", &path)?,
         };
+
         MetaProperties::decode(&bytes).map_err(|error| StorageError::Parse { path, error })
     }
 
@@ -63,6 +64,7 @@ impl MetaProperties {
             found,
             expected,
         };
+
         match (&self.cluster_id, self.node) {
             (Some(found), _) if found != cluster_id => {
                 Err(foreign("cluster.id", found.clone(), cluster_id.to_owned()))
@@ -83,6 +85,7 @@ impl MetaProperties {
             properties::escape_value(&value, &mut text);
             text.push('\n');
         };
+
         if let Some(node) = self.node {
             add("node.id", node.to_string());
         }
@@ -93,6 +96,7 @@ impl MetaProperties {
         if let Some(cluster_id) = &self.cluster_id {
             add("cluster.id", cluster_id.clone());
         }
+
         text.into_bytes()
     }
 
@@ -100,6 +104,7 @@ impl MetaProperties {
     pub fn decode(bytes: &[u8]) -> Result<MetaProperties, ParseError> {
         let map = properties::parse_properties_to_map(bytes)
             .map_err(|_| ParseError::Syntax("properties file: invalid \\u escape"))?;
+
         let version: i64 = match map.get("version") {
             None => 0,
             Some(text) => text.parse().map_err(|_| invalid_property("version", text))?,
@@ -109,11 +114,13 @@ impl MetaProperties {
             1 => "node.id",
             other => return Err(ParseError::Version(other)),
         };
+
         let meta = MetaProperties {
             cluster_id: map.get("cluster.id").cloned(),
             node: parse_node_id(&map, node_key)?,
             directory: parse_directory_id(&map)?,
         };
+
         if version == 1 && meta.cluster_id.is_none() {
             return Err(ParseError::Missing("cluster.id"));
         }
@@ -132,6 +139,7 @@ fn missing_properties_error(vfs: &dyn Vfs, log_dir: &Path, path: PathBuf) -> Sto
         let dir = log_dir.to_path_buf();
         return StorageError::DirectoryNotFound { dir };
     }
+
     // An interrupted `format` creates at most the initial snapshot.
     let log = vfs.list(&log_dir.join(METADATA_PARTITION_DIR)).unwrap_or_default();
     let is_used = log.iter().any(|entry| {
@@ -141,9 +149,10 @@ fn missing_properties_error(vfs: &dyn Vfs, log_dir: &Path, path: PathBuf) -> Sto
                 Some(LogFileKind::Segment(_) | LogFileKind::DeletedSegment(_))
             )
     });
-    match is_used {
-        true => StorageError::MissingMetaProperties { path },
-        false => StorageError::NotFormatted { path },
+    if is_used {
+        StorageError::MissingMetaProperties { path }
+    } else {
+        StorageError::NotFormatted { path }
     }
 }
 
@@ -151,22 +160,24 @@ fn parse_node_id(
     map: &BTreeMap<String, String>,
     key: &'static str,
 ) -> Result<Option<NodeId>, ParseError> {
-    map.get(key)
-        .map(|text| match text.parse() {
-            Ok(id) if id >= 0 => Ok(NodeId(id)),
-            _ => Err(invalid_property(key, text)),
-        })
-        .transpose()
+    let Some(text) = map.get(key) else {
+        return Ok(None);
+    };
+    match text.parse() {
+        Ok(id) if id >= 0 => Ok(Some(NodeId(id))),
+        _ => Err(invalid_property(key, text)),
+    }
 }
 
 fn parse_directory_id(map: &BTreeMap<String, String>) -> Result<Option<DirectoryId>, ParseError> {
     const KEY: &str = "directory.id";
-    map.get(KEY)
-        .map(|text| match text.parse() {
-            Ok(id) if !DirectoryId(id).is_reserved() => Ok(DirectoryId(id)),
-            _ => Err(invalid_property(KEY, text)),
-        })
-        .transpose()
+    let Some(text) = map.get(KEY) else {
+        return Ok(None);
+    };
+    match text.parse().map(DirectoryId) {
+        Ok(id) if !id.is_reserved() => Ok(Some(id)),
+        _ => Err(invalid_property(KEY, text)),
+    }
 }
 
 fn invalid_property(field: &'static str, value: &str) -> ParseError {

@@ -46,22 +46,22 @@ pub fn parse_properties(bytes: &[u8]) -> Result<Vec<Property>, InvalidEscape> {
 /// # Errors
 /// [`InvalidEscape`]
 pub fn parse_properties_text(text: &str) -> Result<Vec<Property>, InvalidEscape> {
-    let lines = logical_lines(text).into_iter();
-    lines
-        .map(|(line, logical)| {
-            let (key, value) = split_key_value(&logical);
-            let unescape = |text| unescape(text).ok_or(InvalidEscape { line });
-            Ok(Property { line, key: unescape(key)?, value: unescape(value)? })
-        })
-        .collect()
+    let mut properties = Vec::new();
+    for (line, logical) in logical_lines(text) {
+        let (key, value) = split_key_value(&logical);
+        let key = unescape(key).ok_or(InvalidEscape { line })?;
+        let value = unescape(value).ok_or(InvalidEscape { line })?;
+        properties.push(Property { line, key, value });
+    }
+    Ok(properties)
 }
 
 /// The values of a file by key.
 pub(crate) fn parse_properties_to_map(
     bytes: &[u8],
 ) -> Result<BTreeMap<String, String>, InvalidEscape> {
-    let properties = parse_properties(bytes)?.into_iter();
-    Ok(properties.map(|it| (it.key, it.value)).collect())
+    let properties = parse_properties(bytes)?;
+    Ok(properties.into_iter().map(|property| (property.key, property.value)).collect())
 }
 
 /// Escapes a value like `Properties.store`.
@@ -95,6 +95,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
     let mut logical = String::new();
     let mut first = 0;
+
     for (line, number) in natural_lines(text).zip(1..) {
         let line = line.trim_start_matches(is_whitespace);
         if logical.is_empty() {
@@ -103,6 +104,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
             }
             first = number;
         }
+
         logical.push_str(line);
         if continues_on_next_line(&logical) {
             logical.pop();
@@ -110,6 +112,8 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
             lines.push((first, std::mem::take(&mut logical)));
         }
     }
+
+    // The last line ended with a backslash.
     if !logical.is_empty() {
         lines.push((first, logical));
     }
@@ -118,8 +122,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 
 /// Splits text at `\n`, `\r` and `\r\n`.
 fn natural_lines(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.split('\n');
-    lines.flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))
+    text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))
 }
 
 fn is_whitespace(char: char) -> bool {
@@ -141,9 +144,10 @@ fn split_key_value(line: &str) -> (&str, &str) {
     let Some(end) = line.find(ends_key) else {
         return (line, "");
     };
-    let rest = line[end..].trim_start_matches(is_whitespace);
-    let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
-    (&line[..end], rest.trim_start_matches(is_whitespace))
+
+    let after_key = line[end..].trim_start_matches(is_whitespace);
+    let after_separator = after_key.strip_prefix(['=', ':']).unwrap_or(after_key);
+    (&line[..end], after_separator.trim_start_matches(is_whitespace))
 }
 
 /// Returns `None` if `\u` is not followed by four hexadecimal digits.
@@ -168,6 +172,7 @@ fn unescape(text: &str) -> Option<String> {
         };
         plain.extend_from_slice(char.encode_utf16(&mut [0; 2]));
     }
+
     Some(String::from_utf16_lossy(&plain))
 }
 

@@ -30,6 +30,7 @@ impl QuorumState {
         let leader = NodeId::to_wire(self.leader);
         let epoch = self.epoch;
         let voted = NodeId::to_wire(self.voted.map(|key| key.id));
+
         let mut text = String::new();
         // Writing into a string cannot fail.
         let _ = if kraft_version == KRaftVersion::STATIC {
@@ -61,14 +62,17 @@ impl QuorumState {
         }
         let json: Value =
             serde_json::from_slice(bytes).map_err(|_| ParseError::Syntax("JSON object"))?;
+
         let version = json_i64(&json, "data_version")?;
         if !(0..=1).contains(&version) {
             return Err(ParseError::Version(version));
         }
+
         let epoch = json_i32(&json, "leaderEpoch")?;
         if epoch < 0 {
             return Err(invalid_field("leaderEpoch", epoch));
         }
+
         let directory = match version {
             0 => None,
             _ => parse_voted_directory(&json)?,
@@ -85,9 +89,11 @@ impl QuorumState {
 
 fn parse_voted_directory(json: &Value) -> Result<Option<DirectoryId>, ParseError> {
     const FIELD: &str = "votedDirectoryId";
-    let text = json.get(FIELD).ok_or(ParseError::Missing(FIELD))?;
-    let uuid: Option<Uuid> = text.as_str().and_then(|text| text.parse().ok());
-    let uuid = uuid.ok_or_else(|| invalid_field(FIELD, text))?;
+    let value = json.get(FIELD).ok_or(ParseError::Missing(FIELD))?;
+    let uuid: Uuid = value
+        .as_str()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(|| invalid_field(FIELD, value))?;
     Ok(uuid.non_zero().map(DirectoryId))
 }
 

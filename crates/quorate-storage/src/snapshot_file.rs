@@ -202,13 +202,15 @@ impl SnapshotEntries {
                     return Err(StorageError::InvalidSnapshot { path: path(), error });
                 }
             }
+
             let chunk = self.file.read_chunk(self.position, READ_CHUNK_BYTES)?;
             if chunk.is_empty() {
-                return match self.reader.is_complete() {
-                    true => Ok(None),
-                    false => Err(StorageError::IncompleteSnapshot { path: path() }),
-                };
+                if !self.reader.is_complete() {
+                    return Err(StorageError::IncompleteSnapshot { path: path() });
+                }
+                return Ok(None);
             }
+
             self.position += chunk.len() as u64;
             self.reader.feed(chunk);
         }
@@ -222,6 +224,7 @@ impl Iterator for SnapshotEntries {
         if self.ended {
             return None;
         }
+
         let entry = self.next_entry().transpose();
         self.ended = !matches!(entry, Some(Ok(_)));
         entry
@@ -241,6 +244,7 @@ pub(crate) fn validate_snapshot(
             header = Some(found);
         }
     }
+
     header.ok_or_else(|| StorageError::IncompleteSnapshot { path: path.to_path_buf() })
 }
 

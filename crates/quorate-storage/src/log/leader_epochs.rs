@@ -12,11 +12,11 @@ pub(crate) struct EpochStarts(Vec<(Epoch, Offset)>);
 impl EpochStarts {
     /// Adds a batch that starts at `base`. Returns whether its epoch is new.
     pub(crate) fn add_epoch(&mut self, epoch: Epoch, base: Offset) -> bool {
-        let new = self.last().is_none_or(|last| last < epoch);
-        if new {
+        let is_new = self.last().is_none_or(|last| last < epoch);
+        if is_new {
             self.0.push((epoch, base));
         }
-        new
+        is_new
     }
 
     /// The epoch of the log's last batch.
@@ -36,6 +36,8 @@ impl EpochStarts {
         if start >= end {
             self.0.clear();
         }
+
+        // As in Kafka's file, the first epoch starts no earlier than the log.
         if let Some((_, first)) = self.0.first_mut() {
             *first = (*first).max(start);
         }

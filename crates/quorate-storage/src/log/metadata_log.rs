@@ -29,7 +29,8 @@ const EMPTY_PRODUCER_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0
 /// - Segments are removed from the end, and each removal is durable before the next, so a crash leaves no
 ///   gap.
 /// - After a failed write or sync the log is stopped, and every call returns an error. The sync is not
-///   repeated: the second one would succeed although the data of the first is lost.
+///   repeated: Linux marks the pages of a failed sync as clean, so the second one would succeed although
+///   the data of the first is lost.
 ///
 /// ```
 /// use std::path::Path;
@@ -114,6 +115,7 @@ impl MetadataLog {
         if end >= self.end() {
             return Ok(self.end());
         }
+
         if end < self.start() {
             return Err(StorageError::OffsetOutOfRange {
                 offset: end.0,
@@ -121,15 +123,21 @@ impl MetadataLog {
                 end: self.end().0,
             });
         }
+
+        // A snapshot holds only committed records, and those are never removed (Raft, section 5.4).
         if let Some(snapshot) = self.snapshots().last().map(|snapshot| snapshot.id)
             && snapshot.offset > end
         {
             return Err(StorageError::TruncationBelowSnapshot { end: end.0, snapshot });
         }
+
         self.stop_on_error(|log| log.truncate_to(end))
     }
 
     /// Writes `quorum-state`, durably, in the format of this `kraft.version`.
+    ///
+    /// The epoch and the vote must be on the disk before the node acts on them. A node that forgets its vote
+    /// in a crash could vote twice in one epoch, and so elect two leaders (Raft, figure 2 and section 5.2).
     pub fn save_election(
         &mut self,
         state: &QuorumState,
@@ -140,6 +148,9 @@ impl MetadataLog {
             let path = log.partition_dir.join(file_names::QUORUM_STATE);
             let bytes = state.encode(kraft_version);
             replace_file(&*log.vfs, &path, &bytes).context("write", &path)?;
+
+            // The marker follows the vote. In the other order a crash in between would look like a
+            // lost vote.
             if !log.has_vote_marker {
                 vote_marker::write_vote_marker(&*log.vfs, &log.log_dir)?;
                 log.has_vote_marker = true;
@@ -189,8 +200,7 @@ impl MetadataLog {
 
     /// The size of all segments in bytes.
     pub fn size(&self) -> u64 {
-        let state = self.state.read();
-        state.segments().map(|segment| segment.size).sum()
+        self.state.read().segments().map(|segment| segment.size).sum()
     }
 
     /// Each epoch in the log with the offset of its first batch, in ascending order.
@@ -206,10 +216,10 @@ impl MetadataLog {
     }
 
     pub(super) fn check_running(&self) -> Result<(), StorageError> {
-        match self.stopped {
-            false => Ok(()),
-            true => Err(StorageError::Stopped { dir: self.partition_dir.clone() }),
+        if self.stopped {
+            return Err(StorageError::Stopped { dir: self.partition_dir.clone() });
         }
+        Ok(())
     }
 
     /// Runs an operation that changes files. If it fails, their state is unknown, and the log is stopped.
@@ -218,7 +228,9 @@ impl MetadataLog {
         change: impl FnOnce(&mut MetadataLog) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let result = change(self);
-        self.stopped |= result.is_err();
+        if result.is_err() {
+            self.stopped = true;
+        }
         result
     }
 
@@ -239,6 +251,7 @@ impl MetadataLog {
     pub(super) fn write_epoch_checkpoint(&mut self) -> Result<(), StorageError> {
         // The `RetentionCleaner` may have moved the start.
         self.epochs.truncate_start(self.start(), self.end());
+
         let path = self.partition_dir.join(file_names::LEADER_EPOCH_CHECKPOINT);
         let temporary =
             self.partition_dir.join(file_names::LEADER_EPOCH_CHECKPOINT.to_owned() + ".tmp");
@@ -255,7 +268,9 @@ impl MetadataLog {
         let epoch = self.epochs.last().unwrap_or_default();
         let mut end = OffsetAndEpoch { offset: self.end(), epoch };
         let mut headers = Vec::with_capacity(batches.len());
+
         for batch in batches {
+            // Each buffer must hold exactly one batch, because the index is built from the headers.
             let left = batch.len();
             let header = BatchHeader::parse(batch)?
                 .filter(|header| header.size == left)
@@ -277,11 +292,13 @@ impl MetadataLog {
                 self.roll_segment()?;
                 continue;
             }
+
             let (first, later) = batches.split_at(count);
             let (first_headers, later_headers) = headers.split_at(count);
             self.write_to_last_segment(first, first_headers)?;
             (batches, headers) = (later, later_headers);
         }
+
         Ok(self.end())
     }
 
@@ -291,16 +308,19 @@ impl MetadataLog {
         let base = state.last_segment.base;
         let mut size = state.last_segment.size;
         let mut first_timestamp = state.last_segment.index.first_timestamp;
-        let fitting = headers.iter().take_while(|header| {
+
+        for (count, header) in headers.iter().enumerate() {
             let first = *first_timestamp.get_or_insert(header.timestamp.0);
-            let is_full = size > 0
-                && (size + header.size as u64 > self.config.segment_bytes
-                    || header.timestamp.0.saturating_sub(first) > self.config.segment_ms
-                    || header.end_offset() - base > i64::from(i32::MAX));
+            let is_too_large = size + header.size as u64 > self.config.segment_bytes;
+            let is_too_old = header.timestamp.0.saturating_sub(first) > self.config.segment_ms;
+            // Kafka's index files store offsets relative to the base, in 31 bits.
+            let is_beyond_index = header.end_offset() - base > i64::from(i32::MAX);
+            if size > 0 && (is_too_large || is_too_old || is_beyond_index) {
+                return count;
+            }
             size += header.size as u64;
-            !is_full
-        });
-        fitting.count()
+        }
+        headers.len()
     }
 
     fn write_to_last_segment(
@@ -312,12 +332,15 @@ impl MetadataLog {
             let last = &self.state.read().last_segment;
             (Arc::clone(&last.file), last.path.clone(), last.size)
         };
+
         self.has_unsynced_writes = true;
         let mut position = size;
         for buffer in combine_small_batches(batches) {
             file.write_at(position, &buffer).context("write", &path)?;
             position += buffer.len() as u64;
         }
+
+        // Readers find the batches through the shared state, so it changes only after the write.
         let mut new_epoch = false;
         let mut state = self.state.write();
         for header in headers {
@@ -329,18 +352,24 @@ impl MetadataLog {
             new_epoch |= self.epochs.add_epoch(header.epoch, header.base_offset);
         }
         drop(state);
-        match new_epoch {
-            true => self.write_epoch_checkpoint(),
-            false => Ok(()),
+
+        if new_epoch {
+            self.write_epoch_checkpoint()?;
         }
+        Ok(())
     }
 
     /// Starts a new segment.
     fn roll_segment(&mut self) -> Result<(), StorageError> {
+        // Without this sync a crash could keep the new segment and lose the end of the old one,
+        // which leaves a gap.
         self.sync_last_segment()?;
         self.write_indexes()?;
+
+        // Syncing a file does not make its name durable, and later syncs cover only the file.
         let next = self.create_segment(self.end())?;
         self.sync_dir()?;
+
         let mut state = self.state.write();
         let complete = std::mem::replace(&mut state.last_segment, next);
         state.older_segments.push(complete);
@@ -360,6 +389,7 @@ impl MetadataLog {
     }
 
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, StorageError> {
+        // Segments go from the end, one durable removal after the other, so a crash leaves no gap.
         while self.state.read().last_segment.base > end {
             let mut state = self.state.write();
             let Some(previous) = state.older_segments.pop() else {
@@ -370,18 +400,24 @@ impl MetadataLog {
             drop(state);
             self.remove_segment(&removed)?;
         }
+
         let last = self.state.read().last_segment.clone();
         let truncation = plan_truncation(&last, end)?;
         self.remove_later_producer_snapshots(truncation.end)?;
+
+        // The truncation is durable before anything is appended. Otherwise a crash could leave new
+        // batches followed by removed ones.
         last.file.truncate(truncation.size).context("truncate", &last.path)?;
         last.file.sync().context("sync", &last.path)?;
         self.has_unsynced_writes = false;
+
         self.epochs.truncate(truncation.end);
         let mut state = self.state.write();
         state.end = truncation.end;
         state.last_segment.size = truncation.size;
         state.last_segment.index = truncation.index;
         drop(state);
+
         self.write_epoch_checkpoint()?;
         Ok(truncation.end)
     }
@@ -410,6 +446,7 @@ impl MetadataLog {
             (end, "snapshot", EMPTY_PRODUCER_SNAPSHOT.to_vec()),
         ];
         drop(state);
+
         for (offset, kind, bytes) in files {
             self.write_file(
                 &self.partition_dir.join(file_names::segment_file_name(offset, kind)),
@@ -429,6 +466,7 @@ impl MetadataLog {
 fn combine_small_batches(batches: &[Bytes]) -> Vec<Cow<'_, [u8]>> {
     const COMBINED_BYTES_MAX: usize = 16 * 1024;
     let mut buffers: Vec<Cow<'_, [u8]>> = Vec::new();
+
     for batch in batches {
         match buffers.last_mut() {
             Some(last) if last.len() + batch.len() <= COMBINED_BYTES_MAX => {

@@ -26,23 +26,32 @@ impl MetadataLog {
         config: LogConfig,
     ) -> Result<(MetadataLog, RecoveredState), StorageError> {
         let dir = log_dir.join(file_names::METADATA_PARTITION_DIR);
+
+        // The lock comes before the repair: the last batch of a running node can look like a torn
+        // write.
         vfs.create_dir_all(&dir).context("create", &dir)?;
         let lock = lock_log_dir(&*vfs, log_dir)?;
         let plan = plan_recovery(&*vfs, log_dir)?;
         apply_repairs(&*vfs, &dir, &plan.actions)?;
+
         let partition_metadata = dir.join(file_names::PARTITION_METADATA);
         if !vfs.exists(&partition_metadata) {
             replace_file(&*vfs, &partition_metadata, PARTITION_METADATA)
                 .context("write", &partition_metadata)?;
         }
+
         let state = open_segments(&*vfs, &dir, &plan)?;
-        // A killed process may have written data that is not on the disk yet.
+        // A killed process may have written data that is not on the disk yet. Raft takes the
+        // recovered log for durable and acknowledges it, so it must be.
         state.last_segment.file.sync().context("sync", &state.last_segment.path)?;
         vfs.sync_dir(&dir).context("sync", &dir)?;
+
+        // Kafka writes no marker, and a crash can come between a vote and its marker.
         let has_vote = vote_marker::has_quorum_state(&*vfs, log_dir);
         if has_vote {
             vote_marker::write_vote_marker(&*vfs, log_dir)?;
         }
+
         let shared = SharedLogState::new(state);
         let log_dir = log_dir.to_path_buf();
         let log = MetadataLog::new(vfs, log_dir, config, shared, plan.epochs, lock, has_vote);
@@ -92,15 +101,18 @@ fn open_segments(vfs: &dyn Vfs, dir: &Path, plan: &RecoveryPlan) -> Result<LogSt
         let file = vfs.open(&path, OpenMode::Write).context("open", &path)?;
         Ok(Segment { base, path, file, size, index })
     };
+
     let mut older = Vec::new();
     for segment in &plan.segments {
         older.push(open(segment.base, segment.size, segment.index.clone())?);
     }
+
     let recovered = &plan.recovered;
     let last = match older.pop() {
         Some(last) => last,
         None => open(recovered.end, 0, Default::default())?,
     };
+
     Ok(LogState {
         start: recovered.log_start,
         end: recovered.end,

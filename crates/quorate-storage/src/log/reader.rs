@@ -60,15 +60,18 @@ impl LogReader {
         let Some(found) = self.find_position(from)? else {
             return Ok(());
         };
+
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
         let mut position = found.position;
         let mut read_bytes = READ_BYTES_MIN.max(max_bytes as u64);
         let mut bytes = 0;
+
         // Usually one iteration, and a second one for a large batch or one far from its index entry.
         while batches.is_empty() && position < found.segment_size {
             let requested = read_bytes.min(found.segment_size - position);
             let chunk =
                 read_chunk(&*found.file, position, requested).context("read", &found.path)?;
+
             let start = position;
             for batch in split_batches(chunk.clone()) {
                 let bad = |error| StorageError::CorruptBatch {
@@ -78,6 +81,8 @@ impl LogReader {
                 };
                 let batch = batch.map_err(bad)?;
                 let size = batch.size();
+
+                // The index is sparse, so the first batches may end before `from`.
                 if batch.end_offset() > from {
                     bytes += size;
                     if !batches.is_empty() && bytes > max_bytes {
@@ -88,6 +93,9 @@ impl LogReader {
                 }
                 position += size as u64;
             }
+
+            // The chunk held no whole batch. If that is due to the size of the read, repeat it with
+            // the size of the batch.
             if position == start {
                 match BatchHeader::parse(&chunk) {
                     Ok(Some(header)) if header.size > chunk.len() && requested == read_bytes => {
@@ -107,8 +115,7 @@ impl LogReader {
 
     /// Opens a snapshot. It stays readable after it is deleted.
     pub fn open_snapshot(&self, id: OffsetAndEpoch) -> Result<SnapshotFile, StorageError> {
-        let known = |snapshot: &SnapshotInfo| snapshot.id == id;
-        if !self.state.read().snapshots.iter().any(known) {
+        if !self.state.read().snapshots.iter().any(|snapshot| snapshot.id == id) {
             return Err(StorageError::SnapshotNotFound { id });
         }
         SnapshotFile::open(&*self.vfs, self.dir.join(file_names::snapshot_file_name(id)), id)
@@ -127,6 +134,7 @@ impl LogReader {
                 end: state.end.0,
             });
         }
+
         let segment = state.segment_of(from);
         Ok(Some(SegmentPosition {
             file: Arc::clone(&segment.file),

@@ -55,16 +55,10 @@ impl RetentionCleaner {
         retention: &Retention,
         now: WallTime,
     ) -> Result<Option<OffsetAndEpoch>, StorageError> {
-        let cleaned = self.earliest_snapshot_to_keep(retention, now).and_then(|earliest| {
-            if let Some(earliest) = earliest {
-                self.delete_before_snapshot(earliest)?;
-            }
-            Ok(earliest)
-        });
-        match cleaned {
+        match self.delete_expired(retention, now) {
             // A snapshot from the leader has replaced the log meanwhile.
             Err(StorageError::SnapshotNotFound { .. }) => Ok(None),
-            cleaned => cleaned,
+            result => result,
         }
     }
 
@@ -75,9 +69,12 @@ impl RetentionCleaner {
     /// If the snapshot does not exist or is ahead of the log, or a file cannot be removed. The log can still
     /// be used.
     pub fn delete_before_snapshot(&self, id: OffsetAndEpoch) -> Result<(), StorageError> {
+        // Holding the lock keeps other processes out of the directory until the files are deleted.
         let Some(_lock) = self.lock.upgrade() else {
             return Ok(());
         };
+
+        // The state changes first, so no new read finds a file that is being deleted.
         let LogReader { vfs, dir, state: shared } = &self.reader;
         let (segments, snapshots) = {
             let mut state = shared.write();
@@ -94,12 +91,15 @@ impl RetentionCleaner {
             if id.offset <= state.start {
                 return Ok(());
             }
+
+            // A segment ends where the next one starts. The last segment always stays.
             state.start = id.offset;
-            let ends = state.segments().skip(1).map(|next| next.base);
-            let covered = ends.take_while(|end| *end <= id.offset).count();
+            let covered =
+                state.segments().skip(1).take_while(|next| next.base <= id.offset).count();
             let segments: Vec<_> = state.older_segments.drain(..covered).collect();
             (segments, state.take_snapshots_before(id))
         };
+
         for snapshot in snapshots {
             let path = dir.join(file_names::snapshot_file_name(snapshot.id));
             vfs.remove(&path).context("remove", &path)?;
@@ -110,20 +110,37 @@ impl RetentionCleaner {
         Ok(())
     }
 
+    fn delete_expired(
+        &self,
+        retention: &Retention,
+        now: WallTime,
+    ) -> Result<Option<OffsetAndEpoch>, StorageError> {
+        let earliest = self.earliest_snapshot_to_keep(retention, now)?;
+        if let Some(earliest) = earliest {
+            self.delete_before_snapshot(earliest)?;
+        }
+        Ok(earliest)
+    }
+
     /// The earliest snapshot to keep, if earlier ones can be deleted.
     fn earliest_snapshot_to_keep(
         &self,
         retention: &Retention,
         now: WallTime,
     ) -> Result<Option<OffsetAndEpoch>, StorageError> {
+        // The sizes are copied, because the state must not be locked while a snapshot's header is
+        // read.
         let (range, snapshots, segments) = {
             let state = self.reader.state.read();
-            let segments = state.segments().map(|segment| (segment.base, segment.size));
-            let segments: Vec<(Offset, u64)> = segments.collect();
+            let segments: Vec<(Offset, u64)> =
+                state.segments().map(|segment| (segment.base, segment.size)).collect();
             (state.start..state.end, state.snapshots.clone(), segments)
         };
-        let sizes = snapshots.iter().map(|snapshot| snapshot.size);
-        let mut bytes: u64 = sizes.chain(segments.iter().map(|(_, size)| *size)).sum();
+
+        let snapshot_bytes: u64 = snapshots.iter().map(|snapshot| snapshot.size).sum();
+        let segment_bytes: u64 = segments.iter().map(|(_, size)| size).sum();
+        let mut bytes = snapshot_bytes + segment_bytes;
+
         let mut oldest_segments = segments.windows(2).peekable();
         let mut earliest = None;
         for pair in snapshots.windows(2) {
@@ -132,9 +149,12 @@ impl RetentionCleaner {
             if !is_too_large && !self.is_snapshot_too_old(*oldest, retention, now)? {
                 break;
             }
+
+            // The log will start at the end of `next`, so that offset has to be in the log.
             if next.id.offset <= range.start || next.id.offset > range.end {
                 break;
             }
+
             earliest = Some(next.id);
             bytes -= oldest.size;
             while let Some([(_, size), _]) =
@@ -155,6 +175,7 @@ impl RetentionCleaner {
         let Some(limit) = retention.age_ms else {
             return Ok(false);
         };
+
         let header = self.reader.open_snapshot(snapshot.id)?.header()?;
         Ok(now.0.saturating_sub(header.last_contained_log_timestamp.0) > limit)
     }

@@ -26,6 +26,7 @@ impl Segment {
     /// Removes the segment's file and its index files. This is durable once the directory is synced.
     pub(crate) fn remove_files(&self, vfs: &dyn Vfs) -> Result<(), StorageError> {
         vfs.remove(&self.path).context("remove", &self.path)?;
+
         for kind in ["index", "timeindex", "snapshot"] {
             let path = self.path.with_file_name(file_names::segment_file_name(self.base, kind));
             if vfs.exists(&path) {
@@ -56,6 +57,7 @@ impl LogState {
         if self.last_segment.base <= offset {
             return &self.last_segment;
         }
+
         let after = self.older_segments.partition_point(|segment| segment.base <= offset);
         self.older_segments.get(after.saturating_sub(1)).unwrap_or(&self.last_segment)
     }

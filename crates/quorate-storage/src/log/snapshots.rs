@@ -22,6 +22,7 @@ impl MetadataLog {
         if self.has_snapshot(id) {
             return Ok(None);
         }
+
         self.snapshots_created += 1;
         let path = self
             .partition_dir
@@ -36,6 +37,7 @@ impl MetadataLog {
         mut partial: PartialSnapshot,
     ) -> Result<(SnapshotInfo, SnapshotHeader), StorageError> {
         self.check_running()?;
+
         let info = SnapshotInfo { id: partial.id, size: partial.size };
         let header = match self.rename_snapshot(&mut partial) {
             Ok(header) => header,
@@ -45,7 +47,11 @@ impl MetadataLog {
                 return Err(error);
             }
         };
+
+        // The name is durable before the snapshot is visible, because a visible snapshot allows the
+        // cleaner to delete the log before it.
         self.stop_on_error(|log| log.sync_dir())?;
+
         let mut state = self.state.write();
         state.snapshots.retain(|snapshot| snapshot.id != info.id);
         state.snapshots.push(info);
@@ -60,6 +66,7 @@ impl MetadataLog {
         &mut self,
         partial: PartialSnapshot,
     ) -> Result<(SnapshotInfo, SnapshotHeader), StorageError> {
+        // The snapshot is durable before the log is removed, so a crash never leaves neither.
         let published = self.publish_snapshot(partial)?;
         self.stop_on_error(|log| log.reset_to_snapshot(published.0.id))?;
         Ok(published)
@@ -75,8 +82,10 @@ impl MetadataLog {
         &self,
         partial: &mut PartialSnapshot,
     ) -> Result<SnapshotHeader, StorageError> {
+        // The content is durable before the rename, so a file with a final name is always complete.
         let header = partial.header_if_complete()?;
         partial.sync()?;
+
         let path = self.partition_dir.join(file_names::snapshot_file_name(partial.id));
         self.vfs.set_read_only(&partial.path).context("change permissions of", &partial.path)?;
         self.vfs.rename(&partial.path, &path).context("rename", &path)?;
@@ -97,10 +106,13 @@ impl MetadataLog {
             state.start = state.start.max(state.last_segment.base);
             (std::mem::take(&mut state.older_segments), state.last_segment.clone())
         };
+
+        // Segments go from the end, so a crash leaves no gap.
         old.push(last);
         for segment in old.iter().rev() {
             self.remove_segment(segment)?;
         }
+
         let segment = self.create_segment(id.offset)?;
         self.sync_dir()?;
         let mut state = self.state.write();
@@ -109,6 +121,7 @@ impl MetadataLog {
         state.end = id.offset;
         drop(state);
         self.has_unsynced_writes = false;
+
         self.remove_later_producer_snapshots(id.offset)?;
         self.delete_snapshots_before(id)?;
         self.epochs = EpochStarts::default();

@@ -39,12 +39,16 @@ impl SparseIndex {
     pub(crate) fn add_batch(&mut self, base: Offset, batch: &BatchHeader, position: u64) {
         let last = relative_offset(base, batch.end_offset() - 1);
         let timestamp = batch.timestamp.0;
+
         self.first_timestamp.get_or_insert(timestamp);
         if self.max_timestamp_entry.is_none_or(|max_timestamp| timestamp > max_timestamp.timestamp)
         {
             self.max_timestamp_entry = Some(TimeIndexEntry { timestamp, relative_offset: last });
         }
+
         if self.bytes_since_entry > INDEX_INTERVAL_BYTES {
+            // The file format has 32 bits for a position. Batches beyond are found from the last
+            // entry.
             if let Ok(position) = u32::try_from(position) {
                 self.entries.push(IndexEntry { relative_offset: last, position });
             }
@@ -67,12 +71,13 @@ impl SparseIndex {
     /// Removes the entries from `position` on, which is that of an entry. The batches from there on have to
     /// be added again.
     pub(crate) fn truncate(&mut self, position: u64) {
-        let kept = |entry: &IndexEntry| u64::from(entry.position) < position;
-        let entries = self.entries.partition_point(kept);
-        self.entries.truncate(entries);
+        let kept = self.entries.partition_point(|entry| u64::from(entry.position) < position);
+        self.entries.truncate(kept);
+
         let last = self.entries.last().map_or(-1, |entry| entry.relative_offset);
         self.time_entries.retain(|time| time.relative_offset <= last);
         self.max_timestamp_entry = self.time_entries.last().copied();
+
         if position == 0 {
             self.first_timestamp = None;
             self.bytes_since_entry = 0;
@@ -105,6 +110,7 @@ impl SparseIndex {
     }
 
     fn add_time_entry(&mut self) {
+        // The timestamps of a time index increase strictly.
         let known = self.time_entries.last().map(|time| time.timestamp);
         if let Some(max_timestamp) = self.max_timestamp_entry
             && known.is_none_or(|known| max_timestamp.timestamp > known)

@@ -30,6 +30,9 @@ pub(crate) fn plan_truncation(segment: &Segment, end: Offset) -> Result<Truncati
         size: from,
         index,
     };
+
+    // The batches between that entry and `end` are added again, which also finds the batch
+    // boundary.
     let start = OffsetAndEpoch { offset: truncation.end, epoch: Epoch(0) };
     let result = scan_batches(&*segment.file, from, segment.size, start, |position, batch| {
         if batch.end_offset() > end {
@@ -40,24 +43,26 @@ pub(crate) fn plan_truncation(segment: &Segment, end: Offset) -> Result<Truncati
         truncation.size = position + batch.size() as u64;
         Ok(())
     });
-    let error = match result {
-        Err(ScanStop::Reached) => None,
-        Err(ScanStop::Io(error)) => return Err(error).context("read", &segment.path),
-        Ok(scanned) => scanned.error.map(|error| (scanned.position, error)),
-    };
-    match error {
-        None => Ok(truncation),
-        Some((position, error)) => {
-            Err(StorageError::CorruptBatch { path: segment.path.clone(), position, error })
-        }
+
+    match result {
+        Err(ScanStop::Reached) => Ok(truncation),
+        Err(ScanStop::Io(error)) => Err(error).context("read", &segment.path),
+        Ok(scanned) => match scanned.error {
+            None => Ok(truncation),
+            Some(error) => Err(StorageError::CorruptBatch {
+                path: segment.path.clone(),
+                position: scanned.position,
+                error,
+            }),
+        },
     }
 }
 
 /// The base offset of the batch at a position of the segment.
 fn read_base_offset(segment: &Segment, position: u64) -> Result<Option<Offset>, StorageError> {
-    let header = read_chunk(&*segment.file, position, BATCH_HEADER_BYTES as u64)
+    let bytes = read_chunk(&*segment.file, position, BATCH_HEADER_BYTES as u64)
         .context("read", &segment.path)?;
-    let header = BatchHeader::parse(&header).map_err(|error| StorageError::CorruptBatch {
+    let header = BatchHeader::parse(&bytes).map_err(|error| StorageError::CorruptBatch {
         path: segment.path.clone(),
         position,
         error,

@@ -33,22 +33,27 @@ pub(super) fn read_vote(
 ) -> Result<RecoveredVote, StorageError> {
     let path = quorum_state_path(log_dir);
     let lost = |path, problem| Ok(RecoveredVote::Lost { path, problem, min_epoch: log_epoch });
+
     if !vfs.exists(&path) {
+        // A node learns of an epoch before it accepts records of it, so a log implies the file.
         if log_epoch > Epoch(0) || end > Offset::ZERO {
             return lost(path, VoteLoss::Missing);
         }
-        return match has_vote_marker(vfs, log_dir)? {
-            true => lost(path, VoteLoss::DirectoryCleared),
-            false => Ok(RecoveredVote::NeverVoted),
-        };
+        if has_vote_marker(vfs, log_dir)? {
+            return lost(path, VoteLoss::DirectoryCleared);
+        }
+        return Ok(RecoveredVote::NeverVoted);
     }
+
     let bytes = vfs.read_all(&path, QUORUM_STATE_BYTES_MAX).context("read", &path)?;
     match QuorumState::decode(&bytes) {
+        // An epoch is saved before its records are appended. So this file is an old copy, and the
+        // node may have voted since.
         Ok(state) if state.epoch < log_epoch => {
-            let epoch = state.epoch;
-            lost(path, VoteLoss::Outdated { epoch })
+            lost(path, VoteLoss::Outdated { epoch: state.epoch })
         }
         Ok(state) => Ok(RecoveredVote::Known(state)),
+        // The vote in a newer format is not lost, and must not be overwritten.
         Err(error @ ParseError::Version(_)) => Err(StorageError::Parse { path, error }),
         Err(problem) => lost(path, VoteLoss::Invalid(problem)),
     }
@@ -64,6 +69,7 @@ fn has_vote_marker(vfs: &dyn Vfs, log_dir: &Path) -> Result<bool, StorageError> 
     let Some(directory) = read_directory_id(vfs, log_dir) else {
         return Ok(false);
     };
+
     let path = log_dir.join(file_names::LOCK);
     match vfs.read_all(&path, MARKER_BYTES_MAX) {
         Ok(marker) => Ok(marker == vote_marker_content(directory)),
@@ -80,6 +86,8 @@ pub(super) fn write_vote_marker(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), Sto
     if has_vote_marker(vfs, log_dir)? {
         return Ok(());
     }
+
+    // The file is written in place. A rename would replace it by a file that nobody has locked.
     let path = log_dir.join(file_names::LOCK);
     let file = vfs.open(&path, OpenMode::Truncate).context("open", &path)?;
     file.write_at(0, &vote_marker_content(directory)).context("write", &path)?;

@@ -89,9 +89,7 @@ impl MemVfs {
 
     /// All files with their content, by path.
     pub fn files(&self) -> Vec<(PathBuf, Vec<u8>)> {
-        let disk = self.disk();
-        let files = disk.files();
-        files.map(|(path, bytes)| (path.to_path_buf(), bytes.to_vec())).collect()
+        self.disk().files().map(|(path, bytes)| (path.to_path_buf(), bytes.to_vec())).collect()
     }
 
     /// The disk stays usable after a panic in a thread that had locked it.
@@ -110,6 +108,7 @@ impl Vfs for MemVfs {
         if mode == OpenMode::Truncate {
             disk.truncate(id, 0)?;
         }
+
         disk.add_handle(id)?;
         Ok(Arc::new(MemFile { vfs: self.clone(), path: path.to_path_buf(), id }))
     }

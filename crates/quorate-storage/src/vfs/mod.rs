@@ -79,6 +79,7 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
             let text = format!("the file has {len} bytes; the limit is {limit}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
+
         let mut bytes = vec![0; len as usize];
         let read = read_full(&*file, 0, &mut bytes)?;
         bytes.truncate(read);
@@ -140,9 +141,14 @@ pub fn replace_file(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<()> 
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
+
+    // The content is durable before the rename. Otherwise a crash could leave the name with an
+    // empty file, and neither the old nor the new content.
     let file = vfs.open(temporary, OpenMode::Truncate)?;
     file.write_at(0, bytes)?;
     file.sync()?;
+
+    // Until the directory is synced, a crash can bring the old file back.
     vfs.rename(temporary, path)?;
     match path.parent() {
         Some(dir) => vfs.sync_dir(dir),

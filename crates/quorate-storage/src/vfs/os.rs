@@ -45,6 +45,7 @@ impl Vfs for OsVfs {
                 entries.push(DirEntry { name, is_dir });
             }
         }
+
         entries.sort();
         Ok(entries)
     }
@@ -53,9 +54,12 @@ impl Vfs for OsVfs {
         if dir.is_dir() {
             return Ok(());
         }
+
         if let Some(parent) = parent_directory(dir) {
             self.create_dir_all(parent)?;
         }
+
+        // The name of the new directory is an entry of its parent.
         match fs::create_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => self.sync_dir(parent_directory(dir).unwrap_or(Path::new("."))),
@@ -99,6 +103,7 @@ fn try_lock_file(file: &File) -> io::Result<()> {
         l_len: 0,
         l_pid: 0,
     };
+
     match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
         Ok(_) => Ok(()),
         Err(nix::Error::EAGAIN | nix::Error::EACCES) => Err(io::ErrorKind::WouldBlock.into()),

@@ -70,6 +70,7 @@ impl FileContent {
                 self.durable_bytes.resize(from + kept + zeros, 0);
             }
         }
+
         self.bytes = self.durable_bytes.clone();
         self.dirty_from = None;
         self.handles = 0;
@@ -153,6 +154,7 @@ impl SimulatedDisk {
         if self.faults.free_space == Some(0) {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
+
         self.next_id += 1;
         self.files.insert(self.next_id, FileContent::default());
         self.change_name(NameChange::Set(path.to_path_buf(), self.next_id));
@@ -175,19 +177,26 @@ impl SimulatedDisk {
 
     pub(super) fn list_dir(&self, dir: &Path) -> io::Result<BTreeMap<String, bool>> {
         self.check_dir_exists(dir)?;
-        let inside = |path: &Path| {
-            let name = path.file_name()?.to_str()?;
-            (path.parent() == Some(dir)).then(|| name.to_owned())
+
+        let name_in_dir = |path: &Path| {
+            if path.parent() != Some(dir) {
+                return None;
+            }
+            Some(path.file_name()?.to_str()?.to_owned())
         };
-        let files = self.names.keys().filter_map(|path| inside(path.as_ref()));
-        let dirs = self.dirs.iter().filter_map(|path| inside(path));
-        let files = files.map(|name| (name, false));
-        Ok(files.chain(dirs.map(|name| (name, true))).collect())
+        let files = self
+            .names
+            .keys()
+            .filter_map(|path| name_in_dir(path.as_ref()))
+            .map(|name| (name, false));
+        let dirs = self.dirs.iter().filter_map(|path| name_in_dir(path)).map(|name| (name, true));
+        Ok(files.chain(dirs).collect())
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
         self.check_dir_exists(dir)?;
         self.begin_sync()?;
+
         let pending = std::mem::take(&mut self.pending_name_changes);
         let mut renamed = Vec::new();
         for change in pending {
@@ -197,6 +206,7 @@ impl SimulatedDisk {
                 self.pending_name_changes.push(change);
             }
         }
+
         for id in renamed {
             self.free_if_removed(id);
         }
@@ -240,6 +250,7 @@ impl SimulatedDisk {
         if failing_path.is_some_and(|part| path.to_string_lossy().contains(part)) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
+
         let bytes = &self.content(id)?.bytes;
         let from = usize::try_from(position).map_or(bytes.len(), |at| at.min(bytes.len()));
         let count = buffer.len().min(bytes.len() - from);
@@ -256,6 +267,8 @@ impl SimulatedDisk {
                 fits
             }
         };
+
+        // A full disk takes the part that fits before it reports the error.
         let content = self.content_mut(id)?;
         content.write(position as usize, &bytes[..fits]);
         if fits < bytes.len() {
@@ -285,11 +298,14 @@ impl SimulatedDisk {
 
     /// Changes the disk to its state after a crash. Open files become unusable.
     pub(super) fn crash(&mut self, mut torn: Option<&mut Rng>) {
+        // Changes of names become durable in their order, so a prefix of them survives.
         let pending = std::mem::take(&mut self.pending_name_changes);
         let kept = torn.as_mut().map_or(0, |rng| rng.index(pending.len() + 1));
         for change in pending.into_iter().take(kept) {
             change.apply(&mut self.durable_names);
         }
+
+        // The surviving files get new ids, which makes the handles from before the crash invalid.
         let mut files = BTreeMap::new();
         let mut names = BTreeMap::new();
         for (path, id) in &self.durable_names {
@@ -303,6 +319,7 @@ impl SimulatedDisk {
         self.files = files;
         self.durable_names = names.clone();
         self.names = names;
+
         self.locks.clear();
         self.faults = DiskFaults::default();
         self.crashes += 1;
@@ -322,10 +339,10 @@ impl SimulatedDisk {
     }
 
     fn check_dir_exists(&self, dir: &Path) -> io::Result<()> {
-        match self.dirs.contains(dir) {
-            true => Ok(()),
-            false => Err(io::Error::from_raw_os_error(ENOENT)),
+        if !self.dirs.contains(dir) {
+            return Err(io::Error::from_raw_os_error(ENOENT));
         }
+        Ok(())
     }
 
     fn begin_sync(&mut self) -> io::Result<()> {

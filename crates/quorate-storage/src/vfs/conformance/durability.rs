@@ -70,18 +70,20 @@ fn owned_names(names: &[&str]) -> Vec<String> {
 pub(super) fn check_replacement(files: &TestFiles<'_>, fail: &PowerFailure) -> CheckResult {
     let path = files.path("file");
     expect_success("replace_file(…)", replace_file(&**files.vfs, &path, b"0"))?;
+
     for version in 1..POWER_FAILURES {
         expect_success("sync()", files.write("new", version.to_string().as_bytes())?.sync())?;
         files.rename("new", "file")?;
         fail();
-        let found = files.vfs.read_all(&path, 100);
+
         let call = "after rename() and a power failure, read_all() of the target";
-        let found = expect_success(call, found)?;
+        let found = expect_success(call, files.vfs.read_all(&path, 100))?;
         let (old, new) = ((version - 1).to_string(), version.to_string());
         if found != old.as_bytes() && found != new.as_bytes() {
             let found = String::from_utf8_lossy(&found);
             return Err(format!("{call} returned {found:?} instead of {old:?} or {new:?}"));
         }
+
         let replaced = replace_file(&**files.vfs, &path, new.as_bytes());
         expect_success("replace_file(…)", replaced)?;
         fail();
@@ -97,6 +99,7 @@ pub(super) fn check_loses_content(files: &TestFiles<'_>, fail: &PowerFailure) ->
         files.sync_names()?;
         expect_success("write_at(6, …)", file.write_at(6, b" and unsynced"))?;
         fail();
+
         let found = expect_success("read_all(…)", files.vfs.read_all(&files.path("file"), 100))?;
         if found != b"synced and unsynced" {
             return Ok(());
@@ -126,8 +129,8 @@ struct TestLog<'a> {
 impl TestLog<'_> {
     fn open(&self) -> CheckResult<MetadataLog> {
         let config = LogConfig { segment_bytes: 500, ..LogConfig::default() };
-        let opened = MetadataLog::open(Arc::clone(self.files.vfs), &self.files.dir, config);
-        let (log, _) = opened.map_err(|error| format!("the log cannot be opened: {error}"))?;
+        let (log, _) = MetadataLog::open(Arc::clone(self.files.vfs), &self.files.dir, config)
+            .map_err(|error| format!("the log cannot be opened: {error}"))?;
         Ok(log)
     }
 
@@ -135,11 +138,11 @@ impl TestLog<'_> {
     fn append(&mut self, log: &mut MetadataLog) -> CheckResult {
         let base = Offset(self.batches.len() as i64);
         let record = Bytes::from(format!("record {base}"));
-        let batch = encode_data_batch(base, Epoch(1), WallTime(base.0), &[record]);
-        let batch = batch.map_err(|error| error.to_string())?;
+        let batch = encode_data_batch(base, Epoch(1), WallTime(base.0), &[record])
+            .map_err(|error| error.to_string())?;
+
         self.batches.push(batch.clone());
-        let appended = log.append(&[batch]);
-        appended.map_err(|error| format!("a batch cannot be appended: {error}"))?;
+        log.append(&[batch]).map_err(|error| format!("a batch cannot be appended: {error}"))?;
         Ok(())
     }
 
@@ -149,56 +152,61 @@ impl TestLog<'_> {
         // A read ends at the end of a segment.
         while read.len() <= self.batches.len() {
             let from = read.last().map_or(Offset::ZERO, BatchView::end_offset);
-            let batches = log.reader().read(from, usize::MAX);
-            let batches =
-                batches.map_err(|error| format!("{when} the log cannot be read: {error}"))?;
+            let batches = log
+                .reader()
+                .read(from, usize::MAX)
+                .map_err(|error| format!("{when} the log cannot be read: {error}"))?;
             if batches.is_empty() {
                 break;
             }
             read.extend(batches);
         }
-        let is_equal = read.iter().zip(&self.batches).all(|(a, b)| a.bytes() == b);
-        if is_equal && read.len() >= synced && read.len() <= self.batches.len() {
-            return Ok(());
+
+        if !read.iter().zip(&self.batches).all(|(a, b)| a.bytes() == b) {
+            return Err(format!("{when} the batches of the log have changed"));
         }
         let count = read.len();
-        Err(match is_equal {
-            true => format!("{when} the log has {count} batches instead of {synced}"),
-            false => format!("{when} the batches of the log have changed"),
-        })
+        if count < synced || count > self.batches.len() {
+            return Err(format!("{when} the log has {count} batches instead of {synced}"));
+        }
+        Ok(())
     }
 }
 
 pub(super) fn check_metadata_log(files: &TestFiles<'_>) -> CheckResult {
-    let batches = Vec::new();
-    let mut test = TestLog { files, batches };
+    let mut test = TestLog { files, batches: Vec::new() };
     let mut log = test.open()?;
+
     for _ in 0..20 {
         test.append(&mut log)?;
     }
     test.check_batches("after 20 appends", &log, 20)?;
+
     if test.open().is_ok() {
         return Err("an open log was opened a second time".to_owned());
     }
+
     log.truncate(Offset(13)).map_err(|error| format!("the log cannot be truncated: {error}"))?;
     test.batches.truncate(13);
     test.append(&mut log)?;
+
     log.close().map_err(|error| format!("the log cannot be closed: {error}"))?;
     test.check_batches("after truncate() and close()", &test.open()?, 14)
 }
 
 pub(super) fn check_synced_records(files: &TestFiles<'_>, fail: &PowerFailure) -> CheckResult {
-    let batches = Vec::new();
-    let mut test = TestLog { files, batches };
+    let mut test = TestLog { files, batches: Vec::new() };
     let mut log = test.open()?;
     for _ in 0..POWER_FAILURES {
         test.append(&mut log)?;
         test.append(&mut log)?;
         let synced = test.batches.len();
         log.sync().map_err(|error| format!("the log cannot be synced: {error}"))?;
+
         test.append(&mut log)?;
         fail();
         drop(log);
+
         log = test.open()?;
         test.check_batches("after a power failure", &log, synced)?;
         test.batches.truncate(log.end().0 as usize);

@@ -9,8 +9,8 @@
 //! use quorate_storage::vfs::{Crash, MemVfs};
 //!
 //! let disk = MemVfs::new();
-//! let suite = Suite::new(disk.clone(), "/data");
-//! let suite = suite.power_failure(move || disk.crash(Crash::LoseUnsynced));
+//! let suite = Suite::new(disk.clone(), "/data")
+//!     .power_failure(move || disk.crash(Crash::LoseUnsynced));
 //! suite.check().unwrap();
 //!
 //! // A power failure that loses nothing would hide a missing sync.
@@ -165,8 +165,7 @@ impl Suite {
     /// # Errors
     /// The first violation.
     pub fn check(&self) -> Result<(), Violation> {
-        let mut properties = Property::ALL.into_iter();
-        properties.try_for_each(|property| self.check_property(property))
+        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
@@ -175,13 +174,16 @@ impl Suite {
     /// The violation. A panic is a violation of [`Property::NoPanic`].
     pub fn check_property(&self, property: Property) -> Result<(), Violation> {
         let checked = catch_panic(|| match property {
-            Property::NoPanic => Property::ALL[1..].iter().try_for_each(|property| {
-                // Other violations belong to their own properties.
-                let _ = self.run_check(*property);
+            Property::NoPanic => {
+                for other in &Property::ALL[1..] {
+                    // Other violations belong to their own properties.
+                    let _ = self.run_check(*other);
+                }
                 Ok(())
-            }),
+            }
             _ => self.run_check(property),
         });
+
         let (property, details) = match checked {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(details)) => (property, details),
@@ -193,9 +195,11 @@ impl Suite {
     fn run_check(&self, property: Property) -> CheckResult {
         self.used_dirs.set(self.used_dirs.get() + 1);
         let dir = (*self.dir).as_ref().join(self.used_dirs.get().to_string());
-        let created = self.vfs.create_dir_all(&dir);
-        created.map_err(|error| format!("create_dir_all({dir:?}) failed: {error}"))?;
+        self.vfs
+            .create_dir_all(&dir)
+            .map_err(|error| format!("create_dir_all({dir:?}) failed: {error}"))?;
         let files = TestFiles { vfs: &self.vfs, dir };
+
         match (property, &self.power_failure) {
             (Property::NoPanic, _) => Ok(()),
             (Property::Directories, _) => basic::check_directories(&files),
@@ -270,9 +274,8 @@ impl TestFiles<'_> {
 
     /// Compares the content of a file. `when` is the last step.
     fn check_content(&self, when: &str, name: &str, expected: &[u8]) -> CheckResult {
-        let found = self.vfs.read_all(&self.path(name), 1 << 20);
         let call = format!("{when}, read_all({name:?})");
-        let found = expect_success(&call, found)?;
+        let found = expect_success(&call, self.vfs.read_all(&self.path(name), 1 << 20))?;
         expect_equal(&call, bytes_to_text(&found), bytes_to_text(expected))
     }
 
@@ -310,6 +313,7 @@ fn expect_equal<T: PartialEq + Debug>(call: &str, found: T, expected: T) -> Chec
     if found == expected {
         return Ok(());
     }
+
     let shorten = |value: &T| {
         let text = format!("{value:?}");
         text.chars().take(VALUE_CHARS_MAX).collect::<String>()
