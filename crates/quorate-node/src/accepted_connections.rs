@@ -74,9 +74,9 @@ impl AcceptedConnections {
     /// Reserves the place of the response to a new request. `None` if the connection is closed.
     pub fn begin_request(&mut self, conn: ConnId) -> Option<ResponseSlot> {
         let connection = self.connections.get_mut(&conn)?;
-        let number = connection.request_count;
+        let request_index = connection.request_count;
         connection.request_count += 1;
-        Some(ResponseSlot { conn, request_index: number, received_at: self.now })
+        Some(ResponseSlot { conn, request_index, received_at: self.now })
     }
 
     /// The address of the peer, as 4 or 16 bytes.
@@ -104,6 +104,7 @@ impl AcceptedConnections {
         let Some(connection) = self.connections.get_mut(&slot.conn) else {
             return;
         };
+
         connection.ready_responses.insert(slot.request_index, frame);
         while let Some(frame) = connection.ready_responses.remove(&connection.response_count) {
             connection.response_count += 1;

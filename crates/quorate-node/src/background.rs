@@ -39,26 +39,30 @@ impl BackgroundWorker {
 
     /// Executes a job. `None` if it is not a background job.
     pub fn execute_job(&self, job: DiskJob) -> Option<DiskDone> {
-        Some(match job {
-            DiskJob::Read { token, from, end, max_bytes } => DiskDone::Read {
-                token,
-                result: self.read_batches(from, end, max_bytes).map_err(|error| error.to_string()),
-            },
+        match job {
+            DiskJob::Read { token, from, end, max_bytes } => {
+                let result =
+                    self.read_batches(from, end, max_bytes).map_err(|error| error.to_string());
+                Some(DiskDone::Read { token, result })
+            }
             DiskJob::ReadSnapshot { token, id, position, max_bytes } => {
-                let file = self.reader.open_snapshot(id);
-                let piece = file.and_then(|file| file.read_chunk(position, max_bytes as u64));
-                DiskDone::ReadSnapshot { token, result: piece.map_err(|error| error.to_string()) }
+                let result = self
+                    .reader
+                    .open_snapshot(id)
+                    .and_then(|file| file.read_chunk(position, max_bytes as u64))
+                    .map_err(|error| error.to_string());
+                Some(DiskDone::ReadSnapshot { token, result })
             }
             DiskJob::Snapshot { id, step: SnapshotStep::NextBatch } => {
-                DiskDone::Snapshot { id, result: self.snapshot_writer().write_next_batch(id) }
+                let result = self.snapshot_writer().write_next_batch(id);
+                Some(DiskDone::Snapshot { id, result })
             }
-            DiskJob::Clean { retention, now } => DiskDone::Cleaned {
-                result: self.cleaner.clean(&retention, now).map_err(|error| error.to_string()),
-            },
-            DiskJob::Write { .. } | DiskJob::Snapshot { .. } | DiskJob::WriteOnClose { .. } => {
-                return None;
+            DiskJob::Clean { retention, now } => {
+                let result = self.cleaner.clean(&retention, now).map_err(|error| error.to_string());
+                Some(DiskDone::Cleaned { result })
             }
-        })
+            DiskJob::Write { .. } | DiskJob::Snapshot { .. } | DiskJob::WriteOnClose { .. } => None,
+        }
     }
 
     fn read_batches(
@@ -72,7 +76,12 @@ impl BackgroundWorker {
             Err(StorageError::OffsetOutOfRange { .. }) => return Ok(Vec::new()),
             read => read?,
         };
-        let requested = batches.into_iter().take_while(|it| it.end_offset() <= end);
-        Ok(requested.map(BatchView::into_bytes).collect())
+
+        // The log's thread may be truncating or appending after `end`.
+        Ok(batches
+            .into_iter()
+            .take_while(|batch| batch.end_offset() <= end)
+            .map(BatchView::into_bytes)
+            .collect())
     }
 }

@@ -32,7 +32,7 @@ pub struct BatchCache {
 }
 
 impl BatchCache {
-    /// An empty cache for a log that ends at `end_offset`. It keeps about `max_bytes`.
+    /// An empty cache for a log that ends at `end`. It keeps about `max_bytes`.
     pub fn new(end: Offset, max_bytes: usize) -> BatchCache {
         BatchCache { batches: VecDeque::new(), end_offset: end, bytes: 0, max_bytes }
     }
@@ -58,7 +58,7 @@ impl BatchCache {
         self.batches.push_back(batch);
     }
 
-    /// Truncates the log to `end_offset`, a batch boundary.
+    /// Truncates the log to `end`, a batch boundary.
     pub fn truncate(&mut self, end: Offset) {
         while let Some(last) = self.batches.back() {
             if last.end <= end {
@@ -70,7 +70,7 @@ impl BatchCache {
         self.end_offset = end;
     }
 
-    /// Clears the cache of a log that now starts and ends at `end_offset`.
+    /// Clears the cache of a log that now starts and ends at `end`.
     pub fn reset(&mut self, end: Offset) {
         self.batches.clear();
         self.bytes = 0;
@@ -96,6 +96,7 @@ impl BatchCache {
         if from < self.start_offset() {
             return None;
         }
+
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
         let first = self.batches.partition_point(|batch| batch.end <= from);
         let mut read = Vec::new();

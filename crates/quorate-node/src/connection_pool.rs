@@ -182,11 +182,13 @@ impl ConnectionPool {
         timeout: Duration,
     ) {
         let connection = self.connections.entry(to.clone()).or_insert_with(|| {
-            let credentials = self.credentials.as_mut();
-            let credentials =
-                credentials.map(|(credentials, nonces)| (credentials.clone(), nonces.fork()));
+            let credentials = self
+                .credentials
+                .as_mut()
+                .map(|(credentials, nonces)| (credentials.clone(), nonces.fork()));
             PeerConnection::new(ConnectionProtocol::new(&self.client_id, credentials))
         });
+
         connection.queued.push_back(QueuedRequest { id, request, expires: now + timeout });
         self.connect_or_send(now, to);
     }
@@ -199,9 +201,8 @@ impl ConnectionPool {
 
     /// The API versions of the peer at that address, if known.
     pub fn api_versions(&self, address: &Address) -> Option<&BTreeMap<i16, VersionRange>> {
-        let connection = self.connections.get(address)?;
-        let versions = connection.protocol.all_versions();
-        (!versions.is_empty()).then_some(versions)
+        let versions = self.connections.get(address)?.protocol.all_versions();
+        if versions.is_empty() { None } else { Some(versions) }
     }
 
     /// Whether an input is for one of these connections.
@@ -211,8 +212,7 @@ impl ConnectionPool {
 
     /// Handles an input of one of these connections. Others are ignored.
     pub fn handle(&mut self, now: MonoTime, input: Input) {
-        let address = input.conn().and_then(|conn| self.addresses.get(&conn));
-        let Some(address) = address.cloned() else {
+        let Some(address) = input.conn().and_then(|conn| self.addresses.get(&conn)).cloned() else {
             // A connection that was closed before it was established.
             if let Input::Connected { conn } = input {
                 self.outputs.push(Output::Close { conn });
@@ -222,6 +222,7 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(&address) else {
             return;
         };
+
         match input {
             Input::Connected { .. } => {
                 let first = connection.protocol.on_connected().map(ProtocolEvent::Continue);
@@ -246,8 +247,11 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
+
+        // A connection that renews its login is in a handshake, but was established.
         let was_established = matches!(connection.state, ConnectionState::Ready { .. })
             || connection.renew_login_at.is_some();
+
         // A dying process may accept one more connection before its listener is closed. Then the next
         // attempt after the backoff finds out.
         connection.may_be_down |= was_established;
@@ -261,8 +265,12 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
+
         // The peer is alive.
         connection.may_be_down = false;
+
+        // Responses come in the order of the requests. A frame without a request is a violation of
+        // the protocol.
         let Some(sent) = connection.sent.pop_front() else {
             return self.disconnect(now, address);
         };
@@ -278,43 +286,54 @@ impl ConnectionPool {
             }
             (None, received) => self.continue_handshake(now, address, received),
         }
+
         self.connect_or_send(now, address);
     }
 
     /// Fails expired requests and makes connections that are due.
     pub fn tick(&mut self, now: MonoTime) {
-        let is_due = |(_, connection): &(&Address, &PeerConnection)| {
-            connection.deadline().is_some_and(|at| at <= now)
-        };
-        let due = self.connections.iter().filter(is_due);
-        let due: Vec<Address> = due.map(|(address, _)| address.clone()).collect();
+        let due: Vec<Address> = self
+            .connections
+            .iter()
+            .filter(|(_, connection)| connection.deadline().is_some_and(|at| at <= now))
+            .map(|(address, _)| address.clone())
+            .collect();
+
         for address in due {
-            let Some(connection) = self.connections.get_mut(&address) else {
-                continue;
-            };
-            let is_expired = |expires: MonoTime| expires <= now;
-            if connection.sent.front().is_some_and(|sent| is_expired(sent.expires)) {
-                // A peer that only does not respond may still be alive.
-                connection.may_be_down = false;
-                if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
-                    let result = Err(RequestError::TimedOut);
-                    self.events.push_back(PoolEvent::Response { id, result });
-                }
-                self.disconnect(now, &address);
-            }
-            let Some(connection) = self.connections.get_mut(&address) else {
-                continue;
-            };
-            let (expired, queued) = connection
-                .queued
-                .drain(..)
-                .partition(|request: &QueuedRequest| is_expired(request.expires));
-            connection.queued = queued;
-            for QueuedRequest { id, .. } in Vec::from(expired) {
-                let result = Err(RequestError::TimedOut);
-                self.events.push_back(PoolEvent::Response { id, result });
-            }
+            self.expire_sent_request(now, &address);
+            self.expire_queued_requests(now, &address);
             self.connect_or_send(now, &address);
+        }
+    }
+
+    /// Fails the oldest sent request if it has expired. That closes the connection, because later responses
+    /// would have to wait behind the missing one.
+    fn expire_sent_request(&mut self, now: MonoTime, address: &Address) {
+        let Some(connection) = self.connections.get_mut(address) else {
+            return;
+        };
+        if connection.sent.front().is_none_or(|sent| sent.expires > now) {
+            return;
+        }
+
+        // A peer that only does not respond may still be alive.
+        connection.may_be_down = false;
+        if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
+            self.events.push_back(PoolEvent::Response { id, result: Err(RequestError::TimedOut) });
+        }
+        self.disconnect(now, address);
+    }
+
+    fn expire_queued_requests(&mut self, now: MonoTime, address: &Address) {
+        let Some(connection) = self.connections.get_mut(address) else {
+            return;
+        };
+
+        let (expired, queued): (VecDeque<_>, _) =
+            connection.queued.drain(..).partition(|request| request.expires <= now);
+        connection.queued = queued;
+        for QueuedRequest { id, .. } in expired {
+            self.events.push_back(PoolEvent::Response { id, result: Err(RequestError::TimedOut) });
         }
     }
 
@@ -365,6 +384,7 @@ impl ConnectionPool {
         let Some(conn) = connection.conn() else {
             return;
         };
+
         match received {
             Ok(ProtocolEvent::Continue(frame)) => {
                 connection.state = ConnectionState::Handshaking { conn };
@@ -396,6 +416,7 @@ impl ConnectionPool {
             let address = address.clone();
             self.events.push_back(PoolEvent::LoginFailed { address, reason });
         }
+
         self.disconnect(now, address);
     }
 
@@ -404,25 +425,26 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
-        let renews = connection.renew_login_at.is_some_and(|at| at <= now);
+
+        // While a renewal is due, no request is sent, so that the connection becomes idle for it.
+        let is_renewal_due = connection.renew_login_at.is_some_and(|at| at <= now);
         match connection.state {
             ConnectionState::Disconnected { until }
                 if until <= now && connection.is_connection_needed() =>
             {
                 self.connect(address);
             }
-            ConnectionState::Ready { .. } if renews && connection.sent.is_empty() => {
+            ConnectionState::Ready { .. } if is_renewal_due && connection.sent.is_empty() => {
                 let login = connection.protocol.log_in();
                 self.continue_handshake(now, address, login);
             }
-            ConnectionState::Ready { conn } if !renews => {
+            ConnectionState::Ready { conn } if !is_renewal_due => {
                 while let Some(QueuedRequest { id, request, expires }) =
                     connection.queued.pop_front()
                 {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
-                            let id = Some(id);
-                            connection.sent.push_back(SentRequest { id, expires });
+                            connection.sent.push_back(SentRequest { id: Some(id), expires });
                             self.outputs.push(Output::Send { conn, frame });
                         }
                         Err(_) => {
@@ -440,6 +462,7 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
+
         let conn = self.conn_ids.allocate();
         connection.state = ConnectionState::Connecting { conn };
         self.addresses.insert(conn, address.clone());
@@ -459,15 +482,16 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
+
         if let Some(conn) = connection.conn() {
             self.addresses.remove(&conn);
         }
         connection.state = ConnectionState::Disconnected { until: now + self.backoff };
         connection.renew_login_at = None;
+
         let sent = connection.sent.drain(..).filter_map(|sent| sent.id);
-        let ids: Vec<u64> =
-            sent.chain(connection.queued.drain(..).map(|request| request.id)).collect();
-        for id in ids {
+        let queued = connection.queued.drain(..).map(|request| request.id);
+        for id in sent.chain(queued) {
             let result = Err(RequestError::Disconnected);
             self.events.push_back(PoolEvent::Response { id, result });
         }
@@ -475,7 +499,7 @@ impl ConnectionPool {
 }
 
 impl PeerConnection {
-    /// Whether a connection is needed.
+    /// Whether there are requests to send, or a connection has to show whether the peer is gone.
     fn is_connection_needed(&self) -> bool {
         self.may_be_down || !self.queued.is_empty()
     }

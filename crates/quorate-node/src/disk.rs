@@ -242,13 +242,16 @@ impl DiskWorker {
         let mut done = Vec::new();
         let mut others = Vec::new();
         let mut written = None;
+
         for job in jobs {
             match job {
+                // The state of the files is unknown, so a later write could follow a gap.
                 DiskJob::Write { .. } if self.has_failed => {}
                 DiskJob::Write { seq, op } => {
                     self.last_write = seq;
                     match self.apply_write(seq, op) {
                         Ok(Some(installed)) => {
+                            // The installation is durable and reports all earlier writes too.
                             written = None;
                             done.push(installed);
                         }
@@ -262,14 +265,21 @@ impl DiskWorker {
                 job => others.push(job),
             }
         }
-        if let (Some(upto), false) = (written, self.has_failed) {
-            done.push(if self.is_observer {
+
+        // Raft counts a reported append of a voter towards the majority, so the report follows the
+        // sync. Otherwise a power failure could lose a committed record (Raft, figure 2).
+        if let Some(upto) = written
+            && !self.has_failed
+        {
+            if self.is_observer {
                 self.unsynced_append = Some(upto);
-                DiskDone::Durable { upto }
+                done.push(DiskDone::Durable { upto });
             } else {
-                self.sync_log(upto)
-            });
+                done.push(self.sync_log(upto));
+            }
         }
+
+        // The sort is stable, so the steps of a snapshot keep their order.
         others.sort_by_key(DiskJob::can_wait);
         for job in others {
             match job {
@@ -288,9 +298,15 @@ impl DiskWorker {
 
     /// Syncs appends that are already reported. Returns only a failure.
     pub fn sync_appends(&mut self) -> Option<DiskDone> {
-        let upto = self.unsynced_append.take().filter(|_| !self.has_failed)?;
-        let done = self.sync_log(upto);
-        matches!(done, DiskDone::Failed { .. }).then_some(done)
+        let upto = self.unsynced_append.take()?;
+        if self.has_failed {
+            return None;
+        }
+
+        match self.sync_log(upto) {
+            failed @ DiskDone::Failed { .. } => Some(failed),
+            _ => None,
+        }
     }
 
     /// Closes the log.
@@ -298,11 +314,14 @@ impl DiskWorker {
     /// # Errors
     /// If the last sync or one of the final writes fails.
     pub fn close(self) -> Result<(), StorageError> {
+        // The failure is already reported. The final files must not suggest a clean shutdown.
         if self.has_failed {
             return Ok(());
         }
+
         let (vfs, directory) = self.log.vfs_and_log_dir();
         self.log.close()?;
+
         for (name, content) in self.write_on_close {
             let path = directory.join(name);
             replace_file(&*vfs, &path, &content).map_err(|error| StorageError::Io {
@@ -323,6 +342,8 @@ impl DiskWorker {
         let result =
             self.background_worker.snapshot_writer().execute_snapshot_step(&mut self.log, id, step);
         done.push(DiskDone::Snapshot { id, result: result.clone() });
+
+        // A failed snapshot is harmless, unless the failure has stopped the log as well.
         if let Err(error) = result
             && self.log.is_stopped()
         {
@@ -384,6 +405,7 @@ impl DiskWorker {
             }
             self.incoming_snapshot = self.log.create_snapshot(id)?;
         }
+
         match &mut self.incoming_snapshot {
             Some(partial) if partial.id() == id => partial.append(bytes),
             // The snapshot already exists.
@@ -399,10 +421,14 @@ impl DiskWorker {
         let Some(partial) = self.incoming_snapshot.take() else {
             return Ok(None);
         };
+
+        // The snapshot that this node may be writing is of the log that is replaced.
         self.background_worker.snapshot_writer().discard_snapshot();
         let (info, header) = self.log.install_snapshot(partial)?;
+
         let (version, voters) = match header.quorum {
-            Some((version, voters)) => (version, (!voters.is_empty()).then_some(voters)),
+            Some((version, voters)) if !voters.is_empty() => (version, Some(voters)),
+            Some((version, _)) => (version, None),
             None => (KRaftVersion::STATIC, None),
         };
         Ok(Some(DiskDone::Installed { upto, id, size: info.size, voters, version }))

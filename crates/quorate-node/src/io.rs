@@ -111,9 +111,15 @@ impl Input {
         let Input::Frame { frame, .. } = self else {
             return false;
         };
-        let api = frame.first_chunk().map(|key| i16::from_be_bytes(*key));
-        let apis = [ApiKey::Fetch, ApiKey::Vote, ApiKey::BeginQuorumEpoch, ApiKey::EndQuorumEpoch];
-        api.is_some_and(|api| apis.iter().any(|it| it.code() == api))
+        // A request starts with its API key.
+        let Some(key) = frame.first_chunk() else {
+            return false;
+        };
+
+        matches!(
+            ApiKey::from_code(i16::from_be_bytes(*key)),
+            ApiKey::Fetch | ApiKey::Vote | ApiKey::BeginQuorumEpoch | ApiKey::EndQuorumEpoch
+        )
     }
 }
 

@@ -85,11 +85,14 @@ impl Responder {
 
     /// Sends the response.
     pub fn send_response(&self, response: &Response, connections: &mut AcceptedConnections) {
-        let HeaderFields { api, version, correlation_id: correlation } = self.header;
+        let HeaderFields { api, version, correlation_id } = self.header;
+
+        // A broker looks for another controller only if the Envelope itself has this error (KIP-590).
         if self.envelope.is_some() && is_not_controller_response(response) {
             return self.send_envelope_response(ErrorCode::NotController, None, connections);
         }
-        match (response.to_frame(version, correlation), self.envelope) {
+
+        match (response.to_frame(version, correlation_id), self.envelope) {
             (Ok(frame), None) => {
                 connections.count_response(self.slot, api, version);
                 // A forwarded client is throttled by its broker.
@@ -128,11 +131,12 @@ impl Responder {
         response_data: Option<Bytes>,
         connections: &mut AcceptedConnections,
     ) {
-        let Some(HeaderFields { api, version, correlation_id: correlation }) = self.envelope else {
+        let Some(HeaderFields { api, version, correlation_id }) = self.envelope else {
             return;
         };
+
         let response = EnvelopeResponse { response_data, error_code, ..Default::default() };
-        match Response::from(response).to_frame(version, correlation) {
+        match Response::from(response).to_frame(version, correlation_id) {
             Ok(frame) => {
                 connections.count_response(self.slot, api, version);
                 connections.respond(self.slot, frame);
@@ -150,8 +154,10 @@ fn throttle_time(response: &Response) -> Option<Duration> {
         Response::DeleteTopics(response) => response.throttle_time_ms,
         _ => 0,
     };
-    let millis = u64::try_from(millis).ok().filter(|millis| *millis > 0)?;
-    Some(Duration::from_millis(millis))
+    if millis <= 0 {
+        return None;
+    }
+    Some(Duration::from_millis(millis.unsigned_abs().into()))
 }
 
 /// Whether a response that does not come from the engine must make a broker look for another active

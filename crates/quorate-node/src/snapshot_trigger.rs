@@ -25,12 +25,12 @@ impl SnapshotTrigger {
     /// Kafka's default for `metadata.log.max.snapshot.interval.ms`.
     pub(crate) const DEFAULT_MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
-    /// A snapshot is due after `max_bytes` of log, or `max_age` after the last one. Zero disables a
+    /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last one. Zero disables a
     /// limit.
     pub(crate) fn new(max_bytes: u64, max_interval: Duration, now: MonoTime) -> SnapshotTrigger {
         SnapshotTrigger {
             max_bytes,
-            max_interval: (!max_interval.is_zero()).then_some(max_interval),
+            max_interval: if max_interval.is_zero() { None } else { Some(max_interval) },
             last_snapshot_bytes: 0,
             applied_bytes: 0,
             last_snapshot_at: now,

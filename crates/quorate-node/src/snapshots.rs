@@ -160,6 +160,8 @@ impl SnapshotScheduler {
         id: OffsetAndEpoch,
         content: Result<Box<dyn SnapshotContent>, String>,
     ) -> Result<DiskJob, String> {
+        // The schedule restarts even if the content is an error, which would otherwise be repeated
+        // with every published state.
         self.trigger.on_snapshot_started(now);
         let step = SnapshotStep::Begin(content?);
         self.current_snapshot = Some(id);
@@ -175,9 +177,12 @@ impl SnapshotScheduler {
         if let Ok(SnapshotProgress::Published { size }) = result {
             self.trigger.on_snapshot_written(size);
         }
+
+        // A snapshot from the leader has cancelled this one.
         if self.current_snapshot != Some(id) {
             return Ok(None);
         }
+
         let step = match result {
             Ok(SnapshotProgress::Written) => SnapshotStep::NextBatch,
             Ok(SnapshotProgress::Complete) => SnapshotStep::Finish,
@@ -198,7 +203,7 @@ impl SnapshotScheduler {
         Some(DiskJob::Clean { retention: self.config.retention.clone(), now: now.wall })
     }
 
-    /// When [`take_due_cleanup`](Snapshots::take_due_cleanup) is due.
+    /// When [`take_due_cleanup`](Self::take_due_cleanup) is due.
     pub(crate) fn deadline(&self) -> MonoTime {
         self.next_clean_at
     }

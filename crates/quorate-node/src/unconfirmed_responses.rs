@@ -6,6 +6,8 @@
 //! - A record is committed that was appended after the command arrived. So a command with records does not
 //!   wait here.
 //! - A majority confirms a linearizable read that began after the command arrived.
+//!
+//! This is the rule for read-only requests in section 8 of the Raft paper.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -71,9 +73,12 @@ impl<R> UnconfirmedResponses<R> {
     /// The oldest response, if it is confirmed.
     pub(crate) fn pop_confirmed(&mut self, stable_end: Offset) -> Option<(CommandId, R)> {
         let oldest = self.responses.front()?;
-        if oldest.read > self.last_confirmed_read && stable_end <= oldest.log_end {
+        let is_confirmed_by_read = oldest.read <= self.last_confirmed_read;
+        let is_confirmed_by_commit = stable_end > oldest.log_end;
+        if !is_confirmed_by_read && !is_confirmed_by_commit {
             return None;
         }
+
         self.responses.pop_front().map(|oldest| (oldest.id, oldest.response))
     }
 

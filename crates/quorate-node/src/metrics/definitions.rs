@@ -39,13 +39,13 @@ pub enum MetricValue<M> {
 impl<M> MetricDefinition<M> {
     /// A metric with these fields.
     pub const fn new(
-        kafka: &'static str,
+        mbean: &'static str,
         name: &'static str,
         kind: MetricKind,
         help: &'static str,
         value: MetricValue<M>,
     ) -> MetricDefinition<M> {
-        MetricDefinition { mbean: kafka, name, kind, help, value }
+        MetricDefinition { mbean, name, kind, help, value }
     }
 }
 

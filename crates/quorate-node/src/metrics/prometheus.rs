@@ -60,6 +60,7 @@ impl PrometheusText {
         if let Some((kind, help)) = self.pending_header.take() {
             let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         }
+
         let _ = write!(self.text, "{name}{suffix}");
         for (place, (label, value)) in labels.iter().enumerate() {
             let open = if place == 0 { '{' } else { ',' };

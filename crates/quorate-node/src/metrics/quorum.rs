@@ -51,8 +51,7 @@ impl QuorumCounts {
     pub(crate) fn record_append(&mut self, now: MonoTime, base: Offset, end: Offset) {
         let records = end - base;
         self.appended_records.record_value(now, records as f64);
-        let at = now;
-        self.uncommitted.push_back(UncommittedBatch { end, records, appended_at: at });
+        self.uncommitted.push_back(UncommittedBatch { end, records, appended_at: now });
     }
 
     /// Fetched records were appended.
@@ -85,10 +84,12 @@ impl QuorumCounts {
         if role == self.role {
             return;
         }
+
         if self.role == Role::Leader {
             self.uncommitted.clear();
         }
         self.role = role;
+
         match role {
             Role::Prospective | Role::Candidate => self.campaign_start = Some(now),
             Role::Leader | Role::Follower => {

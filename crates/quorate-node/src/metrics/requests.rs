@@ -35,8 +35,8 @@ pub(crate) struct RequestCounts {
 
 impl Default for RequestCounts {
     fn default() -> RequestCounts {
-        let keys = ApiKey::ALL.iter().map(|api| api_index(*api) + 1);
-        RequestCounts { by_api: vec![ApiCount::default(); keys.max().unwrap_or(0)] }
+        let len = ApiKey::ALL.iter().map(|api| api_index(*api) + 1).max().unwrap_or(0);
+        RequestCounts { by_api: vec![ApiCount::default(); len] }
     }
 }
 
@@ -51,18 +51,25 @@ impl RequestCounts {
 
     /// The APIs with completed requests, by key.
     pub(crate) fn to_metrics(&self) -> Vec<RequestMetrics> {
-        let requests = ApiKey::ALL.iter().filter_map(|api| {
-            let count = self.by_api.get(api_index(*api))?;
-            let by_version = (0..).zip(count.by_version);
-            let by_version: Vec<(i16, u64)> = by_version.filter(|(_, count)| *count > 0).collect();
-            Some(RequestMetrics {
-                api: *api,
-                count: by_version.iter().map(|(_, count)| count).sum(),
-                by_version,
-                total_time: count.total_time,
-            })
-        });
-        requests.filter(|requests| requests.count > 0).collect()
+        let mut metrics = Vec::new();
+        for api in ApiKey::ALL.iter().copied() {
+            let Some(counts) = self.by_api.get(api_index(api)) else {
+                continue;
+            };
+
+            let by_version: Vec<(i16, u64)> =
+                (0..).zip(counts.by_version).filter(|(_, count)| *count > 0).collect();
+            let count = by_version.iter().map(|(_, count)| count).sum();
+            if count > 0 {
+                metrics.push(RequestMetrics {
+                    api,
+                    by_version,
+                    count,
+                    total_time: counts.total_time,
+                });
+            }
+        }
+        metrics
     }
 }
 

@@ -58,6 +58,7 @@ impl WindowedStat {
         if now.since(self.current.start) >= WINDOW {
             self.previous = Some(std::mem::replace(&mut self.current, WindowValues::new(now)));
         }
+
         self.current.count += 1;
         self.current.sum += value;
         self.current.max = self.current.max.max(value);
@@ -68,13 +69,15 @@ impl WindowedStat {
         let (count, sum) = self
             .recent_windows(now)
             .fold((0, 0.0), |(count, sum), sample| (count + sample.count, sum + sample.sum));
-        (count > 0).then(|| sum / count as f64)
+        if count == 0 { None } else { Some(sum / count as f64) }
     }
 
     /// The maximum; `None` without a recent value.
     pub fn max(&self, now: MonoTime) -> Option<f64> {
-        let samples = self.recent_windows(now).filter(|sample| sample.count > 0);
-        samples.map(|sample| sample.max).reduce(f64::max)
+        self.recent_windows(now)
+            .filter(|window| window.count > 0)
+            .map(|window| window.max)
+            .reduce(f64::max)
     }
 
     /// The sum per second, over at least one window.
@@ -89,14 +92,20 @@ impl WindowedStat {
     pub fn time_share(&self, now: MonoTime) -> Option<f64> {
         let start = self.recent_windows(now).map(|sample| sample.start).min()?;
         let time = now.since(start).as_secs_f64();
+        if time <= 0.0 {
+            return None;
+        }
+
         let sum: f64 = self.recent_windows(now).map(|sample| sample.sum).sum();
-        (time > 0.0).then(|| (sum / time).clamp(0.0, 1.0))
+        Some((sum / time).clamp(0.0, 1.0))
     }
 
     /// The windows that are not too old.
     fn recent_windows(&self, now: MonoTime) -> impl Iterator<Item = &WindowValues> {
-        let samples = self.previous.iter().chain([&self.current]);
-        samples.filter(move |sample| now.since(sample.start) < WINDOW * 2)
+        self.previous
+            .iter()
+            .chain([&self.current])
+            .filter(move |window| now.since(window.start) < WINDOW * 2)
     }
 }
 

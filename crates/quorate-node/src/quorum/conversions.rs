@@ -16,7 +16,10 @@ pub(super) fn directory_to_wire(key: ReplicaKey) -> Uuid {
 
 /// A replica key; `None` if the id is negative.
 pub(super) fn replica_key_from_wire(id: i32, directory: Uuid) -> Option<ReplicaKey> {
-    (id >= 0).then(|| unchecked_replica_key(id, directory))
+    if id < 0 {
+        return None;
+    }
+    Some(unchecked_replica_key(id, directory))
 }
 
 /// A replica key. Its id may be out of range, which Raft checks.
@@ -41,8 +44,11 @@ pub(super) fn concat_batches(batches: &[EncodedBatch]) -> Bytes {
         [] => Bytes::new(),
         [one] => one.bytes.clone(),
         many => {
-            let mut joined = BytesMut::with_capacity(many.iter().map(|b| b.bytes.len()).sum());
-            many.iter().for_each(|batch| joined.extend_from_slice(&batch.bytes));
+            let size = many.iter().map(|batch| batch.bytes.len()).sum();
+            let mut joined = BytesMut::with_capacity(size);
+            for batch in many {
+                joined.extend_from_slice(&batch.bytes);
+            }
             joined.freeze()
         }
     }
@@ -50,7 +56,7 @@ pub(super) fn concat_batches(batches: &[EncodedBatch]) -> Bytes {
 
 /// Kafka's default message for an error.
 pub(super) fn default_error_message(error: ErrorCode) -> Option<String> {
-    (!error.is_none()).then(|| error.message().to_owned())
+    if error.is_none() { None } else { Some(error.message().to_owned()) }
 }
 
 /// The endpoints in a message.

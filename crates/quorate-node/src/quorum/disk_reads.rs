@@ -35,6 +35,7 @@ impl ReadAhead {
     ) -> Vec<EncodedBatch> {
         let mut taken: Vec<EncodedBatch> = Vec::new();
         let mut bytes = 0;
+
         while let Some(batch) = self.batches.front() {
             bytes += batch.bytes.len();
             if batch.end > limit {
@@ -44,6 +45,7 @@ impl ReadAhead {
             if bytes > max_bytes && !taken.is_empty() {
                 break;
             }
+
             self.from = batch.end;
             taken.extend(self.batches.pop_front());
         }
@@ -93,6 +95,7 @@ impl DiskReads {
     ) -> Option<DiskJob> {
         self.last_token += 1;
         let (token, job) = (self.last_token, job(self.last_token));
+
         if read.peer_request().is_some() && !self.can_start_peer_read() {
             self.queued_reads.push_back((token, job, read));
             return None;
@@ -123,13 +126,14 @@ impl DiskReads {
 
     /// Whether committed batches are being read from that offset on.
     pub(super) fn is_reading_committed(&self, from: Offset) -> bool {
-        let mut running = self.running_reads.values();
-        running.any(|it| matches!(it, PendingRead::Committed { from: start } if *start == from))
+        self.running_reads
+            .values()
+            .any(|read| matches!(read, PendingRead::Committed { from: start } if *start == from))
     }
 
     fn can_start_peer_read(&self) -> bool {
-        let running = self.running_reads.values();
-        running.filter(|it| it.peer_request().is_some()).count() < PEER_READS_MAX
+        self.running_reads.values().filter(|read| read.peer_request().is_some()).count()
+            < PEER_READS_MAX
     }
 }
 

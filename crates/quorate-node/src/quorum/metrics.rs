@@ -30,14 +30,17 @@ impl Quorum {
         let (raft, counts) = (&self.raft, &self.counts);
         let latency =
             |of: &WindowedStat| Latency { average_ms: of.average(now), max_ms: of.max(now) };
-        let votes_for_itself = matches!(raft.role(), Role::Leader | Role::Candidate);
+
+        // Kafka reports a leader's vote for itself, although its `quorum-state` shows none.
+        let vote = match raft.role() {
+            Role::Leader | Role::Candidate => Some(self.config.raft.local),
+            _ => raft.election().voted,
+        };
+
         QuorumMetrics {
             state: self.raft_state_name(),
             leader: raft.leader(),
-            vote: match votes_for_itself {
-                true => Some(self.config.raft.local),
-                false => raft.election().voted,
-            },
+            vote,
             epoch: raft.epoch(),
             high_watermark: raft.high_watermark(),
             log_end: raft.end_offset_and_epoch(),

@@ -38,6 +38,7 @@ impl Quorum {
         if let Input::Disk(done) = input {
             return self.on_disk_done(now, done);
         }
+
         self.pool.handle(now.mono, input);
         self.process_pool_events(now);
     }

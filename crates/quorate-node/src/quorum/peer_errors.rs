@@ -21,8 +21,12 @@ impl PeerErrors {
             self.errors.remove(peer);
             return None;
         };
+
         let previous = self.errors.insert(peer.clone(), error);
-        (previous != Some(error)).then(|| format!("{peer} rejects this node ({error}): {reason}"))
+        if previous == Some(error) {
+            return None;
+        }
+        Some(format!("{peer} rejects this node ({error}): {reason}"))
     }
 }
 

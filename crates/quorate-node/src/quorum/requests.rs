@@ -85,6 +85,7 @@ impl Quorum {
             Request::UpdateRaftVoter(request) => self.update_voter_request_from_wire(request),
             other => unreachable!("{} is not a request to the quorum", other.key()),
         };
+
         match checked {
             Ok(body) => {
                 let from = RequestId(token);
@@ -94,6 +95,7 @@ impl Quorum {
                     }
                     _ => false,
                 };
+
                 let pending = PendingRequest { version, listener, is_observer_fetch };
                 self.pending_requests.insert(from, pending);
                 self.step_raft(now, Input::Request { from, body });
@@ -113,8 +115,7 @@ impl Quorum {
 
     /// Whether a request is a fetch of a replica that is not a voter.
     pub(super) fn is_observer_fetch(&self, request: RequestId) -> bool {
-        let pending = self.pending_requests.get(&request);
-        pending.is_some_and(|pending| pending.is_observer_fetch)
+        self.pending_requests.get(&request).is_some_and(|pending| pending.is_observer_fetch)
     }
 
     pub(super) fn queue_response(&mut self, token: u64, response: Response) {
@@ -133,7 +134,8 @@ impl Quorum {
         partition.ok_or(ErrorCode::InvalidRequest)
     }
 
-    /// Whether a request names another cluster.
+    /// Whether a request names another cluster. Node ids, epochs and offsets repeat across clusters, so Raft
+    /// would take such a request for that of a peer. The id is optional in Kafka's messages.
     fn is_other_cluster(&self, cluster_id: Option<&str>) -> bool {
         cluster_id.is_some_and(|id| id != self.config.cluster_id)
     }
@@ -151,6 +153,7 @@ impl Quorum {
                 metadata_partition!(request.topics),
             )
             .map_err(|error| error_response!(VoteResponse, error))?;
+
         Ok(rpc::Request::Vote(rpc::VoteRequest {
             voter: replica_key_from_wire(request.voter_id, partition.voter_directory_id),
             candidate: unchecked_replica_key(partition.replica_id, partition.replica_directory_id),
@@ -170,6 +173,7 @@ impl Quorum {
                 metadata_partition!(request.topics),
             )
             .map_err(|error| error_response!(BeginQuorumEpochResponse, error))?;
+
         Ok(rpc::Request::BeginQuorumEpoch(rpc::BeginQuorumEpochRequest {
             voter: replica_key_from_wire(request.voter_id, partition.voter_directory_id),
             leader: NodeId(partition.leader_id),
@@ -189,17 +193,24 @@ impl Quorum {
                 metadata_partition!(request.topics),
             )
             .map_err(|error| error_response!(EndQuorumEpochResponse, error))?;
+
+        // Version 1 names the successors with their directories (KIP-853).
         let successors = if version == 0 {
-            let ids = partition.preferred_successors.iter();
-            ids.filter_map(|id| replica_key_from_wire(*id, Uuid::ZERO)).collect()
+            partition
+                .preferred_successors
+                .iter()
+                .filter_map(|id| replica_key_from_wire(*id, Uuid::ZERO))
+                .collect()
         } else {
-            let candidates = partition.preferred_candidates.iter();
-            candidates
-                .filter_map(|one| {
-                    replica_key_from_wire(one.candidate_id, one.candidate_directory_id)
+            partition
+                .preferred_candidates
+                .iter()
+                .filter_map(|candidate| {
+                    replica_key_from_wire(candidate.candidate_id, candidate.candidate_directory_id)
                 })
                 .collect()
         };
+
         Ok(rpc::Request::EndQuorumEpoch(rpc::EndQuorumEpochRequest {
             leader: NodeId(partition.leader_id),
             epoch: Epoch(partition.leader_epoch),
@@ -209,16 +220,17 @@ impl Quorum {
     }
 
     fn fetch_request_from_wire(&self, request: FetchRequest, version: i16) -> RaftRequestResult {
-        let topic =
-            single_item(request.topics).filter(|topic| topic.topic_id == Uuid::METADATA_TOPIC);
-        let partition = topic.and_then(|topic| single_item(topic.partitions));
+        let metadata_partition = single_item(request.topics)
+            .filter(|topic| topic.topic_id == Uuid::METADATA_TOPIC)
+            .and_then(|topic| single_item(topic.partitions))
+            .filter(|partition| partition.partition == 0);
         let partition = self
-            .check_cluster_and_partition(
-                request.cluster_id.as_deref(),
-                partition.filter(|partition| partition.partition == 0),
-            )
+            .check_cluster_and_partition(request.cluster_id.as_deref(), metadata_partition)
             .map_err(|error| error_response!(FetchResponse, error))?;
+
+        // Version 15 has moved the replica's id into `ReplicaState` (KIP-903).
         let id = if version < 15 { request.replica_id } else { request.replica_state.replica_id };
+
         Ok(rpc::Request::Fetch(rpc::FetchRequest {
             replica: replica_key_from_wire(id, partition.replica_directory_id),
             epoch: Epoch(partition.current_leader_epoch),
@@ -240,6 +252,8 @@ impl Quorum {
         let (name, Some(partition)) = (topic.name, single_item(topic.partitions)) else {
             return reject(ErrorCode::InvalidRequest);
         };
+
+        // This error belongs to the partition, so the response repeats its name.
         if name != METADATA_TOPIC || partition.partition != 0 {
             let leadership = LeaderAndEpoch::default();
             let error = ErrorCode::UnknownTopicOrPartition;
@@ -247,10 +261,13 @@ impl Quorum {
                 fetch_snapshot_response_to_wire(&leadership, error, &self.config.listener);
             if let Some(topic) = response.topics.first_mut() {
                 topic.name = name;
-                topic.partitions.iter_mut().for_each(|item| item.index = partition.partition);
+                for item in &mut topic.partitions {
+                    item.index = partition.partition;
+                }
             }
             return Err(Box::new(Response::FetchSnapshot(response)));
         }
+
         let id = partition.snapshot_id;
         Ok(rpc::Request::FetchSnapshot(rpc::FetchSnapshotRequest {
             replica: replica_key_from_wire(request.replica_id, partition.replica_directory_id),
@@ -265,15 +282,14 @@ impl Quorum {
         &self,
         request: &DescribeQuorumRequest,
     ) -> RaftRequestResult {
-        let [topic] = &request.topics[..] else {
-            return Err(Box::new(unknown_partitions_response(request)));
-        };
-        let is_first = topic.partitions.len() == 1 && topic.partitions[0].partition_index == 0;
-        if topic.topic_name == METADATA_TOPIC && is_first {
-            Ok(rpc::Request::DescribeQuorum)
-        } else {
-            Err(Box::new(unknown_partitions_response(request)))
+        if let [topic] = &request.topics[..]
+            && let [partition] = &topic.partitions[..]
+            && topic.topic_name == METADATA_TOPIC
+            && partition.partition_index == 0
+        {
+            return Ok(rpc::Request::DescribeQuorum);
         }
+        Err(Box::new(unknown_partitions_response(request)))
     }
 
     fn add_voter_request_from_wire(
@@ -287,6 +303,7 @@ impl Quorum {
                 ..Default::default()
             })));
         }
+
         Ok(rpc::Request::AddVoter(rpc::AddVoterRequest {
             voter: unchecked_replica_key(request.voter_id, request.voter_directory_id),
             endpoints: endpoints_from_wire(request.listeners),
@@ -305,6 +322,7 @@ impl Quorum {
                 ..Default::default()
             })));
         }
+
         Ok(rpc::Request::RemoveVoter(rpc::RemoveVoterRequest {
             voter: unchecked_replica_key(request.voter_id, request.voter_directory_id),
         }))
@@ -317,6 +335,7 @@ impl Quorum {
         if self.is_other_cluster(request.cluster_id.as_deref()) {
             return Err(error_response!(UpdateRaftVoterResponse, ErrorCode::InconsistentClusterId));
         }
+
         let range = request.kraft_version_feature;
         Ok(rpc::Request::UpdateVoter(rpc::UpdateVoterRequest {
             epoch: Epoch(request.current_leader_epoch),
@@ -333,6 +352,7 @@ impl Quorum {
 /// The response to a DescribeQuorum request for other partitions.
 fn unknown_partitions_response(request: &DescribeQuorumRequest) -> Response {
     use messages::describe_quorum::{ResponsePartitionData, ResponseTopicData};
+
     let topics = request.topics.iter().map(|topic| ResponseTopicData {
         topic_name: topic.topic_name.clone(),
         partitions: topic
@@ -347,6 +367,7 @@ fn unknown_partitions_response(request: &DescribeQuorumRequest) -> Response {
             .collect(),
         ..Default::default()
     });
+
     Response::DescribeQuorum(DescribeQuorumResponse {
         error_message: Some(String::new()),
         topics: topics.collect(),

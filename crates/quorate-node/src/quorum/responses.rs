@@ -61,12 +61,15 @@ macro_rules! epoch_response {
 impl Quorum {
     /// Sends a response of Raft.
     pub(super) fn send_response(&mut self, now: Now, to: RequestId, mut response: rpc::Response) {
+        // The request may have been cancelled.
         let Some(request) = self.pending_requests.get(&to).cloned() else {
             return;
         };
+
         if let Some(leadership) = leadership_in_response(&mut response) {
             self.select_leader_endpoint(leadership, &request.listener);
         }
+
         let listener = &request.listener;
         let response = match response {
             rpc::Response::Fetch(response) => {
@@ -106,6 +109,7 @@ impl Quorum {
             // Raft never receives an ApiVersions request.
             rpc::Response::ApiVersions(_) => return,
         };
+
         self.pending_requests.remove(&to);
         self.queue_response(to.0, response);
     }
@@ -118,6 +122,7 @@ impl Quorum {
         if leadership.leader == Some(own.local.id) && !own.endpoints.is_empty() {
             leadership.endpoints.clone_from(&own.endpoints);
         }
+
         let is_default = listener == self.config.listener;
         let known = pick_endpoint(&leadership.endpoints, listener)
             .filter(|endpoint| is_default || endpoint.name == listener)
@@ -132,6 +137,7 @@ impl Quorum {
         let FetchResult::Records(range) = &response.body else {
             return self.complete_fetch(to, &response, &[]);
         };
+
         let limit = self.config.raft.max_fetch_bytes as usize;
         match self.batch_cache.read(range.start, range.end, limit) {
             Some(batches) => {
@@ -167,6 +173,7 @@ impl Quorum {
         if !response.error.is_none() {
             return self.complete_fetch_snapshot(to, response, Ok(Bytes::new()));
         }
+
         let (id, position, max_bytes) =
             (response.id, response.position, response.max_bytes as usize);
         let read = PendingRead::Snapshot { request: to, response: Box::new(response) };
@@ -189,11 +196,14 @@ impl Quorum {
         let Some(request) = self.pending_requests.remove(&to) else {
             return;
         };
-        // The snapshot was deleted meanwhile.
+
         let (error, chunk) = match chunk {
             Ok(chunk) => (raft_response.error, chunk),
+            // The snapshot may have been deleted meanwhile. With this error the peer returns to
+            // Fetch, which names the current one.
             Err(_) => (ErrorCode::SnapshotNotFound, Bytes::new()),
         };
+
         let mut response =
             fetch_snapshot_response_to_wire(&raft_response.leadership, error, &request.listener);
         let partition = response.topics.first_mut().and_then(|topic| topic.partitions.first_mut());
@@ -204,6 +214,7 @@ impl Quorum {
             partition.position = i64::try_from(raft_response.position).unwrap_or(i64::MAX);
             partition.unaligned_records = chunk;
         }
+
         self.queue_response(to.0, Response::FetchSnapshot(response));
     }
 }
@@ -237,6 +248,7 @@ fn fetch_response_to_wire(
     listener: &str,
 ) -> FetchResponse {
     use messages::fetch::{FetchableTopicResponse, NodeEndpoint, PartitionData};
+
     let mut partition = PartitionData {
         error_code: response.error,
         high_watermark: Offset::to_wire(response.high_watermark),
@@ -246,6 +258,7 @@ fn fetch_response_to_wire(
     };
     partition.current_leader.leader_id = NodeId::to_wire(response.leadership.leader);
     partition.current_leader.leader_epoch = response.leadership.epoch.0;
+
     match response.body {
         FetchResult::Diverging(OffsetAndEpoch { offset, epoch }) => {
             partition.diverging_epoch.end_offset = offset.0;
@@ -257,6 +270,7 @@ fn fetch_response_to_wire(
         }
         FetchResult::Nothing | FetchResult::Records(_) => {}
     }
+
     FetchResponse {
         responses: vec![FetchableTopicResponse {
             topic: METADATA_TOPIC.into(),
@@ -277,9 +291,11 @@ pub(super) fn fetch_snapshot_response_to_wire(
     use messages::fetch_snapshot::{
         NodeEndpoint, ResponsePartitionSnapshot, ResponseTopicSnapshot,
     };
+
     let mut partition = ResponsePartitionSnapshot { error_code: error, ..Default::default() };
     partition.current_leader.leader_id = NodeId::to_wire(leadership.leader);
     partition.current_leader.leader_epoch = leadership.epoch.0;
+
     FetchSnapshotResponse {
         topics: vec![ResponseTopicSnapshot {
             name: METADATA_TOPIC.into(),
@@ -300,6 +316,7 @@ fn update_voter_response_to_wire(
     let leader = &mut response.current_leader;
     leader.leader_id = NodeId::to_wire(raft_response.leadership.leader);
     leader.leader_epoch = raft_response.leadership.epoch.0;
+
     if let Some((_, endpoint)) = leader_endpoint(&raft_response.leadership, listener) {
         leader.host.clone_from(&endpoint.host);
         leader.port = i32::from(endpoint.port);
@@ -313,6 +330,8 @@ fn describe_quorum_response_to_wire(
     version: i16,
 ) -> DescribeQuorumResponse {
     use messages::describe_quorum::{Node, ReplicaState, ResponsePartitionData, ResponseTopicData};
+
+    // Raft measures ages on the monotonic clock. Kafka's message has timestamps, -1 if unknown.
     let wall = |age: Option<std::time::Duration>| {
         age.map_or(-1, |age| now.wall.0 - i64::try_from(age.as_millis()).unwrap_or(0))
     };
@@ -331,6 +350,7 @@ fn describe_quorum_response_to_wire(
         };
         replicas.iter().map(state).collect::<Vec<_>>()
     };
+
     let is_leader = response.error.is_none();
     DescribeQuorumResponse {
         // Without an error, Kafka's message is empty, not null.

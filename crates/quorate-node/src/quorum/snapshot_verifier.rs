@@ -44,6 +44,7 @@ impl SnapshotVerifier {
         if (id, position) != (self.id, self.verified_bytes) {
             return Ok(());
         }
+
         self.verified_bytes += chunk.len() as i64;
         self.reader.feed(chunk.clone());
         let problem = loop {
@@ -56,6 +57,7 @@ impl SnapshotVerifier {
                 Err(error) => break error.to_string(),
             }
         };
+
         self.reader = SnapshotReader::new();
         let is_known = self.last_corrupt.replace(id) == Some(id);
         Err(CorruptSnapshot { problem, is_known })
