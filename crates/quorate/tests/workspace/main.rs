@@ -3,5 +3,6 @@
 mod compatibility;
 mod dependencies;
 mod documents;
+mod markdown;
 mod sources;
 mod tree;

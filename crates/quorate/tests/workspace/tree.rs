@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// Directories that are not part of the repository.
+const GENERATED_DIRECTORIES: [&str; 5] = ["target", "book", "corpus", "artifacts", "__pycache__"];
+
 /// The root of the workspace.
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -21,6 +24,13 @@ pub fn crates() -> Vec<(String, PathBuf)> {
     crates
 }
 
+/// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not published.
+pub fn packages() -> Vec<(String, PathBuf)> {
+    let others =
+        ["benches", "examples", "fuzz"].map(|it| (format!("quorate-{it}"), root().join(it)));
+    crates().into_iter().chain(others.into_iter().filter(|(_, path)| path.exists())).collect()
+}
+
 /// All Rust files below a directory, sorted.
 pub fn rust_files(directory: &Path) -> Vec<PathBuf> {
     files(directory, "rs")
@@ -28,16 +38,31 @@ pub fn rust_files(directory: &Path) -> Vec<PathBuf> {
 
 /// All files below a directory with this extension, sorted.
 pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let has_extension = |path: &PathBuf| path.extension().is_some_and(|it| it == extension);
+    paths(directory).into_iter().filter(|path| path.is_file() && has_extension(path)).collect()
+}
+
+/// All files and directories below a directory, sorted, without what builds and tests generate.
+pub fn paths(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in list_directory(directory) {
+        let name = file_name(&path);
+        let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github");
         if path.is_dir() {
-            found.extend(files(&path, extension));
-        } else if path.extension().is_some_and(|it| it == extension) {
-            found.push(path);
+            if is_hidden || GENERATED_DIRECTORIES.contains(&name.as_str()) {
+                continue;
+            }
+            found.extend(paths(&path));
         }
+        found.push(path);
     }
     found.sort();
     found
+}
+
+/// Whether a file begins with `#!`.
+pub fn is_script(path: &Path) -> bool {
+    fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"#!"))
 }
 
 /// The content of a file.
