@@ -37,6 +37,7 @@ impl CreateTopicPolicy for MinReplicasPolicy {
                 partitions.iter().map(Vec::len).min().unwrap_or(0)
             }
         };
+
         if replicas < 2 {
             let message = format!("{} needs at least two replicas.", topic.name);
             return Err(ApiError::new(ErrorCode::PolicyViolation, message));
@@ -66,17 +67,24 @@ impl ReplicaPlacer for FewestReplicasPlacer {
         brokers: &[UsableBroker],
     ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
         let factor = spec.validate(brokers)?;
-        let existing = (0..spec.start_partition).filter_map(|partition| topic.replicas(partition));
-        let existing: Vec<NodeId> = existing.flatten().collect();
-        let load = |broker| Load {
-            broker,
-            topic_replicas: existing.iter().filter(|id| **id == broker.id).count(),
-            replicas: broker.replica_count,
-            leaders: broker.leader_count,
-        };
-        let mut loads: Vec<Load<'_>> = brokers.iter().map(load).collect();
+
+        // A topic that gets more partitions has replicas already.
+        let existing: Vec<NodeId> = (0..spec.start_partition)
+            .filter_map(|partition| topic.replicas(partition))
+            .flatten()
+            .collect();
+        let mut loads: Vec<Load<'_>> = brokers
+            .iter()
+            .map(|broker| Load {
+                broker,
+                topic_replicas: existing.iter().filter(|id| **id == broker.id).count(),
+                replicas: broker.replica_count,
+                leaders: broker.leader_count,
+            })
+            .collect();
         // The result must not depend on the order of `brokers`.
         loads.sort_by_key(|load| load.broker.id);
+
         Ok((0..spec.partitions).map(|_| place_partition(rng, &mut loads, factor)).collect())
     }
 }
@@ -89,17 +97,21 @@ fn place_partition(rng: &mut Rng, loads: &mut [Load<'_>], factor: usize) -> Vec<
 
     let mut chosen: Vec<usize> = Vec::new();
     while chosen.len() < factor {
+        // The costs are compared in this order.
         let cost = |index: &usize| {
-            let Load { broker, topic_replicas: of_topic, replicas, .. } = loads[*index];
-            let in_rack = chosen.iter().filter(|other| loads[**other].broker.rack == broker.rack);
-            (in_rack.count(), broker.fenced, of_topic, replicas)
+            let Load { broker, topic_replicas, replicas, .. } = loads[*index];
+            let chosen_in_rack =
+                chosen.iter().filter(|other| loads[**other].broker.rack == broker.rack).count();
+            (chosen_in_rack, broker.fenced, topic_replicas, replicas)
         };
         let free = (0..loads.len()).filter(|index| !chosen.contains(index));
         let Some(next) = free.min_by_key(cost) else { break };
+
         loads[next].topic_replicas += 1;
         loads[next].replicas += 1;
         chosen.push(next);
     }
+
     // The first replica is the preferred leader, which must not be fenced.
     chosen.sort_by_key(|index| (loads[*index].broker.fenced, loads[*index].leaders));
     loads[chosen[0]].leaders += 1;

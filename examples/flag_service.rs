@@ -15,23 +15,34 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
 /// The command and the record: a flag is turned on or off.
 #[derive(Clone, Copy)]
-struct Flag(&'static str, bool);
+struct SetFlag {
+    name: &'static str,
+    is_on: bool,
+}
+
+/// A flag in the state.
+#[derive(Clone, Copy)]
+struct Flag {
+    is_on: bool,
+    /// The offset of the record that set the value.
+    set_at: Offset,
+}
 
 struct FlagService;
 
 impl StateMachine for FlagService {
-    type State = BTreeMap<&'static str, (bool, Offset)>; // the value, and the offset of its record
-    type Record = Flag;
+    type State = BTreeMap<&'static str, Flag>;
+    type Record = SetFlag;
     type Error = std::convert::Infallible;
 
-    fn apply(flags: &mut Self::State, flag: &Flag, at: Offset) -> Result<(), Self::Error> {
-        flags.insert(flag.0, (flag.1, at));
+    fn apply(flags: &mut Self::State, record: &SetFlag, offset: Offset) -> Result<(), Self::Error> {
+        flags.insert(record.name, Flag { is_on: record.is_on, set_at: offset });
         Ok(())
     }
 }
 
 impl Controller for FlagService {
-    type Command = Flag;
+    type Command = SetFlag;
     type Response = Offset; // the offset of the record that set the value
     type SoftState = ();
     type Task = ();
@@ -41,36 +52,49 @@ impl Controller for FlagService {
     fn handle(
         &self,
         proposal: &mut Proposal<'_, Self>,
-        flag: &Flag,
+        command: &SetFlag,
     ) -> Result<Offset, EarlyReturn> {
-        if proposal.state().get(flag.0).map(|known| known.0) != Some(flag.1) {
-            proposal.push(*flag)?;
+        // A client repeats a command whose outcome is unknown. The repetition needs no record.
+        if let Some(flag) = proposal.state().get(command.name)
+            && flag.is_on == command.is_on
+        {
+            return Ok(flag.set_at);
         }
-        Ok(proposal.state()[flag.0].1)
+
+        let offset = proposal.next_offset();
+        proposal.push(*command)?;
+        Ok(offset)
     }
 }
 
 /// The log of a node's engine, which Raft replicates.
-struct RaftLog<'a>(&'a mut InMemoryCluster<Flag>, NodeId);
+struct RaftLog<'a> {
+    quorum: &'a mut InMemoryCluster<SetFlag>,
+    node: NodeId,
+}
 
-impl Log<Flag> for RaftLog<'_> {
+impl Log<SetFlag> for RaftLog<'_> {
     fn end(&self) -> Offset {
-        self.0.raft(self.1).map_or(Offset::ZERO, Raft::log_end)
+        self.quorum.raft(self.node).map_or(Offset::ZERO, Raft::log_end)
     }
 
-    fn append(&mut self, epoch: Epoch, at: Offset, new: &[&[Flag]]) -> Result<(), AppendError> {
-        let batches: Vec<Vec<Flag>> = new.iter().map(|batch| batch.to_vec()).collect();
-        let appended = self.0.append(self.1, epoch, at, &batches);
-        appended.map_err(|_| AppendError::NotLeader)
+    fn append(
+        &mut self,
+        epoch: Epoch,
+        base: Offset,
+        batches: &[&[SetFlag]],
+    ) -> Result<(), AppendError> {
+        let payloads: Vec<Vec<SetFlag>> = batches.iter().map(|batch| batch.to_vec()).collect();
+        self.quorum.append(self.node, epoch, base, &payloads).map_err(|_| AppendError::NotLeader)
     }
 
     fn resign(&mut self, epoch: Epoch) {
-        self.0.resign(self.1, epoch);
+        self.quorum.resign(self.node, epoch);
     }
 }
 
 struct Cluster {
-    quorum: InMemoryCluster<Flag>,
+    quorum: InMemoryCluster<SetFlag>,
     engines: BTreeMap<NodeId, Engine<FlagService>>,
 }
 
@@ -83,15 +107,18 @@ impl Cluster {
     }
 
     /// Sets a flag. The command goes to all nodes until the leader accepts it.
-    fn set_flag(&mut self, name: &'static str, on: bool) -> Offset {
+    fn set_flag(&mut self, name: &'static str, is_on: bool) -> Offset {
         loop {
             for engine in self.engines.values_mut() {
-                engine.submit(CommandId(0), Priority::Admin, Flag(name, on), None);
+                engine.submit(CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
             }
+
+            // Every engine responds exactly once, a standby with an error.
             let mut responses = Vec::new();
             while responses.len() < self.engines.len() {
                 responses.extend(self.step());
             }
+
             if let Some(offset) = responses.into_iter().find_map(Result::ok) {
                 return offset;
             }
@@ -102,8 +129,10 @@ impl Cluster {
     fn step(&mut self) -> Vec<Result<Offset, CommandError>> {
         let due = self.engines.values().filter_map(Engine::deadline).min();
         self.quorum.step(due);
+
         let mut responses = Vec::new();
         for (id, engine) in &mut self.engines {
+            // 1. The engine learns the events of Raft, in their order.
             while let Some(event) = self.quorum.poll(*id) {
                 match event {
                     ClusterEvent::HighWatermark(end) => engine.update_high_watermark(end),
@@ -111,16 +140,29 @@ impl Cluster {
                     ClusterEvent::BecameFollower(_) => engine.step_down(),
                 }
             }
+
+            // 2. A standby applies the committed batches. A leader has its records already.
             if let Some(from) = engine.next_apply_offset() {
-                let read = self.quorum.committed_batches(*id, from).into_iter();
-                let batches = read.map(|batch| Batch {
-                    records: batch.payload,
-                    ..Batch::control(batch.base, batch.end, batch.epoch, WallTime(0))
-                });
-                engine.apply_committed(&batches.collect::<Vec<_>>());
+                let batches: Vec<_> = self
+                    .quorum
+                    .committed_batches(*id, from)
+                    .into_iter()
+                    .map(|batch| Batch {
+                        base: batch.base,
+                        end: batch.end,
+                        epoch: batch.epoch,
+                        appended_at: WallTime(0),
+                        records: batch.payload,
+                    })
+                    .collect();
+                engine.apply_committed(&batches);
             }
-            let mut log = RaftLog(&mut self.quorum, *id);
-            engine.process(log.0.now(), WallTime(0), &mut log);
+
+            // 3. A leader handles the queued commands, and appends their records.
+            let now = self.quorum.now();
+            engine.process(now, WallTime(0), &mut RaftLog { quorum: &mut self.quorum, node: *id });
+
+            // 4. The responses are collected. A successful one comes only after the commit.
             while let Some(output) = engine.poll() {
                 if let Output::Response { result, .. } = output {
                     responses.push(result);
@@ -135,11 +177,14 @@ impl Cluster {
 fn failover() -> Result<[Offset; 3], RecoveryError> {
     let mut cluster = Cluster::start()?;
     let on = cluster.set_flag("dark-mode", true);
+
     let leader = cluster.quorum.leader().expect("a leader has responded");
     cluster.quorum.crash(leader);
     cluster.engines.remove(&leader);
+
     let unchanged = cluster.set_flag("dark-mode", true);
-    Ok([on, unchanged, cluster.set_flag("dark-mode", false)])
+    let off = cluster.set_flag("dark-mode", false);
+    Ok([on, unchanged, off])
 }
 
 fn main() -> Result<(), RecoveryError> {

@@ -7,6 +7,7 @@ fn main() -> anyhow::Result<()> {
     let Some(controllers) = std::env::args().nth(1) else {
         anyhow::bail!("usage: follow HOST:PORT,… with the addresses of controllers");
     };
+
     for update in Observer::follow(&controllers)? {
         let update = update?;
         println!("offset {}", update.end);
@@ -19,6 +20,7 @@ fn print_changes(delta: &Delta) {
     for feature in delta.features() {
         println!("  {} is {}", feature.key, or_none(feature.after));
     }
+
     for change in delta.brokers() {
         match change.after {
             Some(broker) if broker.is_active() => println!("  broker {} is active", broker.id),
@@ -26,18 +28,21 @@ fn print_changes(delta: &Delta) {
             None => println!("  broker {} is unregistered", change.key),
         }
     }
+
     for change in delta.controllers() {
         let state = if change.after.is_some() { "registered" } else { "unregistered" };
         println!("  controller {} is {state}", change.key);
     }
+
     for topic in delta.topics_deleted() {
         println!("  topic {} is deleted", topic.name());
     }
     for topic in delta.topics_created() {
         println!("  topic {} is created, with id {}", topic.name(), topic.id());
     }
+
     for Change { key, after, .. } in delta.partitions() {
-        // Those of deleted topics are removed.
+        // The partitions of a deleted topic have no new value.
         if let Some(partition) = after {
             println!(
                 "  {} has leader {}, ISR {}, replicas {}",
@@ -48,6 +53,7 @@ fn print_changes(delta: &Delta) {
             );
         }
     }
+
     for change in delta.configs() {
         let resource = change.resource();
         for value in change.value_changes() {
@@ -61,10 +67,12 @@ fn print_changes(delta: &Delta) {
             println!("  {kind} {:?} has {}={value_after}", resource.name, value.key);
         }
     }
+
     for Change { before, after, .. } in delta.acls() {
         let verb = if after.is_some() { "added" } else { "removed" };
         println!("  access rule {verb}: {:?}", after.or(before));
     }
+
     for change in delta.client_quotas() {
         for limit in change.value_changes() {
             println!("  {:?} has {}={}", change.entity(), limit.key, or_none(limit.after));

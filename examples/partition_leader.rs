@@ -6,15 +6,16 @@ use quorate_client::Client;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let [server, topic, partition] =
-        <[String; 3]>::try_from(std::env::args().skip(1).collect::<Vec<_>>())
-            .map_err(|_| anyhow::anyhow!("usage: leader HOST:PORT TOPIC PARTITION"))?;
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [server, topic, partition] = &args[..] else {
+        anyhow::bail!("usage: partition_leader HOST:PORT TOPIC PARTITION");
+    };
     let partition = partition.parse()?;
 
-    let client = Client::connect(&server).await?;
+    let client = Client::connect(server).await?;
     let mut last = None;
     loop {
-        let leader = client.leader(&topic, partition).await?;
+        let leader = client.leader(topic, partition).await?;
         if last.as_ref() != Some(&leader) {
             println!("broker {} at {} leads {topic}-{partition}", leader.id, leader.address);
             last = Some(leader);

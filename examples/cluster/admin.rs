@@ -32,6 +32,7 @@ impl Admin {
         };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 20_000, ..Default::default() };
+
         let response = self.client.send(&request)?;
         let topic = response.topics.first().context("the response is empty")?;
         match topic.error_code {
@@ -48,6 +49,7 @@ impl Admin {
             timeout_ms: 20_000,
             ..Default::default()
         };
+
         let response = self.client.send(&request)?;
         match response.responses.first().context("the response is empty")?.error_code {
             ErrorCode::None => Ok(()),

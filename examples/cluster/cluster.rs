@@ -48,6 +48,7 @@ impl Cluster {
             args.brokers,
             data_dir.display()
         ));
+
         let (nodes, events) = Nodes::start(args, data_dir)?;
         Ok(Cluster { nodes, state: ClusterState::new(started), printer, events, stop })
     }
@@ -68,6 +69,7 @@ impl Cluster {
             self.check_nodes()?;
             bail!("the cluster was not ready within {} s", START_TIMEOUT.as_secs());
         }
+
         let elapsed_ms = millis(self.printer.started_at.elapsed());
         let controllers: Vec<String> =
             self.nodes.layout.controllers.iter().map(NodeConfig::address).collect();
@@ -96,11 +98,11 @@ impl Cluster {
     pub fn print_introduction(&self, temporary: bool) {
         let output = self.printer.output;
         let layout = &self.nodes.layout;
-        let list = |nodes: &[NodeConfig]| {
-            nodes.iter().map(NodeConfig::address).collect::<Vec<_>>().join(",")
-        };
+        let list = NodeConfig::join_addresses;
+
         output.print_text(&format!("\n  cluster id   {}", layout.cluster_id));
         output.print_text(&format!("  controllers  {}", list(&layout.controllers)));
+
         if layout.brokers.is_empty() {
             output.print_text("  brokers      none: start your own with\n");
             output.print_text("    process.roles=broker");
@@ -129,6 +131,7 @@ impl Cluster {
                 controller.address()
             ));
         }
+
         let hint =
             if temporary { "Ctrl-C stops it and removes its data" } else { "Ctrl-C stops it" };
         output.print_text(&format!("\n{hint}.\n"));
@@ -184,10 +187,12 @@ impl Cluster {
                 self.process_queued_events();
                 return true;
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || self.is_stopping() {
                 return false;
             }
+
             match self.events.recv_timeout(left.min(Duration::from_millis(20))) {
                 Ok(event) => {
                     let changes = self.state.on_event(event);

@@ -31,11 +31,12 @@ impl EventPrinter {
 
     /// Prints changes of the cluster.
     pub fn print_changes(&self, changes: &[Change]) {
-        let is_leader = |change: &&Change| matches!(change, Change::Leader { .. });
-        let leaders = changes.iter().filter(is_leader).count();
+        let leaders =
+            changes.iter().filter(|change| matches!(change, Change::Leader { .. })).count();
         for change in changes {
             self.print_change(change, leaders > LEADER_CHANGES_MAX);
         }
+
         if leaders > LEADER_CHANGES_MAX && !self.output.is_json() {
             self.print_event("", Value::Null, &format!("{leaders} partitions have another leader"));
         }
@@ -58,16 +59,19 @@ impl EventPrinter {
                 json!({ "id": broker.0 }),
                 &format!("broker {broker} is unfenced"),
             ),
-            Change::Fenced { broker, took } => self.print_event(
-                "broker_fenced",
-                json!({ "id": broker.0, "took_ms": took.map(millis) }),
-                &match took {
+            Change::Fenced { broker, took } => {
+                let text = match took {
                     Some(took) => {
                         format!("broker {broker} is fenced, {} ms after its crash", millis(*took))
                     }
                     None => format!("broker {broker} is fenced"),
-                },
-            ),
+                };
+                self.print_event(
+                    "broker_fenced",
+                    json!({ "id": broker.0, "took_ms": took.map(millis) }),
+                    &text,
+                );
+            }
             Change::ShutDown { broker } => self.print_event(
                 "broker_shut_down",
                 json!({ "id": broker.0 }),

@@ -8,7 +8,7 @@ use std::{fs, io};
 use anyhow::{Context, bail};
 use quorate::FormatOptions;
 use quorate_runtime::os_seeded_rng;
-use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
+use quorate_types::{DirectoryId, Endpoint, NodeId, VersionRange, Voter, VoterSet, WallTime};
 use serde_json::{Value, json};
 
 use crate::args::Args;
@@ -50,6 +50,11 @@ impl NodeConfig {
     pub fn address(&self) -> String {
         format!("{HOST}:{}", self.port)
     }
+
+    /// The addresses of nodes, separated by commas.
+    pub fn join_addresses<'a>(nodes: impl IntoIterator<Item = &'a NodeConfig>) -> String {
+        nodes.into_iter().map(NodeConfig::address).collect::<Vec<_>>().join(",")
+    }
 }
 
 /// The configuration of all nodes.
@@ -71,6 +76,7 @@ impl Layout {
     pub fn open(args: &Args, data_dir: &Path) -> anyhow::Result<Layout> {
         fs::create_dir_all(data_dir)
             .with_context(|| format!("cannot create {}", data_dir.display()))?;
+
         let file = data_dir.join("cluster.json");
         match fs::read_to_string(&file) {
             Ok(text) => Layout::read(args, data_dir, &file, &text),
@@ -89,14 +95,16 @@ impl Layout {
             directory_id: DirectoryId(rng.uuid()),
             log_dir: data_dir.join(format!("{kind}-{id}")),
         };
+
         let first_broker = args.controllers + 1;
         let controllers: Vec<NodeConfig> =
             (0..args.controllers).map(|index| node("controller", index, index + 1)).collect();
         let brokers = (0..args.brokers)
             .map(|index| node("broker", args.controllers + index, first_broker + index))
             .collect();
+
         Layout {
-            cluster_id: Rng::uuid(&mut os_seeded_rng()).to_string(),
+            cluster_id: rng.uuid().to_string(),
             controllers,
             brokers,
             file: file.to_owned(),
@@ -107,24 +115,24 @@ impl Layout {
     fn read(args: &Args, data_dir: &Path, file: &Path, text: &str) -> anyhow::Result<Layout> {
         let invalid = || format!("{} is invalid; remove it", file.display());
         let value: Value = serde_json::from_str(text).with_context(invalid)?;
+
         let nodes = |kind: &str, base: Option<u16>| -> anyhow::Result<Vec<NodeConfig>> {
-            let list = value[format!("{kind}s")].as_array().with_context(invalid)?;
-            list.iter()
-                .zip(0u16..)
-                .map(|(item, index)| {
-                    let number = |key: &str| item[key].as_i64().with_context(invalid);
-                    let id = i32::try_from(number("id")?)?;
-                    let port = u16::try_from(number("port")?)?;
-                    let directory = item["directory_id"].as_str().with_context(invalid)?;
-                    Ok(NodeConfig {
-                        id: NodeId(id),
-                        port: base.map_or(port, |base| base.saturating_add(index)),
-                        directory_id: DirectoryId(directory.parse()?),
-                        log_dir: data_dir.join(format!("{kind}-{id}")),
-                    })
-                })
-                .collect()
+            let items = value[format!("{kind}s")].as_array().with_context(invalid)?;
+            let mut nodes = Vec::new();
+            for (item, index) in items.iter().zip(0u16..) {
+                let id = i32::try_from(item["id"].as_i64().with_context(invalid)?)?;
+                let port = u16::try_from(item["port"].as_i64().with_context(invalid)?)?;
+                let directory = item["directory_id"].as_str().with_context(invalid)?;
+                nodes.push(NodeConfig {
+                    id: NodeId(id),
+                    port: base.map_or(port, |base| base.saturating_add(index)),
+                    directory_id: DirectoryId(directory.parse()?),
+                    log_dir: data_dir.join(format!("{kind}-{id}")),
+                });
+            }
+            Ok(nodes)
         };
+
         let layout = Layout {
             cluster_id: value["cluster_id"].as_str().with_context(invalid)?.to_owned(),
             controllers: nodes("controller", args.base_port)?,
@@ -135,16 +143,13 @@ impl Layout {
             file: file.to_owned(),
             is_new: false,
         };
-        let sizes = (layout.controllers.len(), layout.brokers.len());
-        if sizes != (usize::from(args.controllers), usize::from(args.brokers)) {
+
+        let (controllers, brokers) = (layout.controllers.len(), layout.brokers.len());
+        if controllers != usize::from(args.controllers) || brokers != usize::from(args.brokers) {
             bail!(
-                "{} holds a cluster of {} controllers and {} brokers; start it with \
-                 --controllers {} --brokers {}, or choose another directory",
-                data_dir.display(),
-                sizes.0,
-                sizes.1,
-                sizes.0,
-                sizes.1
+                "{} holds a cluster of {controllers} controllers and {brokers} brokers; start it with \
+                 --controllers {controllers} --brokers {brokers}, or choose another directory",
+                data_dir.display()
             );
         }
         Ok(layout)
@@ -169,11 +174,13 @@ impl Layout {
                 })
                 .collect()
         };
+
         let value = json!({
             "cluster_id": self.cluster_id,
             "controllers": nodes(&self.controllers),
             "brokers": nodes(&self.brokers),
         });
+
         let temporary = self.file.with_extension("tmp");
         fs::write(&temporary, format!("{value:#}\n"))
             .and_then(|()| fs::rename(&temporary, &self.file))
@@ -198,12 +205,10 @@ impl Layout {
     /// Formats the directories that are not formatted yet.
     pub fn format_directories(&self, now: WallTime) -> anyhow::Result<()> {
         let voters = self.voters();
-        for (node, initial_voters) in self
-            .controllers
-            .iter()
-            .map(|node| (node, Some(voters.clone())))
-            .chain(self.brokers.iter().map(|node| (node, None)))
-        {
+        let controllers = self.controllers.iter().map(|node| (node, Some(voters.clone())));
+        let brokers = self.brokers.iter().map(|node| (node, None));
+
+        for (node, initial_voters) in controllers.chain(brokers) {
             let options = FormatOptions {
                 path: node.log_dir.clone(),
                 cluster_id: self.cluster_id.clone(),

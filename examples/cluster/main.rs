@@ -39,12 +39,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let started = Instant::now();
     let args = Args::parse();
-    let levels = std::env::var("RUST_LOG").ok();
-    let levels = levels.and_then(|levels| levels.parse::<Targets>().ok());
+
+    let levels = std::env::var("RUST_LOG")
+        .ok()
+        .and_then(|levels| levels.parse::<Targets>().ok())
+        .unwrap_or_else(|| Targets::new().with_default(Level::WARN));
     tracing_subscriber::registry()
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
-        .with(levels.unwrap_or_else(|| Targets::new().with_default(Level::WARN)))
+        .with(levels)
         .init();
+
     match run(&args, started) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -57,27 +61,31 @@ fn main() -> ExitCode {
 
 /// Runs the cluster. Returns whether all checks of the tour have passed.
 fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
-    let temporary = match &args.data_dir {
-        Some(_) => None,
-        None => Some(tempfile::tempdir()?),
+    // The temporary directory is removed when this function returns.
+    let temporary;
+    let data_dir = match &args.data_dir {
+        Some(dir) => dir.as_path(),
+        None => {
+            temporary = tempfile::tempdir()?;
+            temporary.path()
+        }
     };
-    let data_dir = match (&args.data_dir, &temporary) {
-        (Some(dir), _) => dir.clone(),
-        (None, Some(temporary)) => temporary.path().to_owned(),
-        (None, None) => unreachable!("there is always a directory"),
-    };
+
     let stop = Arc::new(AtomicBool::new(false));
-    let mut cluster = Cluster::start(args, &data_dir, started, stop.clone())?;
+    let mut cluster = Cluster::start(args, data_dir, started, stop.clone())?;
     stop_on_signals(&cluster, &stop)?;
     cluster.wait_until_ready()?;
+
     if args.tour {
         return tour::run(cluster);
     }
+
     cluster.print_introduction(args.data_dir.is_none());
     while !stop.load(Ordering::Relaxed) {
         cluster.process_events(std::time::Duration::from_millis(100));
         cluster.check_nodes()?;
     }
+
     Output::new(args.json).print_text("stopping");
     cluster.shutdown()?;
     Ok(true)
@@ -86,6 +94,7 @@ fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
 /// Stops the cluster after Ctrl-C or SIGTERM. A second signal ends the program at once.
 fn stop_on_signals(cluster: &Cluster, stop: &Arc<AtomicBool>) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
+
     let _entered = cluster.runtime().enter();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let mut signals = signal(kind)?;

@@ -50,28 +50,35 @@ impl Nodes {
         data_dir: &Path,
     ) -> anyhow::Result<(Nodes, mpsc::Receiver<ReportedEvent>)> {
         let mut layout = Layout::open(args, data_dir)?;
+
         // The first node needs the ports of all others.
         let mut listeners = Vec::new();
         for node in layout.controllers.iter_mut().chain(&mut layout.brokers) {
             listeners.push((node.id, node.bind()?));
         }
+
         let clock = Clock::new();
         if layout.is_new() {
-            // Before the directories are formatted with these ids.
+            // The ids are saved before the directories are formatted with them, so that an
+            // interrupted first start can be repeated.
             layout.save()?;
         }
         layout.format_directories(clock.now().wall)?;
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .context("cannot start the threads of the sockets")?;
+
         let (event_sender, events) = mpsc::channel();
         let mut nodes = Nodes { layout, runtime, clock, running: BTreeMap::new(), event_sender };
         for (id, listener) in listeners {
             nodes.start_node(id, listener)?;
         }
-        // Only now have the nodes locked their directories.
+
+        // Changed ports are saved only now that the nodes have locked their directories. A second
+        // process on the same data fails before it gets here.
         nodes.layout.save()?;
         Ok((nodes, events))
     }
@@ -103,6 +110,7 @@ impl Nodes {
         let is_broker = |id: &NodeId| self.layout.brokers.iter().any(|node| node.id == *id);
         let (brokers, controllers): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.running).into_iter().partition(|(id, _)| is_broker(id));
+
         stop_together(brokers)?;
         stop_together(controllers)?;
         self.runtime.shutdown_timeout(Duration::from_millis(200));
@@ -121,13 +129,17 @@ impl Nodes {
 
     /// The addresses of the running brokers, for clients.
     pub fn bootstrap_servers(&self) -> String {
-        let brokers = self.layout.brokers.iter().filter(|node| self.running.contains_key(&node.id));
-        brokers.map(NodeConfig::address).collect::<Vec<_>>().join(",")
+        let running = self.layout.brokers.iter().filter(|node| self.running.contains_key(&node.id));
+        NodeConfig::join_addresses(running)
     }
 
     fn node_config(&self, id: NodeId) -> anyhow::Result<&NodeConfig> {
-        let mut nodes = self.layout.controllers.iter().chain(&self.layout.brokers);
-        nodes.find(|node| node.id == id).with_context(|| format!("there is no node {id}"))
+        self.layout
+            .controllers
+            .iter()
+            .chain(&self.layout.brokers)
+            .find(|node| node.id == id)
+            .with_context(|| format!("there is no node {id}"))
     }
 
     fn start_node(&mut self, id: NodeId, listener: TcpListener) -> anyhow::Result<()> {
@@ -137,6 +149,7 @@ impl Nodes {
             clock: self.clock,
             limits: Limits::default(),
         };
+
         let sender = self.event_sender.clone();
         let on_event = Box::new(move |event| {
             #[allow(clippy::disallowed_methods)]
@@ -144,6 +157,7 @@ impl Nodes {
             // The receiver is gone while the cluster stops.
             let _ = sender.send(ReportedEvent { at, node: id, event });
         });
+
         let seed = os_seeded_rng().next_u64();
         let cluster_id = &self.layout.cluster_id;
         let path = node.log_dir.clone();
@@ -162,6 +176,7 @@ impl Nodes {
                 spec.start(listener, &runtime_config, seed, on_event)
             }
         };
+
         let node = started.with_context(|| format!("node {id} cannot start"))?;
         self.running.insert(id, node);
         Ok(())
@@ -180,6 +195,7 @@ fn stop_together(nodes: Vec<(NodeId, RunningNode)>) -> anyhow::Result<()> {
             .into_iter()
             .map(|(id, node)| (id, scope.spawn(move || node.shutdown())))
             .collect();
+
         for (id, stopping) in stopping {
             match stopping.join() {
                 Ok(stopped) => stopped.with_context(|| format!("node {id}"))?,

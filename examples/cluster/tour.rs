@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::event_printer::{self, millis, pluralize};
+use crate::layout::NodeConfig;
 
 /// The maximum time from the crash of the active controller to the next acknowledged request.
 const FAILOVER_MAX: Duration = Duration::from_millis(300);
@@ -34,6 +35,7 @@ pub fn run(cluster: Cluster) -> anyhow::Result<bool> {
     if cluster.nodes.layout.controllers.len() < 3 || cluster.nodes.layout.brokers.len() < 3 {
         bail!("the tour needs three controllers and three brokers at least");
     }
+
     let mut tour = Tour { cluster, passed: 0, failed: Vec::new() };
     let result = tour.run_steps();
     let Tour { cluster, passed, mut failed } = tour;
@@ -41,27 +43,23 @@ pub fn run(cluster: Cluster) -> anyhow::Result<bool> {
         failed.push(format!("{error:#}"));
         cluster.printer.output.print_check(false, &format!("{error:#}"));
     }
+
     let printer = cluster.printer;
     printer.output.print_heading("The end");
     if let Err(error) = cluster.shutdown() {
         failed.push(format!("stopping: {error:#}"));
     }
+
     let ok = failed.is_empty();
-    let elapsed = printer.started_at.elapsed();
-    printer.print_event(
-        "done",
-        json!({
-            "ok": ok,
-            "checks": passed + failed.len(),
-            "failed": failed,
-            "elapsed_ms": millis(elapsed),
-        }),
-        &if ok {
-            format!("all {} passed", pluralize(passed, "check"))
-        } else {
-            format!("{} of {} failed", failed.len(), pluralize(passed + failed.len(), "check"))
-        },
-    );
+    let checks = passed + failed.len();
+    let text = if ok {
+        format!("all {} passed", pluralize(passed, "check"))
+    } else {
+        format!("{} of {} failed", failed.len(), pluralize(checks, "check"))
+    };
+    let elapsed_ms = millis(printer.started_at.elapsed());
+    let fields = json!({ "ok": ok, "checks": checks, "failed": failed, "elapsed_ms": elapsed_ms });
+    printer.print_event("done", fields, &text);
     Ok(ok)
 }
 
@@ -101,6 +99,7 @@ impl Tour {
         for (name, partitions) in [("orders", 6), ("payments", 3), ("audit", 1)] {
             admin.create_topic(name, partitions, 3)?;
         }
+
         let everywhere = self.wait_for_topics(&["orders", "payments", "audit"]);
         self.check(everywhere, "three topics are on every node");
         Ok(())
@@ -113,6 +112,7 @@ impl Tour {
         let addresses = self.cluster.nodes.layout.brokers.iter().map(|node| node.address());
         let creator = TopicCreator::start(addresses.collect());
         self.cluster.process_events(Duration::from_millis(300));
+
         let killed = Instant::now();
         self.cluster.nodes.kill(id);
         self.cluster.state.on_node_killed(killed, id);
@@ -125,10 +125,12 @@ impl Tour {
                 pluralize(acknowledged, "acknowledged create")
             ),
         );
+
         let replaced = self.cluster.wait(TIMEOUT, |cluster| {
             cluster.state.active_controller().is_some_and(|(_, newer)| newer > epoch)
         });
         self.check(replaced, "another controller took over");
+
         self.cluster.process_events(Duration::from_millis(700));
         let created = creator.stop()?;
         let next = created.iter().find(|create| create.acknowledged_at > killed);
@@ -143,6 +145,7 @@ impl Tour {
             }
             None => self.check(false, "topics can be created after the crash"),
         }
+
         let names: Vec<String> = created.into_iter().map(|create| create.name).collect();
         let wanted: Vec<&str> = names.iter().map(String::as_str).collect();
         let kept = self.wait_for_topics(&wanted);
@@ -155,6 +158,7 @@ impl Tour {
         self.print_heading("Crash a broker");
         let (id, _) = self.broker(1);
         let before = self.cluster.state.image().topics().leaders_on(id).count();
+
         self.cluster.nodes.kill(id);
         self.cluster.state.on_node_killed(Instant::now(), id);
         self.cluster.printer.print_event(
@@ -165,6 +169,7 @@ impl Tour {
                 pluralize(before, "partition")
             ),
         );
+
         let fenced = self.cluster.wait(FENCING_TIMEOUT, |cluster| !cluster.state.is_unfenced(id));
         self.check(fenced, "its session has timed out and it is fenced");
         let moved = self.cluster.wait(TIMEOUT, |cluster| {
@@ -178,11 +183,12 @@ impl Tour {
     fn restart_killed_nodes(&mut self) -> anyhow::Result<()> {
         self.print_heading("Restart both");
         let running: BTreeSet<NodeId> = self.cluster.nodes.running().map(|(id, _)| id).collect();
-        let stopped =
-            |ids: Vec<NodeId>| ids.into_iter().filter(|id| !running.contains(id)).collect();
-        let layout = &self.cluster.nodes.layout;
-        let controllers: Vec<NodeId> = stopped(layout.controllers.iter().map(|p| p.id).collect());
-        let brokers: Vec<NodeId> = stopped(layout.brokers.iter().map(|p| p.id).collect());
+        let stopped = |nodes: &[NodeConfig]| -> Vec<NodeId> {
+            nodes.iter().map(|node| node.id).filter(|id| !running.contains(id)).collect()
+        };
+        let controllers = stopped(&self.cluster.nodes.layout.controllers);
+        let brokers = stopped(&self.cluster.nodes.layout.brokers);
+
         for id in controllers {
             self.cluster.nodes.restart(id)?;
             self.cluster.printer.print_event(
@@ -191,15 +197,21 @@ impl Tour {
                 &format!("controller {id} is restarted with its old data"),
             );
         }
+
         for id in brokers {
             self.cluster.nodes.restart(id)?;
             let back = self.cluster.wait(TIMEOUT, |cluster| cluster.state.is_unfenced(id));
             self.check(back, &format!("broker {id} is unfenced again"));
         }
+
         let in_sync = self.cluster.wait(TIMEOUT, |cluster| {
-            let topics = cluster.state.image().topics().iter();
-            let mut partitions = topics.flat_map(|topic| topic.partitions());
-            partitions.all(|(_, partition)| partition.isr.len() == partition.replicas.len())
+            cluster
+                .state
+                .image()
+                .topics()
+                .iter()
+                .flat_map(|topic| topic.partitions())
+                .all(|(_, partition)| partition.isr.len() == partition.replicas.len())
         });
         self.check(in_sync, "its replicas are in sync again");
         Ok(())
@@ -211,6 +223,7 @@ impl Tour {
         let started = Instant::now();
         self.cluster.nodes.stop(id)?;
         let took = started.elapsed();
+
         let fenced = self.cluster.wait(TIMEOUT, |cluster| !cluster.state.is_unfenced(id));
         self.check(fenced, &format!("broker {id} left within {} ms", millis(took)));
         let leaderless = self.cluster.state.image().topics().leaderless_count();
@@ -221,6 +234,7 @@ impl Tour {
     fn delete_a_topic(&mut self) -> anyhow::Result<()> {
         self.print_heading("Delete a topic");
         Admin::connect(&self.broker(0).1)?.delete_topic("audit")?;
+
         let gone = self.cluster.wait(TIMEOUT, |cluster| {
             cluster.images().iter().all(|(_, image, _)| image.topics().by_name("audit").is_none())
         });
@@ -287,6 +301,7 @@ impl TopicCreator {
         let stopped = stop.clone();
         let acknowledged = Arc::new(AtomicUsize::new(0));
         let count = acknowledged.clone();
+
         let thread = thread::spawn(move || {
             let mut admin = Admin::connect(brokers.first().context("there is no broker")?)?;
             let mut created = Vec::new();

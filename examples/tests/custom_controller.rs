@@ -1,8 +1,8 @@
 //! The example `custom_controller` uses its placer and its policy, for brokers that connect to it.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
-// Contains the tests of the placer.
 mod common;
+// Contains the tests of the placer.
 #[allow(dead_code)]
 #[path = "../custom_controller.rs"]
 mod example;
@@ -43,6 +43,7 @@ fn start_controller(directory: &Path, port: u16) -> ControllerProcess {
          controller.listener.names=CONTROLLER\ncontroller.quorum.bootstrap.servers=localhost:{port}\n"
     );
     fs::write(directory.join("c.properties"), properties).unwrap();
+
     let command = |arguments: &[&str]| {
         let mut command = Command::new(program("custom_controller"));
         command.current_dir(directory).args(arguments).stdout(Stdio::null());
@@ -70,6 +71,7 @@ fn start_broker(
         initial_voters: None,
     };
     options.format(runtime.clock.now().wall).unwrap();
+
     let endpoint =
         |name: &str, host: &str, port| Endpoint { name: name.into(), host: host.into(), port };
     let bootstrap = vec![Address::from(&endpoint("CONTROLLER", "localhost", controller))];
@@ -88,6 +90,7 @@ fn wait_for_metadata(
 ) -> MetadataResponse {
     let topic = MetadataRequestTopic { name: Some(topic.into()), ..Default::default() };
     let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
+
     let started = Instant::now();
     loop {
         let response = client.send(&request).unwrap();
@@ -104,8 +107,8 @@ fn the_placer_and_the_policy_decide_about_new_topics() {
     let data = tempfile::tempdir().unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let _controller = start_controller(data.path(), port);
-    let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let tokio = tokio.unwrap();
+    let tokio =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let runtime =
         RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
     let brokers = [2, 3, 4].map(|id| start_broker(id, data.path(), port, &runtime));

@@ -25,15 +25,18 @@ fn acknowledged_topics_survive_twenty_kills() {
     let mut rng = os_seeded_rng();
     let mut acknowledged = TopicIds::new();
     let mut busy_rounds = 0;
+
     for round in 0..ROUNDS {
         if rng.one_in(2) {
             let after = rng.duration(Duration::ZERO, START_DURATION);
             Cluster::start_and_kill(data.path(), port, after).unwrap();
         }
+
         let started = Instant::now();
         let cluster = Cluster::start(data.path(), port).unwrap();
         cluster.wait_for_topics(round % 3, &acknowledged).unwrap();
         let checked = started.elapsed();
+
         let creators: Vec<_> = cluster
             .brokers()
             .iter()
@@ -45,6 +48,7 @@ fn acknowledged_topics_survive_twenty_kills() {
         // The kill comes before the first create or during later ones.
         thread::sleep(rng.duration(Duration::ZERO, Duration::from_millis(400)));
         cluster.kill();
+
         let before = acknowledged.len();
         for creator in creators {
             acknowledged.extend(creator.join().unwrap());
@@ -53,6 +57,7 @@ fn acknowledged_topics_survive_twenty_kills() {
         busy_rounds += usize::from(new > 0);
         println!("round {round}: checked {before} topics after {checked:?}, {new} more");
     }
+
     let cluster = Cluster::start(data.path(), port).unwrap();
     for broker in 0..3 {
         cluster.wait_for_topics(broker, &acknowledged).unwrap();
@@ -73,6 +78,7 @@ fn the_cluster_starts_after_an_interrupted_first_start() {
             let after = rng.duration(Duration::ZERO, START_DURATION);
             Cluster::start_and_kill(data.path(), port, after).unwrap();
         }
+
         let cluster = Cluster::start(data.path(), port).unwrap();
         let client = connect(&cluster.brokers()[0]).unwrap();
         let id = create_topic(&client, "orders").unwrap();
@@ -146,6 +152,7 @@ fn sigterm_shuts_the_cluster_down() {
 
 /// Whether the log was closed. Indexes are written only then.
 fn has_indexes(log: &Path) -> bool {
-    let files = fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
-    files.into_iter().any(|file| file.extension().is_some_and(|kind| kind == "index"))
+    fs::read_dir(log)
+        .unwrap()
+        .any(|file| file.unwrap().path().extension().is_some_and(|kind| kind == "index"))
 }

@@ -68,6 +68,7 @@ pub fn run_to_end(data_dir: &Path, args: &[&str]) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
+
     let (done, ended) = mpsc::channel::<()>();
     let id = child.id();
     let killer = thread::spawn(move || {
@@ -75,6 +76,7 @@ pub fn run_to_end(data_dir: &Path, args: &[&str]) -> Output {
             signal(id, "KILL");
         }
     });
+
     let output = child.wait_with_output().expect("the output of the program");
     let _ = done.send(());
     killer.join().expect("no panic");
@@ -102,6 +104,7 @@ impl Cluster {
             .arg(base_port.to_string())
             .stdout(Stdio::piped())
             .spawn()?;
+
         let out = child.stdout.take().context("the output is not piped")?;
         let (send, lines) = mpsc::channel();
         thread::spawn(move || {
@@ -111,6 +114,7 @@ impl Cluster {
                 }
             }
         });
+
         let mut cluster = Cluster { child, lines, brokers: Vec::new() };
         let ready = cluster.wait_for("ready")?;
         let brokers = ready["bootstrap"].as_str().context("no bootstrap")?;
@@ -126,6 +130,7 @@ impl Cluster {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
+
         thread::sleep(after);
         let ended = child.try_wait()?;
         child.kill()?;
@@ -162,6 +167,7 @@ impl Cluster {
     /// Sends SIGTERM and waits for the end.
     pub fn terminate(mut self) -> anyhow::Result<ExitStatus> {
         signal(self.child.id(), "TERM");
+
         let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
             if let Some(status) = self.child.try_wait()? {
@@ -187,6 +193,7 @@ impl Cluster {
                 }
                 Err(error) => format!("all topics: {error:#}"),
             };
+
             if Instant::now() > until {
                 bail!("broker {broker} lacks {missing}");
             }
