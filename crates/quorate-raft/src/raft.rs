@@ -224,6 +224,16 @@ impl<P> Raft<P> {
         self.high_watermark
     }
 
+    /// The high watermark of the current leader, as far as this node knows it. Unlike
+    /// [`high_watermark`](Self::high_watermark) it may be beyond the end of this log.
+    pub fn leader_high_watermark(&self) -> Option<Offset> {
+        match &self.role {
+            RoleState::Leader(leader_state) => leader_state.high_watermark,
+            RoleState::Follower(follower) => follower.leader_hw,
+            _ => None,
+        }
+    }
+
     /// The voter set in force: the last one in the log, committed or not.
     pub fn voters(&self) -> &VoterSet {
         self.voter_set_history.voters()

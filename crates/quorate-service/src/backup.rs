@@ -19,7 +19,7 @@ use quorate_storage::{
 use quorate_types::{DirectoryId, KRaftVersion, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
-use crate::encoding::{self, SnapshotEncoder};
+use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
 
 /// The reason why a backup cannot be written or restored.
@@ -154,11 +154,13 @@ fn load_state<S: StateMachine>(
     let mut full = FullState::<S>::default();
     let mut next = Offset::ZERO;
     if let Some(id) = recovered.latest_snapshot() {
+        let mut records = RecordDecoder::default();
         for entry in files.open_snapshot(id)?.entries() {
             if let SnapshotEntry::Data(batch) = entry? {
-                apply_records(&mut full, encoding::log_records::<S>(&batch))?;
+                apply_records(&mut full, records.decode::<S>(&batch))?;
             }
         }
+        records.finish().map_err(BackupError::Record)?;
         next = id.offset;
     }
     for base in files.segments() {
@@ -254,11 +256,12 @@ fn verify_backup<S: StateMachine>(path: &Path) -> Result<OffsetAndEpoch, BackupE
     let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
     let mut end = None;
     let file = SnapshotFile::open(&OsVfs, path.to_owned(), OffsetAndEpoch::default())?;
+    let mut records = RecordDecoder::default();
     for entry in file.entries() {
         let SnapshotEntry::Data(batch) = entry? else {
             continue;
         };
-        for record in encoding::log_records::<S>(&batch) {
+        for record in records.decode::<S>(&batch) {
             match record.map_err(BackupError::Record)? {
                 LogRecord::Backup { service, .. } if service != S::name() => {
                     return Err(BackupError::OtherService {
@@ -275,5 +278,6 @@ fn verify_backup<S: StateMachine>(path: &Path) -> Result<OffsetAndEpoch, BackupE
             }
         }
     }
+    records.finish().map_err(BackupError::Record)?;
     end.ok_or_else(not_a_backup)
 }

@@ -1,15 +1,22 @@
 //! The client of a service.
+//!
+//! A request starts at the replica that has responded last. If that refuses it, or is silent for a share of the
+//! timeout, the request is also sent to the next one, and so on. Earlier attempts stay open, so a short timeout does
+//! not cut off replicas that are only slow.
 
+use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::marker::PhantomData;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Connection, ConnectionConfig};
-use tokio::sync::Mutex;
+use quorate_client::ConnectionConfig;
 use tokio::time::{sleep, timeout};
 
+use crate::client_connections::{ClientConnections, lock};
 use crate::client_request::{ClientRequest, RequestAttempts};
 use crate::completed_requests::RequestId;
 use crate::state_machine::{EncodingError, StateMachine};
@@ -17,7 +24,7 @@ use crate::state_machine::{EncodingError, StateMachine};
 /// How long a request is repeated by default, and at most.
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// After this time without a response the client tries another replica.
+/// After this time without a response the client tries another replica, and earlier if its timeout is short.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The pause between two attempts.
@@ -36,9 +43,22 @@ pub enum RequestError {
     /// The request was sent, but there was no response in time. It may have taken effect, or may still do so.
     #[error("there was no response in time; the request may have taken effect, or may still do so")]
     OutcomeUnknown,
-    /// The request, or the records that it leads to, are too large: 8 MiB and 10,000 records are allowed.
-    #[error("the request or its records exceed 8 MiB or 10,000 records")]
+    /// The request, its records or its response are too large. The request had no effect.
+    ///
+    /// A request may have 8 MiB. It may lead to 10,000 records, which may have 8 MiB together with the response,
+    /// because the log stores that for repetitions. The response to a request without records may have 30 MiB.
+    #[error(
+        "the request had no effect because it exceeds a limit: 8 MiB for the request, 10,000 records, 8 MiB for the \
+         records together with the response, 30 MiB for a response without records"
+    )]
     TooLarge,
+    /// An earlier attempt with this id was completed, but the service has not kept its response: it keeps 256 MiB of
+    /// responses, and none above 1 MiB to a request without records. This attempt had no effect.
+    #[error(
+        "an earlier attempt of the request was completed, but its response is no longer known; read the state to \
+         see its outcome"
+    )]
+    ResponseLost,
     /// The service panicked on this request. The leader's log has the reason. The request had no effect.
     #[error("the service failed on this request; the log of the leader has the reason")]
     Failed,
@@ -54,32 +74,29 @@ pub enum RequestError {
 }
 
 /// A client of a service. It finds the leader, and repeats requests whose outcome it does not know, which
-/// take effect only once. Clones share the connection.
+/// take effect only once. Clones share the connections.
 pub struct Client<S> {
-    shared: Arc<SharedConnection>,
+    connections: Arc<ClientConnections>,
     timeout: Duration,
     service: PhantomData<fn() -> S>,
 }
 
-struct SharedConnection {
-    addresses: Vec<String>,
-    /// The index of the address for the next connection.
-    next_address_index: AtomicUsize,
-    connection: Mutex<Option<Arc<Connection>>>,
-    config: ConnectionConfig,
-}
+/// The response to an attempt, or `None` if another attempt is necessary.
+type AttemptResult = Option<Result<Bytes, RequestError>>;
 
 /// The configuration of connections without TLS.
 pub(crate) fn connection_config() -> ConnectionConfig {
     ConnectionConfig {
         client_id: "quorate-service".to_owned(),
+        // Each attempt has its own time limit.
+        request_timeout: REQUEST_TIMEOUT_MAX,
         ..ConnectionConfig::with_timeout(ATTEMPT_TIMEOUT)
     }
 }
 
 impl<S> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Client { shared: Arc::clone(&self.shared), timeout: self.timeout, service: PhantomData }
+        Client { connections: Arc::clone(&self.connections), ..*self }
     }
 }
 
@@ -88,7 +105,7 @@ impl<S: StateMachine> Client<S> {
     pub fn new(addresses: &str) -> Client<S> {
         let addresses = addresses.split(',').map(|it| it.trim().to_owned());
         Client {
-            shared: SharedConnection::new(addresses.collect(), connection_config()),
+            connections: Arc::new(ClientConnections::new(addresses.collect(), connection_config())),
             timeout: REQUEST_TIMEOUT_MAX,
             service: PhantomData,
         }
@@ -96,12 +113,12 @@ impl<S: StateMachine> Client<S> {
 
     /// A client of the same replicas that connects with this configuration.
     pub(crate) fn with_config(self, config: ConnectionConfig) -> Client<S> {
-        let shared = SharedConnection::new(self.shared.addresses.clone(), config);
-        Client { shared, ..self }
+        let connections = ClientConnections::new(self.connections.addresses.clone(), config);
+        Client { connections: Arc::new(connections), ..self }
     }
 
     /// Repeats requests for this long: 30 s by default, and at most, because the service remembers a request
-    /// for a minute.
+    /// for a minute. A request tries every replica within this time, also if some do not respond.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Client<S> {
         let timeout = timeout.min(REQUEST_TIMEOUT_MAX);
@@ -161,65 +178,90 @@ impl<S: StateMachine> Client<S> {
 
     /// Repeats a request until there is a response or the time is over.
     async fn send(&self, request: ClientRequest) -> Result<Bytes, RequestError> {
-        let mut attempts = RequestAttempts::new(request)?;
-        let response = timeout(self.timeout, self.send_until_response(&mut attempts)).await;
+        let attempts = Mutex::new(RequestAttempts::new(request)?);
+        let response = timeout(self.timeout, self.send_until_response(&attempts)).await;
         response.unwrap_or_else(|_| {
-            Err(match attempts.may_take_effect {
-                true => RequestError::OutcomeUnknown,
-                false => RequestError::Unavailable { addresses: self.shared.addresses.join(",") },
-            })
+            if lock(&attempts).may_take_effect() {
+                return Err(RequestError::OutcomeUnknown);
+            }
+            Err(RequestError::Unavailable { addresses: self.connections.addresses.join(",") })
         })
     }
 
+    /// Sends the request to one replica after the other, with at most one open attempt for each.
     async fn send_until_response(
         &self,
-        attempts: &mut RequestAttempts,
+        attempts: &Mutex<RequestAttempts>,
     ) -> Result<Bytes, RequestError> {
+        let replica_count = self.connections.addresses.len();
+        // The last replica gets two shares of the timeout.
+        let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
+        let next_replica_delay = (self.timeout / shares).min(ATTEMPT_TIMEOUT);
+
+        let first = self.connections.first_replica();
+        let mut next_replica = first.index;
+        let mut open_attempts = BTreeMap::new();
         loop {
-            if let Some(connection) = self.current_connection().await {
-                let request = attempts.next_attempt();
-                if let Ok(response) = connection.send(&request).await
-                    && let Some(response) = attempts.on_response(response)?
-                {
-                    return Ok(response);
-                }
-                // This replica may be cut off from the others.
-                self.shared.disconnect(&connection).await;
+            let mut replicas = (0..replica_count).map(|skip| (next_replica + skip) % replica_count);
+            if let Some(replica) = replicas.find(|replica| !open_attempts.contains_key(replica)) {
+                open_attempts.insert(replica, Box::pin(self.send_attempt(replica, attempts)));
+                next_replica = replica + 1;
             }
-            sleep(RETRY_BACKOFF).await;
+
+            let ended = timeout(next_replica_delay, remove_first_ended(&mut open_attempts)).await;
+            if let Ok((replica, Some(response))) = ended {
+                first.on_response(replica);
+                return response;
+            }
         }
     }
 
-    /// The current connection, or one to the next replica. `None` if that cannot be reached.
-    async fn current_connection(&self) -> Option<Arc<Connection>> {
-        let mut current = self.shared.connection.lock().await;
-        if current.is_none() {
-            let next = self.shared.next_address_index.fetch_add(1, Ordering::Relaxed);
-            let address = &self.shared.addresses[next % self.shared.addresses.len()];
-            let opened = Connection::open(address, &self.shared.config).await;
-            *current = opened.ok().map(Arc::new);
+    /// Sends the request to one replica. An attempt that fails ends after the backoff.
+    async fn send_attempt(
+        &self,
+        replica: usize,
+        attempts: &Mutex<RequestAttempts>,
+    ) -> AttemptResult {
+        let connection = self.connections.connection(replica);
+        let send = async {
+            let connection = connection.open().await?;
+            let (attempt, request) = lock(attempts).next_attempt();
+            let response = connection.send(&request).await.ok()?;
+            lock(attempts).on_response(attempt, response).transpose()
+        };
+
+        let time_limit = lock(attempts).attempt_timeout();
+        match timeout(time_limit, send).await {
+            Ok(Some(response)) => {
+                connection.keep();
+                return Some(response);
+            }
+            Ok(None) => {}
+            Err(_) => lock(attempts).on_attempt_timeout(),
         }
-        current.clone()
+        drop(connection);
+        sleep(RETRY_BACKOFF).await;
+        None
     }
+}
+
+/// Waits until one of the attempts has ended. Returns its replica and its result.
+async fn remove_first_ended(
+    attempts: &mut BTreeMap<usize, Pin<Box<impl Future<Output = AttemptResult>>>>,
+) -> (usize, AttemptResult) {
+    let (replica, result) = poll_fn(|context| {
+        for (replica, attempt) in attempts.iter_mut() {
+            if let Poll::Ready(result) = attempt.as_mut().poll(context) {
+                return Poll::Ready((*replica, result));
+            }
+        }
+        Poll::Pending
+    })
+    .await;
+    attempts.remove(&replica);
+    (replica, result)
 }
 
 fn incompatible_versions(error: EncodingError) -> RequestError {
     RequestError::Incompatible(error.to_string())
-}
-
-impl SharedConnection {
-    fn new(addresses: Vec<String>, config: ConnectionConfig) -> Arc<SharedConnection> {
-        Arc::new(SharedConnection {
-            addresses,
-            next_address_index: AtomicUsize::new(0),
-            connection: Mutex::default(),
-            config,
-        })
-    }
-
-    /// Closes a connection that does not respond, unless it is closed already.
-    async fn disconnect(&self, connection: &Arc<Connection>) {
-        let mut current = self.connection.lock().await;
-        current.take_if(|current| Arc::ptr_eq(current, connection));
-    }
 }

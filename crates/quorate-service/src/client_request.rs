@@ -2,15 +2,23 @@
 //!
 //! The first byte is the kind of the request. The service encodes its own requests and responses.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes};
 use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use quorate_types::ErrorCode;
 
-use crate::client::RequestError;
+use crate::client::{ATTEMPT_TIMEOUT, RequestError};
 use crate::completed_requests::RequestId;
 
 /// The largest request, as the service has encoded it.
 const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The largest response. A replica that forwards it accepts frames of 32 MiB.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
+
+/// The error code of [`RequestError::ResponseLost`].
+pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
 
 const SUBMIT: u8 = 0;
 const READ: u8 = 1;
@@ -68,14 +76,20 @@ impl ClientRequest {
     }
 }
 
-/// The attempts of a client to get a response to a request, without I/O.
+/// The attempts of a client to get a response to a request, without I/O. Several may be open at a time.
 #[derive(Debug)]
 pub(crate) struct RequestAttempts {
     request: ClientRequest,
-    /// Whether an attempt may have taken effect, or may still do so.
-    pub(crate) may_take_effect: bool,
-    /// The same before the current attempt.
-    might_take_effect_before: bool,
+    /// The number of attempts that were sent and not refused.
+    possibly_effective_count: usize,
+    attempt_timeout: Duration,
+}
+
+/// An attempt that was sent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Attempt {
+    /// Whether it has told the leader that no other attempt can arrive.
+    claims_to_be_alone: bool,
 }
 
 impl RequestAttempts {
@@ -86,34 +100,57 @@ impl RequestAttempts {
             }
             _ => Ok(RequestAttempts {
                 request,
-                may_take_effect: false,
-                might_take_effect_before: false,
+                possibly_effective_count: 0,
+                attempt_timeout: ATTEMPT_TIMEOUT,
             }),
         }
     }
 
-    /// The next request to send.
-    pub(crate) fn next_attempt(&mut self) -> EnvelopeRequest {
-        if let ClientRequest::Submit { is_repeated, .. } = &mut self.request {
-            *is_repeated |= self.may_take_effect;
-        }
-        self.might_take_effect_before = std::mem::replace(&mut self.may_take_effect, true);
-        request_envelope(self.request.encode())
+    /// Whether an attempt may have taken effect, or may still do so.
+    pub(crate) fn may_take_effect(&self) -> bool {
+        self.possibly_effective_count > 0
     }
 
-    /// Handles the response to the current attempt. Returns `None` if another attempt is necessary.
+    /// The time after which the next attempt is given up.
+    pub(crate) fn attempt_timeout(&self) -> Duration {
+        self.attempt_timeout
+    }
+
+    /// Gives later attempts more time. Otherwise a large response would never arrive on a slow network.
+    pub(crate) fn on_attempt_timeout(&mut self) {
+        self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
+    }
+
+    /// The next attempt, and the request to send.
+    pub(crate) fn next_attempt(&mut self) -> (Attempt, EnvelopeRequest) {
+        let has_other_attempts = self.may_take_effect();
+        let mut attempt = Attempt { claims_to_be_alone: false };
+        if let ClientRequest::Submit { is_repeated, .. } = &mut self.request {
+            *is_repeated |= has_other_attempts;
+            attempt.claims_to_be_alone = !*is_repeated;
+        }
+        self.possibly_effective_count += 1;
+        (attempt, request_envelope(self.request.encode()))
+    }
+
+    /// Handles the response to an attempt. Returns `None` if that of another attempt is necessary.
     pub(crate) fn on_response(
         &mut self,
+        attempt: Attempt,
         response: EnvelopeResponse,
     ) -> Result<Option<Bytes>, RequestError> {
         match response.error_code {
-            ErrorCode::None => Ok(Some(response.response_data.unwrap_or_default())),
             ErrorCode::NotController | ErrorCode::ThrottlingQuotaExceeded => {
-                self.may_take_effect = self.might_take_effect_before;
+                self.possibly_effective_count -= 1;
                 Ok(None)
             }
             ErrorCode::NetworkException => Ok(None),
+            // The leader does not remember such an attempt if it had no effect. A later one could then take effect
+            // after the caller was told otherwise.
+            _ if attempt.claims_to_be_alone && self.possibly_effective_count > 1 => Ok(None),
+            ErrorCode::None => Ok(Some(response.response_data.unwrap_or_default())),
             ErrorCode::MessageTooLarge => Err(RequestError::TooLarge),
+            RESPONSE_LOST => Err(RequestError::ResponseLost),
             ErrorCode::InvalidRequest => {
                 let reason = "the replica cannot read the request".to_owned();
                 Err(RequestError::Incompatible(reason))
@@ -202,5 +239,24 @@ mod tests {
         }
         assert_eq!(ClientRequest::decode(Bytes::from_static(b"{}")), None);
         assert_eq!(ClientRequest::decode(Bytes::new()), None);
+    }
+
+    #[test]
+    fn the_response_to_the_first_attempt_does_not_count_while_another_may_take_effect() {
+        let submit =
+            ClientRequest::Submit { id: RequestId(7), is_repeated: false, request: Bytes::new() };
+        let done = || response_envelope(Ok(Bytes::new()));
+
+        let mut attempts = RequestAttempts::new(submit.clone()).unwrap();
+        let (first, second) = (attempts.next_attempt().0, attempts.next_attempt().0);
+        assert_eq!(attempts.on_response(first, done()), Ok(None));
+        assert_eq!(attempts.on_response(second, done()), Ok(Some(Bytes::new())));
+
+        let mut attempts = RequestAttempts::new(submit).unwrap();
+        let (first, second) = (attempts.next_attempt().0, attempts.next_attempt().0);
+        let refused = response_envelope(Err(ErrorCode::NotController));
+        assert_eq!(attempts.on_response(second, refused), Ok(None));
+        assert!(attempts.may_take_effect());
+        assert_eq!(attempts.on_response(first, done()), Ok(Some(Bytes::new())));
     }
 }

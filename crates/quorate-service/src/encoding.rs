@@ -1,8 +1,11 @@
 //! How the records and snapshots of a service are stored, in Kafka's record batches.
 //!
 //! The first byte of a record is its kind. The service encodes its own records, and the responses in the log.
+//!
+//! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch can hold. Such a
+//! record is split into fragments, which are records of their own. The log has none.
 
-use std::fmt;
+use std::{fmt, mem};
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_engine::Batch;
@@ -12,10 +15,10 @@ use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
-use crate::completed_requests::RequestId;
+use crate::completed_requests::{Completion, RequestId};
 use crate::state_machine::{EncodingError, FullState, LogRecord, ServiceController, StateMachine};
 
-/// The target size of a batch in a snapshot, in bytes.
+/// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
 impl<S: StateMachine> Codec for ServiceController<S> {
@@ -59,6 +62,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         let mut current = current.unwrap_or_else(|| SnapshotDecoder {
             id,
             reader: SnapshotReader::new(),
+            records: RecordDecoder::default(),
             last_append_time: WallTime(0),
             full_state: FullState::default(),
         });
@@ -79,11 +83,13 @@ impl<S: StateMachine> Codec for ServiceController<S> {
                     current.last_append_time = header.last_contained_log_timestamp
                 }
                 SnapshotEntry::Data(batch) => {
-                    for record in decode_records::<S>(&batch).map_err(|error| failed(&error))? {
-                        current.full_state.apply(&record);
+                    for record in current.records.decode::<S>(&batch) {
+                        current.full_state.apply(&record.map_err(|error| failed(&error))?);
                     }
                 }
-                SnapshotEntry::Footer => {}
+                SnapshotEntry::Footer => {
+                    current.records.finish().map_err(|error| failed(&error))?
+                }
             }
         }
         *loading = Some(current);
@@ -94,6 +100,10 @@ impl<S: StateMachine> Codec for ServiceController<S> {
 const CHANGE: u8 = 0;
 const COMPLETED: u8 = 1;
 const BACKUP: u8 = 2;
+const COMPLETED_WITHOUT_EFFECT: u8 = 10;
+const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
+const FRAGMENT: u8 = 20;
+const LAST_FRAGMENT: u8 = 21;
 
 fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
@@ -102,8 +112,13 @@ fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<B
             bytes.put_u8(CHANGE);
             bytes.extend(S::encode_record(change).map_err(|error| error.to_string())?);
         }
-        LogRecord::Completed { request, at_ms, response } => {
-            bytes.put_u8(COMPLETED);
+        LogRecord::Completed { request, at_ms, completion } => {
+            let (kind, response) = match completion {
+                Completion::Response(response) => (COMPLETED, &response[..]),
+                Completion::NoEffect => (COMPLETED_WITHOUT_EFFECT, &[][..]),
+                Completion::ResponseDropped => (COMPLETED_WITHOUT_RESPONSE, &[][..]),
+            };
+            bytes.put_u8(kind);
             bytes.put_u128(request.0);
             bytes.put_i64(*at_ms);
             bytes.put_slice(response);
@@ -122,11 +137,17 @@ fn decode_log_record<S: StateMachine>(
 ) -> Result<LogRecord<S::Record>, EncodingError> {
     match value.try_get_u8()? {
         CHANGE => S::decode_record(value).map(LogRecord::Change),
-        COMPLETED => Ok(LogRecord::Completed {
-            request: RequestId(value.try_get_u128()?),
-            at_ms: value.try_get_i64()?,
-            response: Bytes::copy_from_slice(value),
-        }),
+        kind @ (COMPLETED | COMPLETED_WITHOUT_EFFECT | COMPLETED_WITHOUT_RESPONSE) => {
+            Ok(LogRecord::Completed {
+                request: RequestId(value.try_get_u128()?),
+                at_ms: value.try_get_i64()?,
+                completion: match kind {
+                    COMPLETED => Completion::Response(Bytes::copy_from_slice(value)),
+                    COMPLETED_WITHOUT_EFFECT => Completion::NoEffect,
+                    _ => Completion::ResponseDropped,
+                },
+            })
+        }
         BACKUP => Ok(LogRecord::Backup {
             end: value.try_get_i64()?,
             service: String::from_utf8(value.to_vec())?,
@@ -135,19 +156,80 @@ fn decode_log_record<S: StateMachine>(
     }
 }
 
-/// The records of a data batch.
+fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
+    decode_log_record::<S>(value).map_err(|error| {
+        let text = &value[..value.len().min(200)];
+        let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
+        format!("this version of {} cannot read the record {text}: {error}", S::name())
+    })
+}
+
+/// The values that store an encoded record in a snapshot: the record itself, or its fragments.
+fn split_record(record: Bytes) -> impl Iterator<Item = Bytes> {
+    let length = record.len();
+    (0..length).step_by(TARGET_BATCH_BYTES).map(move |start| {
+        if length <= TARGET_BATCH_BYTES {
+            return record.clone();
+        }
+        let end = length.min(start + TARGET_BATCH_BYTES);
+        let kind = if end == length { LAST_FRAGMENT } else { FRAGMENT };
+        [&[kind], &record[start..end]].concat().into()
+    })
+}
+
+/// Decodes the data batches of a snapshot in their order, and joins fragments.
+#[derive(Default)]
+pub(crate) struct RecordDecoder {
+    /// The fragments of an incomplete record.
+    fragments: Vec<u8>,
+}
+
+impl RecordDecoder {
+    /// The records that end in this batch.
+    pub(crate) fn decode<S: StateMachine>(
+        &mut self,
+        batch: &BatchView,
+    ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
+        batch.record_values().filter_map(|value| match value {
+            Ok(value) => self.decode_next::<S>(&value).transpose(),
+            Err(error) => Some(Err(error.to_string())),
+        })
+    }
+
+    fn decode_next<S: StateMachine>(
+        &mut self,
+        value: &[u8],
+    ) -> Result<Option<LogRecord<S::Record>>, String> {
+        match value {
+            [FRAGMENT, fragment @ ..] => {
+                self.fragments.extend_from_slice(fragment);
+                Ok(None)
+            }
+            [LAST_FRAGMENT, fragment @ ..] => {
+                self.fragments.extend_from_slice(fragment);
+                decode_value::<S>(&mem::take(&mut self.fragments)).map(Some)
+            }
+            _ => {
+                self.finish()?;
+                decode_value::<S>(value).map(Some)
+            }
+        }
+    }
+
+    /// Checks that the last record is complete.
+    pub(crate) fn finish(&self) -> Result<(), String> {
+        if !self.fragments.is_empty() {
+            return Err("the last fragment of a large record is missing".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// The records of a data batch of the log.
 pub(crate) fn log_records<S: StateMachine>(
     batch: &BatchView,
 ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
-    let values = batch.record_values();
-    values.map(|value| {
-        let value = value.map_err(|error| error.to_string())?;
-        decode_log_record::<S>(&value).map_err(|error| {
-            let text = &value[..value.len().min(200)];
-            let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
-            format!("this version of {} cannot read the record {text}: {error}", S::name())
-        })
-    })
+    batch.record_values().map(|value| decode_value::<S>(&value.map_err(|error| error.to_string())?))
 }
 
 pub(crate) fn decode_records<S: StateMachine>(
@@ -160,6 +242,7 @@ pub(crate) fn decode_records<S: StateMachine>(
 pub(crate) struct SnapshotDecoder<S: StateMachine> {
     id: OffsetAndEpoch,
     reader: SnapshotReader,
+    records: RecordDecoder,
     last_append_time: WallTime,
     full_state: FullState<S>,
 }
@@ -194,17 +277,22 @@ impl SnapshotEncoder {
             SnapshotWriter::new(epoch, header, now).map_err(|error| error.to_string())?;
         let changes = catch_panic(|| S::snapshot(full.state)).map_err(|panic| panic.to_string())?;
         let completed = full.completed_requests.into_iter();
-        let completed = completed.map(|(request, response, at_ms)| LogRecord::Completed {
+        let completed = completed.map(|(request, completion, at_ms)| LogRecord::Completed {
             request,
             at_ms,
-            response,
+            completion,
         });
         let records = first_record.into_iter();
         let records = records.chain(changes.map(LogRecord::Change)).chain(completed);
+        let values = records.flat_map(|record| {
+            let encoded = encode_log_record::<S>(&record);
+            let error = encoded.as_ref().err().cloned();
+            encoded.into_iter().flat_map(split_record).map(Ok).chain(error.map(Err))
+        });
         Ok(SnapshotEncoder {
             header_batch: Some(first),
             writer: Some(writer),
-            records: Box::new(records.map(|record| encode_log_record::<S>(&record))),
+            records: Box::new(values),
             pending_record: None,
             now,
         })

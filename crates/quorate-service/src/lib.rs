@@ -68,6 +68,7 @@
 
 mod backup;
 mod client;
+mod client_connections;
 mod client_request;
 mod completed_requests;
 pub mod conformance;

@@ -74,6 +74,8 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     last_request_id: u64,
     upgrade_kraft_version_at: MonoTime,
     committed_state: watch::Sender<CommittedState<S>>,
+    /// What a leader had committed when this replica first heard of it, or led itself.
+    first_leader_high_watermark: Option<Offset>,
     pub(crate) events: VecDeque<NodeEvent>,
     pub(crate) outputs: VecDeque<Output>,
 }
@@ -114,6 +116,7 @@ impl<S: StateMachine> RunningReplica<S> {
             last_request_id: 0,
             upgrade_kraft_version_at: now.mono,
             committed_state: committed,
+            first_leader_high_watermark: None,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         })
@@ -273,7 +276,8 @@ impl<S: StateMachine> RunningReplica<S> {
                 }
                 ReplicaEvent::CommandResponse { id, result } => {
                     if let Some(to) = self.pending_requests.remove(&id.0) {
-                        self.respond_to_client(&to, result.map_err(client_error_code));
+                        let result = result.unwrap_or_else(|error| Err(client_error_code(error)));
+                        self.respond_to_client(&to, result);
                     }
                 }
                 ReplicaEvent::Published { state, end } => {
@@ -283,6 +287,7 @@ impl<S: StateMachine> RunningReplica<S> {
                             offset: end,
                             epoch: self.replica.quorum.raft().epoch(),
                         },
+                        has_caught_up: self.has_caught_up(end),
                     });
                 }
                 ReplicaEvent::ReadConfirmed { upto, end } => {
@@ -317,6 +322,25 @@ impl<S: StateMachine> RunningReplica<S> {
                 }
                 ReplicaEvent::Stopped => self.outputs.push_back(Output::Stopped { fault: None }),
             }
+        }
+    }
+
+    /// Whether a state that ends at `end` has everything that was committed when this replica started.
+    fn has_caught_up(&self, end: Offset) -> bool {
+        self.first_leader_high_watermark.is_some_and(|committed| end >= committed)
+    }
+
+    /// Notes how far this replica has to catch up. Its own high watermark does not tell: that follows its log.
+    fn record_first_leader_high_watermark(&mut self) {
+        if self.first_leader_high_watermark.is_some() {
+            return;
+        }
+        self.first_leader_high_watermark = self.replica.quorum.raft().leader_high_watermark();
+
+        // A snapshot may have had everything, so that no further state is published.
+        let end = self.committed_state.borrow().end.offset;
+        if end > Offset::ZERO && self.has_caught_up(end) {
+            self.committed_state.send_modify(|committed| committed.has_caught_up = true);
         }
     }
 
@@ -437,6 +461,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
         while self.replica.continue_round(now) {
             self.process_replica_events();
         }
+        self.record_first_leader_high_watermark();
         self.upgrade_kraft_version(now);
         self.forwarder.tick(now.mono);
         self.process_forwarded_responses();

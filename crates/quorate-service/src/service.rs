@@ -45,16 +45,27 @@ pub(crate) struct CommittedState<S: StateMachine> {
     pub(crate) full_state: FullState<S>,
     /// The offset after the last record, and the epoch of the replica.
     pub(crate) end: OffsetAndEpoch,
+    /// Whether it has everything that was committed when the replica started. Before that it is empty, or a state of
+    /// the past that the replica passes while it loads the log.
+    pub(crate) has_caught_up: bool,
 }
 
 impl<S: StateMachine> CommittedState<S> {
     /// The state without records.
     pub(crate) fn empty() -> CommittedState<S> {
-        CommittedState { full_state: FullState::default(), end: OffsetAndEpoch::default() }
+        CommittedState {
+            full_state: FullState::default(),
+            end: OffsetAndEpoch::default(),
+            has_caught_up: false,
+        }
     }
 
     pub(crate) fn state_and_offset(&self) -> (S::State, i64) {
         (self.full_state.state.clone(), self.end.offset.0)
+    }
+
+    fn state_if_caught_up(&self) -> Option<(S::State, i64)> {
+        self.has_caught_up.then(|| self.state_and_offset())
     }
 }
 
@@ -297,7 +308,8 @@ impl<S: StateMachine> Service<S> {
     ) -> Result<T, RequestError> {
         let end = self.client.begin_linearizable_read().await?;
         let mut committed = self.committed_state.clone();
-        let committed = committed.wait_for(|committed| committed.end.offset.0 >= end);
+        let committed = committed
+            .wait_for(|committed| committed.has_caught_up && committed.end.offset.0 >= end);
         let committed = tokio::time::timeout(READ_TIMEOUT, committed).await;
         match committed {
             Ok(Ok(committed)) => Ok(read(&committed)),
@@ -320,12 +332,16 @@ impl<S: StateMachine> Service<S> {
     }
 
     /// The committed state that this replica knows, and its offset. It may be older than what others have
-    /// read.
-    pub fn local_state(&self) -> (S::State, i64) {
-        self.committed_state.borrow().state_and_offset()
+    /// read, and does not change while the replica is cut off from the leader.
+    ///
+    /// `None` after a start, until the replica has heard from a leader and has applied what that had committed. So it
+    /// stays `None` while no majority of the replicas runs. It is `Some` once [`read`](Self::read) has succeeded.
+    pub fn local_state(&self) -> Option<(S::State, i64)> {
+        self.committed_state.borrow().state_if_caught_up()
     }
 
-    /// Follows the committed state of this replica.
+    /// Follows the committed state of this replica, from the first one that [`local_state`](Self::local_state)
+    /// returns.
     pub fn watch(&self) -> Watch<S> {
         Watch(self.committed_state.clone())
     }
@@ -397,8 +413,12 @@ impl<S: StateMachine> Watch<S> {
     /// Waits for the next state and returns it with its offset. Skips states if the caller is slow. `None`
     /// when the replica has stopped.
     pub async fn next(&mut self) -> Option<(S::State, i64)> {
-        self.0.changed().await.ok()?;
-        Some(self.0.borrow_and_update().state_and_offset())
+        loop {
+            self.0.changed().await.ok()?;
+            if let Some(state) = self.0.borrow_and_update().state_if_caught_up() {
+                return Some(state);
+            }
+        }
     }
 }
 

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{self as engine, Controller, EarlyReturn, Proposal};
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{Epoch, ErrorCode, MonoTime, Offset};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::completed_requests::{CompletedRequests, RequestId};
+use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
+use crate::completed_requests::{CompletedRequests, Completion, RequestId};
+
+/// A larger response to a request without records is not written to the log. A repetition computes it again.
+const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The reason why a value cannot be encoded or decoded.
 pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
@@ -33,7 +37,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Applies a record. The result may depend on nothing but the state and the record.
     fn apply(state: &mut Self::State, record: &Self::Record);
 
-    /// The records that lead from the empty state to `state`.
+    /// The records that lead from the empty state to `state`. Unlike those of a request, they may have any size.
     fn snapshot(state: Self::State) -> impl Iterator<Item = Self::Record> + Send + 'static;
 
     /// Handles a request: pushes records, which are applied at once, and returns the response. It is sent when
@@ -221,8 +225,8 @@ pub(crate) fn reload_record<S: StateMachine>(record: &S::Record) -> S::Record {
 pub(crate) enum LogRecord<R> {
     /// A record of the service.
     Change(R),
-    /// A request that led to the records before it, and its encoded response.
-    Completed { request: RequestId, at_ms: i64, response: Bytes },
+    /// A request that led to the records before it, and its response.
+    Completed { request: RequestId, at_ms: i64, completion: Completion },
     /// The first record of a backup: the name of the service, and the offset after the last record that the
     /// backup contains.
     Backup { end: i64, service: String },
@@ -238,8 +242,8 @@ impl<S: StateMachine> FullState<S> {
     pub(crate) fn apply(&mut self, record: &LogRecord<S::Record>) {
         match record {
             LogRecord::Change(record) => S::apply(&mut self.state, record),
-            LogRecord::Completed { request, response, at_ms } => {
-                self.completed_requests.add(*request, response, *at_ms)
+            LogRecord::Completed { request, completion, at_ms } => {
+                self.completed_requests.add(*request, completion, *at_ms)
             }
             LogRecord::Backup { .. } => {}
         }
@@ -274,16 +278,38 @@ pub(crate) struct ServiceController<S> {
     pub(crate) on_handled: Option<OnHandled>,
 }
 
-/// Called with each request that the leader has handled.
-pub(crate) type OnHandled = Box<dyn Fn(HandledRequest) + Send>;
+/// Called after each request and each tick of the leader.
+pub(crate) type OnHandled = Box<dyn Fn(HandlerCall) + Send>;
 
-/// How the leader handled a request. Its records may be lost later.
+/// A call of [`StateMachine::handle`] or [`StateMachine::tick`] on a leader. Its records may be lost later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct HandledRequest {
-    pub(crate) request_id: RequestId,
+pub(crate) struct HandlerCall {
+    /// `None` for a tick.
+    pub(crate) request_id: Option<RequestId>,
+    pub(crate) epoch: Epoch,
     /// The offset of the first record.
     pub(crate) offset: i64,
+    /// The offset after the last record of the service.
+    pub(crate) end: i64,
     pub(crate) now_ms: i64,
+    pub(crate) at: MonoTime,
+}
+
+impl<S: StateMachine> ServiceController<S> {
+    fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<RequestId>) {
+        let Some(on_handled) = &self.on_handled else {
+            return;
+        };
+        let end = Proposal::next_offset(proposal).0;
+        on_handled(HandlerCall {
+            request_id,
+            epoch: proposal.epoch(),
+            offset: end - proposal.records().len() as i64,
+            end,
+            now_ms: proposal.wall_time().0,
+            at: proposal.now(),
+        });
+    }
 }
 
 impl<S: StateMachine> engine::StateMachine for ServiceController<S> {
@@ -303,7 +329,7 @@ impl<S: StateMachine> engine::StateMachine for ServiceController<S> {
 
 impl<S: StateMachine> Controller for ServiceController<S> {
     type Command = Command<S>;
-    type Response = Bytes;
+    type Response = Result<Bytes, ErrorCode>;
     type SoftState = ();
     type Task = ();
 
@@ -313,32 +339,43 @@ impl<S: StateMachine> Controller for ServiceController<S> {
         &self,
         proposal: &mut Proposal<'_, Self>,
         command: &Command<S>,
-    ) -> Result<Bytes, EarlyReturn> {
-        if let Some(response) = proposal.state().completed_requests.get(command.id) {
-            return Ok(response.clone());
-        }
-        if let Some(on_handled) = &self.on_handled {
-            on_handled(HandledRequest {
-                request_id: command.id,
-                offset: Proposal::next_offset(proposal).0,
-                now_ms: proposal.wall_time().0,
-            });
-        }
+    ) -> Result<Result<Bytes, ErrorCode>, EarlyReturn> {
+        let is_completed = match proposal.state().completed_requests.get(command.id) {
+            Some(Completion::Response(response)) => return Ok(Ok(response.clone())),
+            Some(Completion::ResponseDropped) => return Ok(Err(RESPONSE_LOST)),
+            Some(Completion::NoEffect) => true,
+            None => false,
+        };
+
         let response = self.service.handle(&mut Transaction { proposal }, &command.request)?;
+        let has_effect = !proposal.records().is_empty();
+        if is_completed && has_effect {
+            // The client may have the earlier response, which says that nothing has changed.
+            proposal.set_dry_run();
+            return Ok(Err(RESPONSE_LOST));
+        }
         let response = S::encode(&response)
             .unwrap_or_else(|error| panic!("the response cannot be encoded: {error}"));
         let response = Bytes::from(response);
-        // A request without an effect need not be remembered, unless an earlier attempt may still arrive: it
+        self.report_call(proposal, Some(command.id));
+
+        // A request without an effect need not be remembered, unless another attempt may still arrive: that
         // must not take effect after this response.
-        if !proposal.records().is_empty() || command.is_repeated {
+        if has_effect || (command.is_repeated && !is_completed) {
+            let is_stored = has_effect || response.len() <= STORED_READ_RESPONSE_BYTES_MAX;
+            let completion = match is_stored {
+                true => Completion::Response(response.clone()),
+                false => Completion::NoEffect,
+            };
             let at_ms = proposal.wall_time().0;
-            proposal.push(LogRecord::Completed {
-                request: command.id,
-                response: response.clone(),
-                at_ms,
-            })?;
+            proposal.push(LogRecord::Completed { request: command.id, at_ms, completion })?;
         }
-        Ok(response)
+
+        // With records such a response does not fit their batch, so the engine drops them.
+        if response.len() > RESPONSE_BYTES_MAX {
+            return Ok(Err(ErrorCode::MessageTooLarge));
+        }
+        Ok(Ok(response))
     }
 
     fn command_size(command: &Command<S>) -> usize {
@@ -357,6 +394,7 @@ impl<S: StateMachine> Controller for ServiceController<S> {
     ) -> Result<Option<Duration>, EarlyReturn> {
         proposal.allow_split();
         self.service.tick(&mut Transaction { proposal })?;
+        self.report_call(proposal, None);
         Ok(self.service.tick_interval())
     }
 }

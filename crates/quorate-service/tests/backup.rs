@@ -105,7 +105,7 @@ async fn a_majority_of_empty_replicas_elects_no_leader_beside_a_restored_one() {
     let addresses = peers(1..=3);
     let mut replicas = start_all(&new, &addresses).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(replicas[1].local_state().1, 0, "there is no leader");
+    assert_eq!(replicas[1].local_state(), None, "there is no leader");
     drop(replicas.remove(1));
     fs::remove_dir_all(new.path().join("2")).unwrap();
     restore::<Words>(&backup, 2, new.path().join("2")).unwrap();

@@ -93,6 +93,30 @@ async fn the_state_survives_a_crash_of_all_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_replica_shows_no_state_until_a_majority_runs() {
+    let directory = TempDir::new().unwrap();
+    let peers = peers(1..=3);
+    let mut replicas = Vec::new();
+    for id in 1..=3 {
+        replicas.push(start_replica(&directory, id, &peers).await);
+    }
+    replicas[0].submit("kept".into()).await.unwrap();
+    let (words, _) = replicas[0].read().await.unwrap();
+    assert_eq!(replicas[0].local_state().unwrap().0, words);
+    drop(replicas);
+
+    let alone = start_replica(&directory, 1, &peers).await;
+    let mut watch = alone.watch();
+    tokio::time::timeout(Duration::from_secs(1), watch.next()).await.unwrap_err();
+    assert_eq!(alone.local_state(), None);
+
+    let _second = start_replica(&directory, 2, &peers).await;
+    let first_state = tokio::time::timeout(Duration::from_secs(30), watch.next()).await;
+    assert_eq!(first_state.unwrap().unwrap().0, words);
+    assert_eq!(alone.local_state().unwrap().0, words);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_finds_the_service_through_its_own_listener() {
     let directory = TempDir::new().unwrap();
     let peers = peers(1..=1);

@@ -12,7 +12,7 @@ use quorate_types::{MonoTime, NodeId};
 use super::linearizability::{response_json, snapshot_json};
 use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
-use crate::client_request::{ClientRequest, RequestAttempts};
+use crate::client_request::{Attempt, ClientRequest, RequestAttempts};
 use crate::completed_requests::RequestId;
 use crate::state_machine::StateMachine;
 
@@ -55,6 +55,14 @@ impl fmt::Display for Operation {
     }
 }
 
+/// An attempt that waits for its response.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PendingAttempt {
+    operation: usize,
+    id: u64,
+    attempt: Attempt,
+}
+
 /// Something that a client does.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ClientEvent {
@@ -79,6 +87,10 @@ impl<S: StateMachine> World<'_, S> {
     pub(super) fn handle_client_event(&mut self, event: ClientEvent) -> CheckResult {
         match event {
             ClientEvent::Begin { client } => self.begin_operation(client),
+            // The response to an earlier attempt may have arrived during the backoff.
+            ClientEvent::Attempt { operation } if self.operations[operation].outcome.is_some() => {
+                Ok(())
+            }
             ClientEvent::Attempt { operation } => self.send_operation(operation),
             ClientEvent::Timeout { operation, attempt } => {
                 let it = &self.operations[operation];
@@ -126,7 +138,7 @@ impl<S: StateMachine> World<'_, S> {
         let is_first = operation.attempt_id == 0;
         operation.attempt_id = attempt;
         operation.pending_read = None;
-        let request = operation.attempts.next_attempt();
+        let (sent, request) = operation.attempts.next_attempt();
         let text = operation.to_string();
         let timeout = ClientEvent::Timeout { operation: index, attempt };
         self.schedule(ATTEMPT_TIMEOUT, timeout);
@@ -136,7 +148,8 @@ impl<S: StateMachine> World<'_, S> {
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
         let frame = Request::Envelope(request).to_frame(&header).expect("an Envelope of any size");
         let conn = ConnId::Accepted(FIRST_CLIENT_CONN_ID + attempt);
-        self.pending_attempts.insert(conn, (index, attempt));
+        self.pending_attempts
+            .insert(conn, PendingAttempt { operation: index, id: attempt, attempt: sent });
         let peer =
             AcceptedPeer { listener_index: 1, ..AcceptedPeer::with_address(vec![127, 0, 0, 1]) };
         let simulation = &mut self.simulation;
@@ -148,8 +161,8 @@ impl<S: StateMachine> World<'_, S> {
     /// Handles the responses of the replicas, and completes the reads whose replica has applied enough.
     pub(super) fn handle_responses(&mut self) -> Result<(), String> {
         for (id, conn, frame) in std::mem::take(&mut self.simulation.cluster.responses) {
-            if let Some((operation, attempt)) = self.pending_attempts.remove(&conn) {
-                self.on_response(operation, attempt, &frame, id)?;
+            if let Some(pending) = self.pending_attempts.remove(&conn) {
+                self.on_response(pending, &frame, id)?;
             }
         }
         self.complete_reads();
@@ -158,24 +171,21 @@ impl<S: StateMachine> World<'_, S> {
 
     fn on_response(
         &mut self,
-        index: usize,
-        attempt: u64,
+        pending: PendingAttempt,
         frame: &Bytes,
         id: NodeId,
     ) -> Result<(), String> {
+        let index = pending.operation;
         let operation = &mut self.operations[index];
-        // The client may have given up this attempt, or its answer is lost with the connection.
-        if operation.outcome.is_some()
-            || operation.attempt_id != attempt
-            || self.simulation.rng.one_in(20)
-        {
+        // Another attempt may have ended the operation, or the response is lost with the connection.
+        if operation.outcome.is_some() || self.simulation.rng.one_in(20) {
             return Ok(());
         }
         let response = Response::from_frame(ApiKey::Envelope, 0, 0, frame);
         let Ok(Response::Envelope(response)) = response else {
             return Err("a replica sent an invalid response".to_owned());
         };
-        let response = operation.attempts.on_response(response);
+        let response = operation.attempts.on_response(pending.attempt, response);
         match response.map_err(|error| format!("{operation} has failed: {error}"))? {
             Some(data) if operation.request.is_empty() => {
                 let pid = self.simulation.machines[&id].pid;
@@ -185,6 +195,8 @@ impl<S: StateMachine> World<'_, S> {
             Some(data) => {
                 self.complete_operation(index, Outcome::Response(response_json::<S>(&data)))
             }
+            // A later attempt is open already.
+            None if operation.attempt_id != pending.id => {}
             None => self.schedule(RETRY_BACKOFF, ClientEvent::Attempt { operation: index }),
         }
         Ok(())

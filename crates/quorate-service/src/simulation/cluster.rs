@@ -22,7 +22,7 @@ use crate::first_start::ReplicaNode;
 use crate::peers::Peers;
 use crate::running_replica::NodeConfig;
 use crate::service::{CommittedState, event_text, quorum_config};
-use crate::state_machine::{HandledRequest, StateMachine};
+use crate::state_machine::{HandlerCall, StateMachine};
 
 /// A replica writes a snapshot after this many bytes of records: several in a run, so that replicas also start
 /// from snapshots.
@@ -37,7 +37,7 @@ pub(super) struct ServiceCluster<'a, S: StateMachine> {
     pub(super) committed_states: BTreeMap<NodeId, watch::Receiver<CommittedState<S>>>,
     /// Responses to clients, which are not in the simulated network.
     pub(super) responses: Vec<(NodeId, ConnId, Bytes)>,
-    handled_requests: Arc<Mutex<Vec<HandledRequest>>>,
+    handled_requests: Arc<Mutex<Vec<HandlerCall>>>,
     history: Option<Vec<String>>,
 }
 
@@ -59,7 +59,7 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
     }
 
     /// The requests that leaders have handled.
-    pub(super) fn handled_requests(&self) -> impl Iterator<Item = HandledRequest> + use<S> {
+    pub(super) fn handled_requests(&self) -> impl Iterator<Item = HandlerCall> + use<S> {
         let handled = self.handled_requests.lock().unwrap_or_else(PoisonError::into_inner);
         handled.clone().into_iter()
     }

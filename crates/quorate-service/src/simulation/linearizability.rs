@@ -9,7 +9,7 @@ use quorate_types::MonoTime;
 use super::clients::{Operation, Outcome};
 use super::world::World;
 use super::{Invariant, Step};
-use crate::completed_requests::RequestId;
+use crate::completed_requests::{Completion, RequestId};
 use crate::encoding::decode_records;
 use crate::state_machine::{FullState, LogRecord, Propose, StateMachine, Transaction};
 
@@ -88,7 +88,7 @@ pub(super) fn check_run<S: StateMachine>(
     for (request, (_, end)) in &model.completed_requests {
         // Earlier attempts were lost.
         let handled = world.simulation.cluster.handled_requests();
-        let handled = handled.filter(|it| it.request_id == *request && it.offset < *end);
+        let handled = handled.filter(|it| it.request_id == Some(*request) && it.offset < *end);
         if let Some(handled) = handled.max_by_key(|handled| handled.offset) {
             let step = Step {
                 before: &model.state(handled.offset),
@@ -119,7 +119,7 @@ fn operation_end_offset<S: StateMachine>(
         // Of several attempts without an effect, it is not known which one was acknowledged.
         _ => {
             let handled = world.simulation.cluster.handled_requests();
-            let handled = handled.filter(|handled| handled.request_id == operation.id);
+            let handled = handled.filter(|handled| handled.request_id == Some(operation.id));
             handled.map(|handled| handled.offset).min().unwrap_or(0)
         }
     }
@@ -139,7 +139,9 @@ fn replay_committed_log<S: StateMachine>(world: &World<'_, S>) -> Result<Model<S
         for record in decode_records::<S>(&batch)? {
             full.apply(&record);
             offset += 1;
-            if let LogRecord::Completed { request, response, .. } = record
+            if let LogRecord::Completed {
+                request, completion: Completion::Response(response), ..
+            } = record
                 && model
                     .completed_requests
                     .insert(request, (response_json::<S>(&response), offset))
@@ -176,8 +178,9 @@ fn check_outcome<S: StateMachine>(
         }
         Outcome::Response(response) => {
             let handled = world.simulation.cluster.handled_requests();
-            let mut explained = handled
-                .filter(|handled| handled.request_id == operation.id && handled.offset >= earliest);
+            let mut explained = handled.filter(|handled| {
+                handled.request_id == Some(operation.id) && handled.offset >= earliest
+            });
             let is_explained = explained.any(|handled| {
                 let mut proposal = ModelProposal::<S> {
                     state: model.state(handled.offset),

@@ -14,7 +14,7 @@ use quorate_sim::violation::Violation;
 use quorate_storage::FormatSpec;
 use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
 
-use super::clients::{ClientEvent, Operation};
+use super::clients::{ClientEvent, Operation, PendingAttempt};
 use super::cluster::ServiceCluster;
 use super::{Fault, FaultKind, NewRequest, NewService, Summary};
 use crate::peers::Peers;
@@ -42,8 +42,8 @@ pub(super) struct World<'a, S: StateMachine> {
     pub(super) simulation: Simulation<ServiceCluster<'a, S>>,
     pub(super) client_events: BTreeMap<(MonoTime, u64), ClientEvent>,
     pub(super) operations: Vec<Operation>,
-    /// The operations and attempts that wait for a response on a connection.
-    pub(super) pending_attempts: BTreeMap<ConnId, (usize, u64)>,
+    /// The attempts that wait for a response on a connection.
+    pub(super) pending_attempts: BTreeMap<ConnId, PendingAttempt>,
     pub(super) last_id: u64,
 }
 

@@ -1,0 +1,113 @@
+//! The connections of a client to the replicas, and the replica at which its next request starts.
+//!
+//! A replica that does not respond cannot be told from a slow one. So the client goes by evidence only: it keeps a
+//! connection and a replica while they respond. A request can be dropped at any time, by its timeout or by the
+//! caller, so the guards here do their work when they are dropped.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_client::{Connection, ConnectionConfig};
+use tokio::sync::OnceCell;
+
+/// A connection that the first of its users opens.
+type SharedConnection = Arc<OnceCell<Connection>>;
+
+/// What the clones of a client share.
+pub(crate) struct ClientConnections {
+    pub(crate) addresses: Vec<String>,
+    /// One for each address.
+    connections: Vec<Mutex<SharedConnection>>,
+    /// The index of the replica at which the next request starts.
+    first_replica: AtomicUsize,
+    config: ConnectionConfig,
+}
+
+impl ClientConnections {
+    pub(crate) fn new(addresses: Vec<String>, config: ConnectionConfig) -> ClientConnections {
+        ClientConnections {
+            connections: addresses.iter().map(|_| Mutex::default()).collect(),
+            addresses,
+            first_replica: AtomicUsize::new(0),
+            config,
+        }
+    }
+
+    /// The replica at which a request starts.
+    pub(crate) fn first_replica(&self) -> FirstReplica<'_> {
+        let index = self.first_replica.load(Ordering::Relaxed);
+        FirstReplica { connections: self, index, next_index: (index + 1) % self.addresses.len() }
+    }
+
+    /// The connection to a replica, for one attempt.
+    pub(crate) fn connection(&self, replica: usize) -> ConnectionInUse<'_> {
+        let mut current = lock(&self.connections[replica]);
+        if current.get().is_some_and(|connection| !connection.is_usable()) {
+            *current = SharedConnection::default();
+        }
+        let connection = Arc::clone(&current);
+        ConnectionInUse { connections: self, replica, connection, is_kept: false }
+    }
+}
+
+/// The replica at which a request has started. Later requests start at the one that has responded, or at the next one
+/// if none has.
+pub(crate) struct FirstReplica<'a> {
+    connections: &'a ClientConnections,
+    pub(crate) index: usize,
+    next_index: usize,
+}
+
+impl FirstReplica<'_> {
+    pub(crate) fn on_response(mut self, replica: usize) {
+        self.next_index = replica;
+    }
+}
+
+impl Drop for FirstReplica<'_> {
+    fn drop(&mut self) {
+        // Another request may have moved on already. Many requests that fail together must not return to the start.
+        let first = &self.connections.first_replica;
+        let relaxed = Ordering::Relaxed;
+        let _ = first.compare_exchange(self.index, self.next_index, relaxed, relaxed);
+    }
+}
+
+/// The connection of an attempt. Unless it is kept, later attempts open a new one: the peer may be gone without
+/// having closed it, and a load balancer may lead to another replica. Other attempts that use it continue.
+pub(crate) struct ConnectionInUse<'a> {
+    connections: &'a ClientConnections,
+    replica: usize,
+    connection: SharedConnection,
+    is_kept: bool,
+}
+
+impl ConnectionInUse<'_> {
+    /// Connects if necessary. `None` if the replica cannot be reached.
+    pub(crate) async fn open(&self) -> Option<&Connection> {
+        let ClientConnections { addresses, config, .. } = self.connections;
+        let open = || Connection::open(&addresses[self.replica], config);
+        self.connection.get_or_try_init(open).await.ok()
+    }
+
+    pub(crate) fn keep(mut self) {
+        self.is_kept = true;
+    }
+}
+
+impl Drop for ConnectionInUse<'_> {
+    fn drop(&mut self) {
+        if self.is_kept {
+            return;
+        }
+        let mut current = lock(&self.connections.connections[self.replica]);
+        if Arc::ptr_eq(&current, &self.connection) {
+            *current = SharedConnection::default();
+        }
+    }
+}
+
+/// Locks a mutex whose value is valid also after a panic.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,191 @@
+//! A client leaves a replica that accepts connections but does not respond, and stays with one that is only slow.
+
+mod common;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quorate_service::prelude::*;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use common::{Response, Words, peers, read_words, start_replica};
+
+/// What a proxy does with the bytes of clients.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Forward,
+    /// Keeps them, like the sockets of a stopped process.
+    Frozen,
+    Delay(Duration),
+}
+
+/// Stands between the clients and one replica.
+struct Proxy {
+    address: String,
+    mode: watch::Sender<Mode>,
+    received_bytes: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    async fn start(replica: String) -> Proxy {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Proxy {
+            address: listener.local_addr().unwrap().to_string(),
+            mode: watch::Sender::new(Mode::Forward),
+            received_bytes: Arc::default(),
+        };
+        let (mode, received_bytes) = (proxy.mode.subscribe(), Arc::clone(&proxy.received_bytes));
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let (from_client, mut to_client) = client.into_split();
+                let replica = TcpStream::connect(&replica).await.unwrap();
+                let (mut from_replica, to_replica) = replica.into_split();
+                let received_bytes = Arc::clone(&received_bytes);
+                tokio::spawn(forward(from_client, to_replica, mode.clone(), received_bytes));
+                tokio::spawn(
+                    async move { tokio::io::copy(&mut from_replica, &mut to_client).await },
+                );
+            }
+        });
+        proxy
+    }
+
+    fn set_mode(&self, mode: Mode) {
+        self.mode.send_replace(mode);
+    }
+
+    /// Whether a client has sent something since the last call.
+    fn take_was_used(&self) -> bool {
+        self.received_bytes.swap(0, Ordering::Relaxed) > 0
+    }
+}
+
+async fn forward(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    mut mode: watch::Receiver<Mode>,
+    received_bytes: Arc<AtomicUsize>,
+) -> anyhow::Result<()> {
+    // Bytes are counted also while the proxy is frozen.
+    let (sender, mut chunks) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            received_bytes.fetch_add(length, Ordering::Relaxed);
+            let _ = sender.send(buffer[..length].to_vec());
+        }
+    });
+
+    while let Some(chunk) = chunks.recv().await {
+        let current = *mode.wait_for(|mode| *mode != Mode::Frozen).await?;
+        if let Mode::Delay(delay) = current {
+            sleep(delay).await;
+        }
+        to.write_all(&chunk).await?;
+    }
+    Ok(())
+}
+
+/// Three running replicas, each behind a proxy.
+struct ProxiedService {
+    replicas: Vec<Service<Words>>,
+    proxies: Vec<Proxy>,
+    _directory: TempDir,
+}
+
+impl ProxiedService {
+    async fn start() -> ProxiedService {
+        let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
+        let (mut replicas, mut proxies) = (Vec::new(), Vec::new());
+        for id in 1..=3 {
+            let replica = start_replica(&directory, id, &peers).await;
+            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = socket.local_addr().unwrap().to_string();
+            drop(socket);
+            replica.listen(&address).unwrap();
+            replicas.push(replica);
+            proxies.push(Proxy::start(address).await);
+        }
+        for replica in &replicas {
+            replica.read().await.unwrap();
+        }
+        ProxiedService { replicas, proxies, _directory: directory }
+    }
+
+    fn client(&self) -> Client<Words> {
+        let addresses: Vec<&str> = self.proxies.iter().map(|proxy| &*proxy.address).collect();
+        Client::new(&addresses.join(","))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_passes_replicas_that_froze_before_the_client_connected() {
+    let service = ProxiedService::start().await;
+    for frozen in [&service.proxies[..1], &service.proxies[..2]] {
+        frozen.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
+        let client = service.client().with_timeout(Duration::from_millis(1400));
+        assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+        assert!(frozen.iter().all(Proxy::take_was_used));
+
+        assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+        assert!(!service.proxies[0].take_was_used(), "the next request has started there");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_leaves_a_replica_that_freezes_at_any_position_and_takes_effect_once() {
+    let service = ProxiedService::start().await;
+    let client = service.client().with_timeout(Duration::from_secs(1));
+    let mut words = Vec::new();
+    let mut add_word = async || {
+        let word = format!("word {}", words.len());
+        words.push(word.clone());
+        assert_eq!(client.submit(word).await, Ok(Response::Added { count: words.len() }));
+    };
+    add_word().await;
+
+    // The client moves on in the order of its addresses, so it is connected to each one when that freezes.
+    for proxy in &service.proxies {
+        proxy.set_mode(Mode::Frozen);
+        add_word().await;
+        proxy.take_was_used();
+        add_word().await;
+        assert!(!proxy.take_was_used(), "the next request has started at the frozen replica");
+        // The replica now gets the attempt that the client has given up.
+        proxy.set_mode(Mode::Forward);
+    }
+    add_word().await;
+    assert_eq!(read_words(&service.replicas[0]).await, words);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_after_a_cancelled_one_starts_at_another_replica() {
+    let service = ProxiedService::start().await;
+    let client = service.client();
+    client.submit(String::new()).await.unwrap();
+    let first = &service.proxies[0];
+    first.set_mode(Mode::Frozen);
+    first.take_was_used();
+
+    // The caller has a timeout of its own, which the client does not know.
+    timeout(Duration::from_millis(500), client.submit(String::new())).await.unwrap_err();
+    assert!(first.take_was_used());
+    assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+    assert!(!first.take_was_used());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_succeeds_if_every_replica_needs_much_of_the_timeout() {
+    let service = ProxiedService::start().await;
+    // Connecting takes one delay, and the request another. The client turns to the next replica after a second.
+    let delay = Mode::Delay(Duration::from_millis(600));
+    service.proxies.iter().for_each(|proxy| proxy.set_mode(delay));
+    let client = service.client().with_timeout(Duration::from_secs(4));
+    assert_eq!(client.submit("slow".into()).await, Ok(Response::Added { count: 1 }));
+    assert_eq!(read_words(&service.replicas[0]).await, ["slow"]);
+}

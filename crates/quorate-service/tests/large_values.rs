@@ -1,0 +1,189 @@
+//! Values and responses that are larger than a batch of the log, which has at most 8 MiB.
+
+mod common;
+
+use std::fs;
+use std::path::Path;
+
+use quorate_service::prelude::*;
+use quorate_service::{EncodingError, RequestId, backup_from_directory, restore};
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+
+use common::peers;
+
+const MIB: usize = 1024 * 1024;
+
+/// One text that grows. Its snapshot is one record.
+struct Text;
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// Appends this many bytes.
+    Append(usize),
+    /// Responds with this many bytes.
+    Respond(usize),
+    AppendAndRespond(usize),
+    /// Responds with this many bytes while the text is empty, and appends a byte otherwise.
+    RespondOrAppend(usize),
+}
+
+impl StateMachine for Text {
+    type State = std::sync::Arc<String>;
+    type Record = String;
+    type Request = Request;
+    type Response = String;
+
+    fn apply(text: &mut Self::State, suffix: &String) {
+        std::sync::Arc::make_mut(text).push_str(suffix);
+    }
+
+    fn snapshot(text: Self::State) -> impl Iterator<Item = String> + Send + 'static {
+        std::iter::once(text.to_string())
+    }
+
+    fn handle(
+        &self,
+        tx: &mut Transaction<'_, Self>,
+        request: &Request,
+    ) -> Result<String, EarlyReturn> {
+        let (appended, responded) = match *request {
+            Request::Append(bytes) => (bytes, 0),
+            Request::Respond(bytes) => (0, bytes),
+            Request::AppendAndRespond(bytes) => (1, bytes),
+            Request::RespondOrAppend(bytes) if tx.state().is_empty() => (0, bytes),
+            Request::RespondOrAppend(_) => (1, 0),
+        };
+        if appended > 0 {
+            // Each part differs from the others, so parts in the wrong order are noticed.
+            let part = format!("{:07}", tx.next_offset()).repeat(appended.div_ceil(7));
+            tx.push(part[..appended].to_owned())?;
+        }
+        Ok("x".repeat(responded))
+    }
+
+    // JSON needs seconds for these sizes in an unoptimized build.
+    fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodingError> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(value, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+        Ok(ciborium::from_reader(bytes)?)
+    }
+}
+
+async fn start_all(directory: &Path, peers: &Peers) -> Vec<Service<Text>> {
+    let mut replicas = Vec::new();
+    for id in 1..=3 {
+        let files = directory.join(id.to_string());
+        replicas.push(Service::start(Text, id, files, peers).await.unwrap());
+    }
+    replicas
+}
+
+async fn submit_with_id(
+    replica: &Service<Text>,
+    id: RequestId,
+    request: Request,
+) -> Result<usize, RequestError> {
+    replica.submit_with_id(id, request).await.map(|response| response.len())
+}
+
+async fn text_length(replica: &Service<Text>) -> usize {
+    replica.read().await.unwrap().0.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_without_records_gets_a_large_response_also_when_it_is_repeated() {
+    let directory = TempDir::new().unwrap();
+    let replicas = start_all(directory.path(), &peers(1..=3)).await;
+    let id = RequestId::random();
+    for replica in &replicas {
+        assert_eq!(submit_with_id(replica, id, Request::Respond(9 * MIB)).await, Ok(9 * MIB));
+    }
+
+    // An attempt that arrives late must not take effect: the client has a response that says otherwise.
+    let (replica, id) = (&replicas[0], RequestId::random());
+    assert_eq!(submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await, Ok(9 * MIB));
+    replica.submit(Request::Append(5)).await.unwrap();
+    let late = submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await;
+    assert_eq!(late, Err(RequestError::ResponseLost));
+    assert_eq!(text_length(replica).await, 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_above_its_limit_is_refused_by_every_replica_and_changes_nothing() {
+    let directory = TempDir::new().unwrap();
+    let replicas = start_all(directory.path(), &peers(1..=3)).await;
+    for replica in &replicas {
+        let refused = replica.submit(Request::AppendAndRespond(9 * MIB)).await;
+        assert_eq!(refused.map(|response| response.len()), Err(RequestError::TooLarge));
+        let refused = submit_with_id(replica, RequestId::random(), Request::Respond(33 * MIB));
+        assert_eq!(refused.await, Err(RequestError::TooLarge));
+    }
+    assert_eq!(text_length(&replicas[0]).await, 0);
+
+    let id = RequestId::random();
+    for replica in &replicas {
+        let response = submit_with_id(replica, id, Request::AppendAndRespond(7 * MIB)).await;
+        assert_eq!(response, Ok(7 * MIB));
+    }
+    assert_eq!(text_length(&replicas[0]).await, 1);
+}
+
+fn has_large_snapshot(directory: &Path) -> bool {
+    let mut files = fs::read_dir(directory.join("__cluster_metadata-0")).unwrap().flatten();
+    files.any(|file| {
+        file.path().extension().is_some_and(|extension| extension == "checkpoint")
+            && file.metadata().is_ok_and(|metadata| metadata.len() > 8 * MIB as u64)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transfer() {
+    let (old, addresses) = (TempDir::new().unwrap(), peers(1..=3));
+    let replicas = start_all(old.path(), &addresses).await;
+    // A replica writes a snapshot after 20 MiB of records.
+    for _ in 0..11 {
+        replicas[0].submit(Request::Append(2 * MIB)).await.unwrap();
+    }
+    let (text, _) = replicas[0].read().await.unwrap();
+    assert_eq!(text.len(), 22 * MIB);
+    let backup = old.path().join("text.backup");
+    replicas[0].backup(&backup).await.unwrap();
+
+    let written = async {
+        while !has_large_snapshot(&old.path().join("1")) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), written).await.expect("a snapshot");
+    drop(replicas);
+    let replicas = start_all(old.path(), &addresses).await;
+    assert!(replicas[0].read().await.unwrap().0 == text, "after a restart");
+    drop(replicas);
+    backup_from_directory::<Text>(old.path().join("1"), &backup).unwrap();
+
+    // The log of a restored service begins with the snapshot, so an empty replica has to fetch it.
+    let new = TempDir::new().unwrap();
+    for id in 1..=3 {
+        restore::<Text>(&backup, id, new.path().join(id.to_string())).unwrap();
+    }
+    let mut replicas = start_all(new.path(), &addresses).await;
+    assert!(replicas[0].read().await.unwrap().0 == text, "after the restore");
+    for _ in 0..5 {
+        replicas[0].submit(Request::Append(2 * MIB)).await.unwrap();
+    }
+    let (text, _) = replicas[0].read().await.unwrap();
+    drop(replicas.pop());
+    fs::remove_dir_all(new.path().join("3")).unwrap();
+    let empty = Service::start(Text, 3, new.path().join("3"), &addresses).await.unwrap();
+
+    // It gets the records after the snapshot in several fetches, and shows no state before it has them all.
+    let first = tokio::time::timeout(Duration::from_secs(60), empty.watch().next()).await;
+    let (first, _) = first.unwrap().unwrap();
+    assert_eq!(first.len(), text.len());
+    assert!(first == text, "after the transfer");
+}
