@@ -19,6 +19,8 @@ impl<P> Raft<P> {
                 ..DescribeQuorumResponse::default()
             };
         };
+
+        // The leader does not fetch, so it adds itself if it has left the voter set.
         let voters = self.voters();
         let is_observer =
             |key: &ReplicaKey| !voters.contains(*key) && key.id != self.config.local.id;
@@ -31,6 +33,7 @@ impl<P> Raft<P> {
             observers.push(self.local_replica_status());
             observers.sort_by_key(|status| status.replica);
         }
+
         let voter_status = |key| self.voter_status(leader_state, key, now);
         DescribeQuorumResponse {
             error: ErrorCode::None,
@@ -76,6 +79,8 @@ impl<P> Raft<P> {
         if self.is_voter() && key.id == self.config.local.id {
             return self.local_replica_status();
         }
+
+        // A static voter set has no directories, but the voters report theirs.
         let mut status = replica_status(key, &leader_state.progress_of(key), now);
         if let Some(reported) = leader_state.reported_voters.get(&key.id) {
             status.replica.directory = reported.directory;

@@ -1,5 +1,11 @@
 //! The queue of disk operations and of the responses that must not be sent before an operation is
 //! durable.
+//!
+//! A response promises the epoch and the vote in it. If a crash took a granted vote back, the node
+//! could grant a second one in that epoch. If it took the epoch back, the node could acknowledge
+//! records of a deposed leader. So every response waits for the election state (Raft, figure 2).
+//!
+//! The driver executes operations in order, so one number says which of them are durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,8 +52,10 @@ impl DiskQueue {
         while self.pending.front().is_some_and(|(seq, _)| *seq <= self.durable) {
             self.pending.pop_front();
         }
-        let later = self.deferred.split_off(&DiskSeq(self.durable.0 + 1));
-        std::mem::replace(&mut self.deferred, later).into_values().flatten().collect()
+
+        let still_deferred = self.deferred.split_off(&DiskSeq(self.durable.0 + 1));
+        let released = std::mem::replace(&mut self.deferred, still_deferred);
+        released.into_values().flatten().collect()
     }
 
     /// Drops all deferred responses after a disk failure. Nothing becomes durable any more.

@@ -1,92 +1,216 @@
-//! Elections: granting and requesting votes, election timeouts, and the beginnings and ends of
-//! epochs.
+//! Elections: granting and requesting votes, and the timeouts that start and end a campaign.
+//!
+//! 1. A voter that has not heard from a leader for a timeout becomes Prospective and sends
+//!    pre-votes. They ask whether it could win, and bind nobody. So a voter that cannot win does
+//!    not raise the epoch, which would depose a working leader (KIP-996; Ongaro's thesis, 9.6).
+//! 2. With a majority it becomes Candidate: it starts the next epoch, saves its own vote, and
+//!    requests the votes of the others.
+//! 3. With a majority it becomes Leader and announces itself (`quorum_epoch.rs`).
+//!
+//! Two rules for votes make this safe. A voter has one vote in an epoch, so an epoch has at most
+//! one leader. And it votes only for a log that is as up to date as its own, so the leader has all
+//! committed records. The timeouts and the lease only decide how soon there is a leader and how
+//! long it stays. Safety does not depend on any clock.
 
-use std::time::Duration;
+use std::fmt::Display;
 
-use quorate_types::{Endpoint, Epoch, ErrorCode, MonoTime, NodeId, ReplicaKey};
+use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, OffsetAndEpoch, ReplicaKey};
 
+use crate::explain::explain;
 use crate::request_manager::{Peer, RequestKind};
 use crate::responses::is_valid_epoch;
 use crate::role::{Role, RoleState};
-use crate::rpc::{
-    BeginQuorumEpochRequest, EndQuorumEpochRequest, LeaderAndEpoch, QuorumEpochResponse, Request,
-    Response, VoteRequest, VoteResponse,
-};
+use crate::rpc::{Request, Response, VoteRequest, VoteResponse};
 use crate::{Raft, RequestId};
 
+/// The reason why a candidate does not get a vote or a pre-vote.
+#[derive(Debug, thiserror::Error)]
+enum VoteDenial {
+    #[error("no log can end at {0} in that epoch, or the epoch is out of range")]
+    ImpossibleNumbers(OffsetAndEpoch),
+    #[error("that epoch is over")]
+    StaleEpoch,
+    #[error("its id is negative")]
+    NegativeId,
+    #[error("the request is for the replica {0}")]
+    OtherAddressee(ReplicaKey),
+    #[error("it has the id of this node")]
+    OwnId,
+    #[error("the leader is alive")]
+    LiveLeader,
+    #[error("that epoch is implausibly far ahead")]
+    EpochTooFar,
+    #[error("this node is {0} in that epoch")]
+    Role(Role),
+    #[error("this node has voted for {0}")]
+    AlreadyVoted(ReplicaKey),
+    #[error("node {0} has won that epoch")]
+    LeaderKnown(NodeId),
+    #[error("its log ends at {theirs}, behind {own} here")]
+    LogBehind { theirs: OffsetAndEpoch, own: OffsetAndEpoch },
+}
+
+impl VoteDenial {
+    /// The error in the response. The denial of a valid request is no error.
+    fn error_code(&self) -> ErrorCode {
+        match self {
+            VoteDenial::ImpossibleNumbers(_) | VoteDenial::NegativeId => ErrorCode::InvalidRequest,
+            VoteDenial::StaleEpoch => ErrorCode::FencedLeaderEpoch,
+            VoteDenial::OtherAddressee(_) => ErrorCode::InvalidVoterKey,
+            _ => ErrorCode::None,
+        }
+    }
+}
+
+/// Granting votes.
 impl<P> Raft<P> {
-    /// Handles a Vote request. In order: (1) invalid numbers; (2) a stale epoch; (3) an invalid
-    /// candidate; (4) another addressee; (5) a larger epoch is adopted unless there is a live
-    /// leader; (6) the vote, which is durable before the response is sent.
+    /// Handles a Vote request. The response waits until the epoch and the vote are durable.
     pub(crate) fn on_vote(&mut self, from: RequestId, vote: &VoteRequest) {
-        let (error, granted) = match self.check_vote_request(vote) {
-            Err(error) => (error, false),
+        let (name, epoch, candidate) = (vote_name(vote.pre_vote), vote.epoch, vote.candidate.id);
+
+        let (error, granted) = match self.decide_vote(vote) {
             Ok(()) => {
-                let keeps_epoch = self.has_live_leader();
-                if self.is_newer_epoch(vote.epoch) && !keeps_epoch {
-                    self.become_unattached(vote.epoch, None);
-                }
-                let granted = self.can_grant_vote(vote);
-                if granted && !vote.pre_vote {
-                    self.grant_vote(vote.candidate);
-                }
-                (ErrorCode::None, granted)
+                explain!(
+                    self,
+                    "granted the {name} of epoch {epoch} to node {candidate}: its log ends at {}, \
+                     not behind {} here",
+                    vote.last,
+                    self.log.end_offset_and_epoch()
+                );
+                (ErrorCode::None, true)
+            }
+            Err(denial) => {
+                explain!(self, "denied the {name} of epoch {epoch} to node {candidate}: {denial}");
+                (denial.error_code(), false)
             }
         };
-        let leadership = self.leadership();
-        let response = VoteResponse { error, leadership, granted };
+
+        let response = VoteResponse { error, leadership: self.leadership(), granted };
         self.respond(from, Response::Vote(response));
     }
 
-    fn check_vote_request(&self, vote: &VoteRequest) -> Result<(), ErrorCode> {
-        let last_epoch_possible = if vote.pre_vote {
+    /// Adopts the epoch of the request if it is larger, and saves the vote if it is granted.
+    ///
+    /// Neither the candidate nor this node has to be in the voter set here. This log may lack the
+    /// record that has added them, and the election may depend on this vote (Ongaro's thesis, 4.1).
+    fn decide_vote(&mut self, vote: &VoteRequest) -> Result<(), VoteDenial> {
+        self.check_vote_request(vote)?;
+
+        // This comes before the epoch is adopted, because that alone would depose the leader.
+        if self.has_live_leader() {
+            return Err(VoteDenial::LiveLeader);
+        }
+
+        // A larger epoch ends the current one, also if its candidate gets no vote (Raft, 5.1).
+        if self.is_newer_epoch(vote.epoch) {
+            let (name, candidate) = (vote_name(vote.pre_vote), vote.candidate.id);
+            let reason = format_args!("node {candidate} requests a {name} in a larger epoch");
+            self.become_unattached(vote.epoch, None, reason);
+        }
+        if vote.epoch > self.election.epoch {
+            return Err(VoteDenial::EpochTooFar);
+        }
+
+        // A node votes for itself only by becoming Candidate. This request comes from a second
+        // process with the same id, or is forged.
+        if vote.candidate.id == self.config.local.id {
+            return Err(VoteDenial::OwnId);
+        }
+
+        // A pre-vote promises nothing, so several candidates can get one, and none is saved.
+        if vote.pre_vote {
+            return self.check_candidate_log(vote.last);
+        }
+
+        // The log is compared again for a candidate that already has the vote, because the earlier
+        // request may have been forged in its name.
+        self.check_vote_is_free(vote.candidate)?;
+        self.check_candidate_log(vote.last)?;
+        self.grant_vote(vote.candidate);
+        Ok(())
+    }
+
+    /// The checks that come before any change of state. Their order is Kafka's, and determines the
+    /// error of a request with several faults.
+    fn check_vote_request(&self, vote: &VoteRequest) -> Result<(), VoteDenial> {
+        // A candidate has just started its epoch, so it has no record of it. A pre-vote carries the
+        // sender's current epoch, which may have had a leader.
+        let is_last_epoch_possible = if vote.pre_vote {
             vote.last.epoch <= vote.epoch
         } else {
             vote.last.epoch < vote.epoch
         };
-        let possible = last_epoch_possible && is_valid_epoch(vote.epoch);
-        if vote.last.offset.0 < 0 || vote.last.epoch < Epoch(0) || !possible {
-            return Err(ErrorCode::InvalidRequest);
+        let is_negative = vote.last.offset.0 < 0 || vote.last.epoch < Epoch(0);
+        if is_negative || !is_last_epoch_possible || !is_valid_epoch(vote.epoch) {
+            return Err(VoteDenial::ImpossibleNumbers(vote.last));
         }
+
+        // Only the vote of the current epoch is remembered, so a vote in an earlier one could be a
+        // second vote (Raft, 5.1).
         if vote.epoch < self.election.epoch {
-            return Err(ErrorCode::FencedLeaderEpoch);
+            return Err(VoteDenial::StaleEpoch);
         }
+
         if vote.candidate.id < NodeId(0) {
-            return Err(ErrorCode::InvalidRequest);
+            return Err(VoteDenial::NegativeId);
         }
-        if !self.is_valid_voter_key(vote.voter) {
-            return Err(ErrorCode::InvalidVoterKey);
+
+        // A node with a new disk has lost the votes and the records of its old one. It has another
+        // directory id, and must not vote in the name of the old replica (KIP-853).
+        if let Some(voter) = vote.voter
+            && !voter.matches(self.config.local)
+        {
+            return Err(VoteDenial::OtherAddressee(voter));
         }
         Ok(())
     }
 
-    /// Whether the candidate gets the vote in the current state. The log is compared again for a
-    /// candidate that already has the vote, because an earlier request may have been forged.
-    fn can_grant_vote(&self, vote: &VoteRequest) -> bool {
-        if vote.candidate.id == self.config.local.id || vote.epoch > self.election.epoch {
-            return false;
+    /// A voter has one vote in an epoch. With two, it could be part of two majorities and elect two
+    /// leaders (Raft, 5.2).
+    fn check_vote_is_free(&self, candidate: ReplicaKey) -> Result<(), VoteDenial> {
+        // A candidate has voted for itself. So has a leader, resigned or not, although its state no
+        // longer shows that vote. A follower knows that the election is over.
+        let role = self.role();
+        if !matches!(role, Role::Unattached | Role::Prospective) {
+            return Err(VoteDenial::Role(role));
         }
-        let up_to_date = vote.last >= self.log.end_offset_and_epoch();
-        if vote.pre_vote {
-            return up_to_date && !self.has_live_leader();
+
+        match (self.election.voted, self.election.leader) {
+            // The first response may have been lost, so the same candidate gets the vote again.
+            (Some(voted), _) if voted.matches(candidate) => Ok(()),
+            (Some(voted), _) => Err(VoteDenial::AlreadyVoted(voted)),
+            (None, Some(leader)) => Err(VoteDenial::LeaderKnown(leader)),
+            (None, None) => Ok(()),
         }
-        let free = match (&self.role, self.election.voted) {
-            (RoleState::Unattached | RoleState::Prospective(_), Some(voted)) => {
-                voted.matches(vote.candidate)
-            }
-            (RoleState::Unattached | RoleState::Prospective(_), None) => {
-                self.election.leader.is_none()
-            }
-            _ => false,
-        };
-        free && up_to_date
     }
 
-    /// Saves the vote and restarts the election timer. A repeated request does not restart it.
+    /// A committed record is on a majority, so each winner needs the vote of a voter that has it.
+    /// That voter denies a log that is behind its own, so each leader has all committed records
+    /// (Raft, 5.4.1).
+    ///
+    /// The epoch of the last record is compared first, then the end: a longer log may consist of
+    /// records that a later leader has replaced.
+    fn check_candidate_log(&self, theirs: OffsetAndEpoch) -> Result<(), VoteDenial> {
+        let own = self.log.end_offset_and_epoch();
+        if theirs < own {
+            return Err(VoteDenial::LogBehind { theirs, own });
+        }
+        Ok(())
+    }
+
+    /// Saves the vote, and restarts the election timer to give the candidate time to win.
     fn grant_vote(&mut self, candidate: ReplicaKey) {
-        if self.election.voted == Some(candidate) {
+        let (epoch, voted) = (self.election.epoch, self.election.voted);
+        assert!(
+            voted.is_none_or(|voted| voted.matches(candidate)),
+            "a second vote in epoch {epoch}: for {candidate} after {voted:?}"
+        );
+
+        // If repeated requests restarted the timer, they could keep this node from campaigning.
+        if voted == Some(candidate) {
             return;
         }
+
         self.role_deadline = self.random_election_deadline();
         self.election.voted = Some(candidate);
         self.save_election();
@@ -108,15 +232,20 @@ impl<P> Raft<P> {
     pub(crate) fn is_leader_gone(&self) -> bool {
         self.gone_leader_epoch == Some(self.election.epoch)
     }
+}
 
+/// Requesting votes.
+impl<P> Raft<P> {
     /// Sends a vote request to every voter that has not responded yet.
     pub(crate) fn send_vote_requests(&mut self) {
         let pre_vote = matches!(self.role, RoleState::Prospective(_));
         let kind = if pre_vote { RequestKind::PreVote } else { RequestKind::Vote };
+
         for id in self.other_voters() {
             if self.has_vote_response_from(id) || !self.is_peer_ready(Peer::Node(id)) {
                 continue;
             }
+
             let directory = self.voters().get(id).and_then(|voter| voter.directory);
             let request = VoteRequest {
                 voter: Some(ReplicaKey::new(id, directory)),
@@ -137,44 +266,68 @@ impl<P> Raft<P> {
     }
 
     /// Handles a vote response to the current campaign.
-    ///
-    /// A voter may deny a pre-vote because it still follows a leader that is known here to be gone.
-    /// It will notice soon, so the request is repeated. If the leader itself denies, it is alive.
     pub(crate) fn on_vote_response(
         &mut self,
         peer: Peer,
         kind: RequestKind,
         response: &VoteResponse,
     ) {
-        let Peer::Node(voter) = peer else { return };
+        let Peer::Node(voter) = peer else {
+            return;
+        };
+
+        // The leader itself has responded, so its process is not gone.
         if response.leadership.leader == Some(voter) {
             self.gone_leader_epoch = None;
         }
-        let follows = response.leadership.leader.is_some() && !response.granted;
-        if kind == RequestKind::PreVote && follows && self.is_leader_gone() {
-            let again = self.now + self.config.failover_election_delay;
-            return self.requests.back_off(peer, again);
+
+        // The voter may still follow the leader that is known here to be gone. It will notice soon.
+        // Counting its denial could lose the campaign, so the request is repeated instead.
+        let still_follows = !response.granted && response.leadership.leader.is_some();
+        if kind == RequestKind::PreVote && still_follows && self.is_leader_gone() {
+            explain!(self, "{peer} has denied the pre-vote; asking again, as the leader is gone");
+            self.requests.back_off(peer, self.now + self.config.failover_election_delay);
+            return;
         }
+
         self.record_vote(peer, kind, response.granted);
     }
 
     /// Counts a vote if this node still campaigns.
     pub(crate) fn record_vote(&mut self, peer: Peer, kind: RequestKind, granted: bool) {
-        let Peer::Node(voter) = peer else { return };
-        match (&mut self.role, kind) {
+        let Peer::Node(voter) = peer else {
+            return;
+        };
+
+        // A pre-vote must never count as a vote: the voter can grant it to any number of candidates.
+        let votes = match (&mut self.role, kind) {
             (RoleState::Prospective(votes), RequestKind::PreVote)
-            | (RoleState::Candidate(votes), RequestKind::Vote) => votes.record_vote(voter, granted),
+            | (RoleState::Candidate(votes), RequestKind::Vote) => votes,
             _ => return,
-        }
+        };
+        votes.record_vote(voter, granted);
+        explain!(
+            self,
+            "{peer} has {} the {}: {}",
+            if granted { "granted" } else { "denied" },
+            vote_name(kind == RequestKind::PreVote),
+            votes.describe(self.voter_set_history.voters())
+        );
+
         self.check_election_result();
     }
 
-    /// Checks whether the election is won or lost.
+    /// Changes the role if the campaign is decided. A candidate that has lost waits for the winner
+    /// or for its random timeout, so that a split vote does not repeat (Raft, 5.2).
     pub(crate) fn check_election_result(&mut self) {
         let voters = self.voter_set_history.voters();
         match &self.role {
-            RoleState::Prospective(votes) if votes.is_won(voters) => self.become_candidate(),
-            RoleState::Prospective(votes) if votes.is_lost(voters) => self.abandon_pre_vote(),
+            RoleState::Prospective(votes) if votes.is_won(voters) => {
+                self.become_candidate("a majority has granted the pre-vote");
+            }
+            RoleState::Prospective(votes) if votes.is_lost(voters) => {
+                self.abandon_pre_vote("too many voters have denied the pre-vote");
+            }
             RoleState::Candidate(votes) if votes.is_won(voters) => {
                 let granting = votes.granting_voters(voters).collect();
                 self.become_leader(granting);
@@ -183,233 +336,149 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The peer does not support pre-votes, so the candidate skips them.
-    pub(crate) fn on_pre_vote_unsupported(&mut self) {
-        if self.role.role() == Role::Prospective {
-            self.become_candidate();
+    /// Skips the pre-votes, because a majority may need a peer that cannot answer them (KIP-996).
+    /// That is safe: they only avoid needless elections.
+    pub(crate) fn on_pre_vote_unsupported(&mut self, peer: Peer) {
+        if self.role() == Role::Prospective {
+            self.become_candidate(format_args!("{peer} does not support pre-votes"));
         }
     }
 
-    /// Returns to the previous leader, or to the search for one.
-    fn abandon_pre_vote(&mut self) {
+    /// Returns to the previous leader, which the other voters may still follow, or to the search
+    /// for one.
+    fn abandon_pre_vote(&mut self, reason: impl Display) {
         let epoch = self.election.epoch;
         let endpoints = self.leader_endpoints();
         match self.election.leader {
-            Some(leader)
-                if leader != self.config.local.id
-                    && self.has_leader_endpoint(leader, &endpoints) =>
-            {
-                self.become_follower(epoch, leader, endpoints);
+            Some(leader) if self.can_follow(leader, &endpoints) => {
+                self.become_follower(epoch, leader, endpoints, reason);
             }
-            leader => self.become_unattached(epoch, leader),
+            leader => self.become_unattached(epoch, leader, reason),
         }
     }
+}
 
-    /// Handles the timeout of the current role if it has passed. Returns whether the state has
+/// Timeouts.
+impl<P> Raft<P> {
+    /// Handles the timeout of the current role if it has passed. Returns whether the role has
     /// changed.
     pub(crate) fn handle_role_timeout(&mut self) -> bool {
         if self.role_timeout().is_none_or(|at| self.now < at) {
             return false;
         }
-        let campaigns = self.can_campaign();
-        match &self.role {
-            RoleState::Unattached | RoleState::Follower(_) | RoleState::Candidate(_)
-                if campaigns =>
-            {
-                self.become_prospective();
+
+        if let RoleState::Prospective(votes) | RoleState::Candidate(votes) = &self.role {
+            explain!(self, "no majority in time: {}", votes.describe(self.voters()));
+        }
+
+        let can_campaign = self.can_campaign();
+        match self.role() {
+            Role::Follower if can_campaign && self.is_leader_gone() => {
+                self.become_prospective("the leader has resigned or its process is gone");
             }
-            RoleState::Prospective(_) => self.abandon_pre_vote(),
-            RoleState::Resigned(_) => self.become_unattached(self.election.epoch.next(), None),
-            RoleState::Leader(_) => self.become_resigned(),
-            _ => {
-                // The timeout has no effect on an observer. It restarts in case the node becomes a voter.
-                let election_deadline = self.random_election_deadline();
-                self.role_deadline = match self.role {
-                    RoleState::Follower(_) => self.now + self.config.fetch_timeout,
-                    _ => election_deadline,
-                };
+            Role::Follower if can_campaign => {
+                self.become_prospective("the fetch timeout has passed");
+            }
+            // A candidate also begins with pre-votes again. Otherwise it would raise its epoch with
+            // each timeout for as long as it is cut off (KIP-996).
+            Role::Unattached | Role::Candidate if can_campaign => {
+                self.become_prospective("the election timeout has passed");
+            }
+            Role::Prospective => self.abandon_pre_vote("the election timeout has passed"),
+            // It never leads its epoch again, and no other node can, so it moves on to the next.
+            Role::Resigned => {
+                let next = self.election.epoch.next();
+                self.become_unattached(next, None, "no successor within the election timeout");
+            }
+            Role::Leader => self.become_resigned(self.resignation_reason()),
+            Role::Unattached | Role::Candidate | Role::Follower => {
+                self.restart_role_timer();
                 return false;
             }
         }
         true
     }
 
+    /// Restarts the timer of a node that cannot campaign, such as an observer. If it becomes a
+    /// voter, a timeout that has passed long ago must not start a campaign.
+    fn restart_role_timer(&mut self) {
+        let election_deadline = self.random_election_deadline();
+        self.role_deadline = match self.role {
+            RoleState::Follower(_) => self.now + self.config.fetch_timeout,
+            _ => election_deadline,
+        };
+    }
+
     /// When the timeout of the current role passes, if it has one.
     pub(crate) fn role_timeout(&self) -> Option<MonoTime> {
         match &self.role {
             RoleState::Leader(_) => self.resignation_timeout(),
+            // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
             _ => Some(self.role_deadline),
         }
     }
 
-    /// A leader resigns when no majority fetches any more or when its disk hangs. A single voter
-    /// does not, because nobody could take over.
+    /// When the leader resigns, unless a majority fetches and its disk works until then.
     fn resignation_timeout(&self) -> Option<MonoTime> {
         if self.shutdown_deadline.is_some() {
             return Some(self.now);
         }
+
+        // Nobody could take over from a single voter.
         if self.other_voters().is_empty() {
             return None;
         }
-        let timeout = self.config.check_quorum_timeout();
-        let hangs_at = self.disk.oldest_pending_since().map(|since| since + timeout);
-        Some(hangs_at.map_or(self.role_deadline, |at| at.min(self.role_deadline)))
+
+        // Check-quorum: a leader that no majority fetches from commits nothing. It would keep its
+        // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their votes
+        // to a successor. The same holds if its disk hangs, because commits wait for that disk.
+        let check_quorum_at = self.role_deadline;
+        let Some(pending_since) = self.disk.oldest_pending_since() else {
+            return Some(check_quorum_at);
+        };
+        Some(check_quorum_at.min(pending_since + self.config.check_quorum_timeout()))
+    }
+
+    /// The reason why [`resignation_timeout`](Self::resignation_timeout) has passed.
+    fn resignation_reason(&self) -> &'static str {
+        if self.shutdown_deadline.is_some() {
+            "this node shuts down"
+        } else if self.now >= self.role_deadline {
+            "no majority has fetched within the check-quorum timeout"
+        } else {
+            "a disk operation has not finished within the check-quorum timeout"
+        }
     }
 
     /// The process of a peer is gone. If it was the leader, the followers do not wait for the fetch
-    /// timeout: each campaigns after a delay by its rank among the remaining voters, so that the
-    /// first usually wins without competition.
+    /// timeout.
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        if self.election.leader != Some(node) || node == self.config.local.id {
+        let local = self.config.local.id;
+        if self.election.leader != Some(node) || node == local {
             return;
+        }
+
+        if !self.is_leader_gone() {
+            explain!(self, "the process of leader {node} is gone: it refuses connections");
         }
         self.gone_leader_epoch = Some(self.election.epoch);
         self.end_leader_lease();
-        let local = self.config.local.id;
+
+        // All followers notice at the same time, and would split the vote. So each waits by its rank
+        // among the remaining voters, and the first usually wins without competition.
         let remaining = self.voters().ids().filter(|id| *id != node);
         let rank = remaining.take_while(|id| *id < local).count() as u32;
         let stagger = self.config.failover_election_delay;
         let jitter = self.rng.duration(stagger / 10, stagger / 2);
         let campaign_at = self.now + stagger * rank + jitter;
+
         if matches!(self.role, RoleState::Follower(_)) {
             self.role_deadline = self.role_deadline.min(campaign_at);
         }
     }
 }
 
-/// BeginQuorumEpoch and EndQuorumEpoch.
-impl<P> Raft<P> {
-    /// A new leader announces itself. In order: (1) a stale epoch, an invalid leader, or a second
-    /// leader of the epoch; (2) this node follows the leader; (3) another addressee.
-    pub(crate) fn on_begin_quorum_epoch(
-        &mut self,
-        from: RequestId,
-        begin: BeginQuorumEpochRequest,
-    ) {
-        let error = match self.follow_announced_leader(begin.leader, begin.epoch, begin.endpoints) {
-            Err(error) => error,
-            Ok(()) if !self.is_valid_voter_key(begin.voter) => ErrorCode::InvalidVoterKey,
-            Ok(()) => ErrorCode::None,
-        };
-        let leadership = self.leadership();
-        self.respond(from, Response::BeginQuorumEpoch(QuorumEpochResponse { error, leadership }));
-    }
-
-    /// A leader resigns. In order: (1) a stale epoch, an invalid leader, or a second leader of the
-    /// epoch; (2) this node schedules its campaign.
-    pub(crate) fn on_end_quorum_epoch(&mut self, from: RequestId, end: EndQuorumEpochRequest) {
-        let error = match self.follow_announced_leader(end.leader, end.epoch, end.endpoints) {
-            Err(error) => error,
-            Ok(()) => {
-                self.on_leader_resigned();
-                self.schedule_campaign(&end.successors);
-                ErrorCode::None
-            }
-        };
-        let leadership = self.leadership();
-        self.respond(from, Response::EndQuorumEpoch(QuorumEpochResponse { error, leadership }));
-    }
-
-    /// Follows the leader that a request names, unless the epoch is known to have another one.
-    fn follow_announced_leader(
-        &mut self,
-        leader: NodeId,
-        epoch: Epoch,
-        endpoints: Vec<Endpoint>,
-    ) -> Result<(), ErrorCode> {
-        if epoch < self.election.epoch {
-            return Err(ErrorCode::FencedLeaderEpoch);
-        }
-        if leader < NodeId(0) {
-            return Err(ErrorCode::InvalidRequest);
-        }
-        if leader != self.config.local.id {
-            self.update_leadership(&LeaderAndEpoch { epoch, leader: Some(leader), endpoints });
-        }
-        let follows = self.election.epoch == epoch && self.election.leader == Some(leader);
-        follows.then_some(()).ok_or(ErrorCode::UnknownServerError)
-    }
-
-    /// The leader has resigned. It never leads this epoch again, so the epoch is over.
-    pub(crate) fn on_leader_resigned(&mut self) {
-        if matches!(self.role, RoleState::Follower(_)) {
-            self.gone_leader_epoch = Some(self.election.epoch);
-            self.end_leader_lease();
-        }
-    }
-
-    /// Sets the fetch timeout so that this node campaigns in the order of the successors.
-    fn schedule_campaign(&mut self, successors: &[ReplicaKey]) {
-        let local = self.config.local;
-        let position = successors.iter().position(|key| key.matches(local));
-        let pause = campaign_delay(position, successors.len(), self.config.max_election_backoff);
-        if matches!(self.role, RoleState::Follower(_)) {
-            self.role_deadline = self.now + pause;
-        }
-    }
-
-    /// Sends EndQuorumEpoch to each voter that has not acknowledged it yet.
-    pub(crate) fn send_end_quorum_epoch(&mut self) {
-        for id in self.other_voters() {
-            let RoleState::Resigned(resigned) = &self.role else {
-                return;
-            };
-            if resigned.acknowledged.contains(&id) {
-                continue;
-            }
-            let end = EndQuorumEpochRequest {
-                leader: self.config.local.id,
-                epoch: self.election.epoch,
-                successors: resigned.successors.clone(),
-                endpoints: self.config.endpoints.clone(),
-            };
-            if self.is_peer_ready(Peer::Node(id)) {
-                self.send_request(
-                    Peer::Node(id),
-                    RequestKind::EndQuorumEpoch,
-                    Request::EndQuorumEpoch(end),
-                );
-            }
-        }
-    }
-
-    pub(crate) fn on_end_quorum_epoch_response(&mut self, peer: Peer) {
-        if let (Peer::Node(id), RoleState::Resigned(resigned)) = (peer, &mut self.role) {
-            resigned.acknowledged.insert(id);
-        }
-    }
-}
-
-/// The delay before the successor at a position campaigns: none for the first or if the list is
-/// empty, then doubling up to `max`. Voters that are not listed wait for `max`.
-fn campaign_delay(position: Option<usize>, listed: usize, max: Duration) -> Duration {
-    if listed == 0 {
-        return Duration::ZERO;
-    }
-    match position {
-        Some(0) => Duration::ZERO,
-        Some(position) => {
-            let halvings = u32::try_from(listed - position).unwrap_or(u32::MAX);
-            max.checked_div(2u32.saturating_pow(halvings)).unwrap_or_default()
-        }
-        None => max,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_campaign_delay_doubles_from_successor_to_successor() {
-        let max = Duration::from_millis(1000);
-        let ms = |position, listed| campaign_delay(position, listed, max).as_millis();
-        assert_eq!(ms(None, 0), 0, "a leader that restarted lists nobody");
-        assert_eq!(ms(Some(0), 3), 0);
-        assert_eq!((ms(Some(1), 3), ms(Some(2), 3)), (250, 500));
-        assert_eq!(ms(Some(1), 2), 500);
-        assert_eq!(ms(None, 3), 1000);
-        assert_eq!(ms(Some(1), 200), 0, "far from the end of a long list");
-    }
+fn vote_name(pre_vote: bool) -> &'static str {
+    if pre_vote { "pre-vote" } else { "vote" }
 }

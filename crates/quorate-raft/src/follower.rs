@@ -1,11 +1,13 @@
 //! The follower: it fetches from the leader, one request at a time. The response extends the log,
 //! truncates it, or names a snapshot to load.
 //!
-//! A fetch acknowledges all records before its offset, so a controller sends it only when they are
-//! durable. After a truncation every node waits until the truncation is durable.
+//! The leader decides how the logs relate (`log.rs`), and the follower obeys, because the leader has
+//! all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log: batches
+//! must continue it, and committed records stay.
 
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Voter};
 
+use crate::explain::{explain, format_voters};
 use crate::request_manager::{Peer, PeerReadiness, RequestKind};
 use crate::responses::is_valid_offset;
 use crate::role::{PartialSnapshot, RoleState};
@@ -18,13 +20,12 @@ impl<P> Raft<P> {
         if self.requests.is_fetching() || !self.can_fetch() {
             return;
         }
-        let mut ready = Vec::new();
-        for peer in self.discovery_peers() {
-            if self.is_peer_ready(peer) {
-                ready.push(peer);
-            }
-        }
-        if let Some(peer) = ready.get(self.rng.index(ready.len())) {
+
+        let mut peers = self.discovery_peers();
+        peers.retain(|peer| self.is_peer_ready(*peer));
+
+        // The choice is random, so that a peer that knows no leader is not asked forever.
+        if let Some(peer) = peers.get(self.rng.index(peers.len())) {
             self.send_fetch(*peer);
         }
     }
@@ -46,9 +47,12 @@ impl<P> Raft<P> {
         let Some(leader) = self.election.leader else {
             return;
         };
+
+        // A response only fits the log end that its fetch has named, so fetches do not overlap.
         if self.requests.is_fetching() {
             return;
         }
+
         match self.requests.readiness(Peer::Node(leader), self.now) {
             PeerReadiness::InFlight => {}
             PeerReadiness::BackingOff { until } => {
@@ -64,29 +68,45 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Whether all records that a fetch would acknowledge are durable.
+    /// Whether the disk allows the next fetch.
     fn can_fetch(&self) -> bool {
-        let counts = self.config.is_controller || self.voters().contains(self.config.local);
-        self.installing.is_none() && self.log.is_durable_for_fetch(counts)
+        // The log is about to be replaced, so its end would be wrong.
+        if self.installing.is_some() {
+            return false;
+        }
+
+        // A fetch acknowledges all records before its offset. If a crash could still take them, the
+        // leader would commit records that no majority has (Ongaro's thesis, 3.8). This also holds
+        // for a controller that is an observer: the leader may have made it a voter already.
+        if self.config.is_controller || self.voters().contains(self.config.local) {
+            return self.log.is_durable();
+        }
+
+        // No commit depends on a broker, and it can fetch lost records again. So it does not wait
+        // for its appends.
+        !self.log.has_pending_truncation()
     }
 
     fn send_fetch(&mut self, peer: Peer) {
-        let last = self.log.end_offset_and_epoch();
         // The high watermark that the leader has sent, even if this disk is behind. Otherwise the
         // leader would send it again at once.
-        let last_reported = match &self.role {
+        let leader_hw = match &self.role {
             RoleState::Follower(follower) => follower.leader_hw,
             _ => None,
         };
+        let high_watermark = self.high_watermark.max(leader_hw);
+
         // At most half of the lease, so that the lease does not expire between two responses.
-        let wait = self.config.fetch_max_wait.min(self.config.election_timeout / 2).as_millis();
+        let max_wait = self.config.fetch_max_wait.min(self.config.election_timeout / 2);
+
+        let last = self.log.end_offset_and_epoch();
         let fetch = FetchRequest {
             replica: Some(self.config.local),
             epoch: self.election.epoch,
             offset: last.offset,
             last_epoch: last.epoch,
-            max_wait_ms: i32::try_from(wait).unwrap_or(i32::MAX),
-            high_watermark: Offset(Offset::to_wire(self.high_watermark.max(last_reported))),
+            max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
+            high_watermark: Offset(Offset::to_wire(high_watermark)),
         };
         let kind = RequestKind::Fetch { offset: last.offset };
         self.send_request(peer, kind, Request::Fetch(fetch));
@@ -99,55 +119,67 @@ impl<P> Raft<P> {
         offset: Offset,
         response: PeerFetchResponse<P>,
     ) {
-        let from_leader = response.leadership.leader == self.election.leader;
-        if !matches!(self.role, RoleState::Follower(_)) || !from_leader || offset != self.log.end()
-        {
+        // Only the leader of this epoch may change the log, and its response is only valid for the
+        // log that it has compared.
+        let is_from_leader = matches!(self.role, RoleState::Follower(_))
+            && response.leadership.leader == self.election.leader;
+        if !is_from_leader || offset != self.log.end() {
             return self.back_off(peer);
         }
-        match response.body {
-            FetchResult::Diverging(theirs) => self.on_log_diverged(peer, theirs),
-            FetchResult::Snapshot(id) => self.on_snapshot_offered(peer, id),
-            FetchResult::Records(_) | FetchResult::Nothing => {
-                let batches = match response.body {
-                    FetchResult::Records(batches) => batches,
-                    _ => Vec::new(),
-                };
-                let empty = batches.is_empty();
-                let appended = self.append_batches(batches);
-                // The leader has committed more than this node has, but has sent no records.
-                let withheld = response.high_watermark > Some(self.log.end());
-                if !appended && (response.has_damaged_batch || withheld || !empty) {
-                    return self.back_off(peer);
-                }
-                self.on_fetch_succeeded(response.high_watermark);
-            }
+
+        let batches = match response.body {
+            FetchResult::Diverging(theirs) => return self.on_log_diverged(peer, theirs),
+            FetchResult::Snapshot(id) => return self.on_snapshot_offered(peer, id),
+            FetchResult::Records(batches) => batches,
+            FetchResult::Nothing => Vec::new(),
+        };
+
+        // If the leader has more records but none of them arrives intact, the fetch has failed. The
+        // fetch timer keeps running, so that a leader whose log cannot be read can be replaced.
+        let leader_has_more = !batches.is_empty()
+            || response.has_damaged_batch
+            || response.high_watermark > Some(self.log.end());
+        let has_appended = self.append_batches(batches);
+        if leader_has_more && !has_appended {
+            return self.back_off(peer);
         }
+
+        self.on_fetch_succeeded(response.high_watermark);
     }
 
     /// Appends the batches that continue this log, up to the first that does not. Returns whether
     /// there were any.
     fn append_batches(&mut self, mut batches: Vec<Batch<P>>) -> bool {
         let mut count = 0;
-        while let Some(batch) = batches.get(count)
-            && self.continues_log(batch)
-        {
+        for batch in &batches {
+            if !self.continues_log(batch) {
+                break;
+            }
             self.append_to_memory(batch);
             count += 1;
         }
-        batches.truncate(count);
-        if count > 0 {
-            self.append_to_disk(batches);
+        if count == 0 {
+            return false;
         }
-        count > 0
+
+        batches.truncate(count);
+        self.append_to_disk(batches);
+        true
     }
 
     fn continues_log(&self, batch: &Batch<P>) -> bool {
-        batch.base == self.log.end()
+        let has_next_offsets = batch.base == self.log.end()
             && batch.end > batch.base
             && is_valid_offset(batch.end)
-            && batch.epoch >= self.log.last_epoch()
-            && batch.epoch <= self.election.epoch
-            && (batch.control_records.len() as i64) <= batch.end - batch.base
+            && (batch.control_records.len() as i64) <= batch.end - batch.base;
+
+        // Votes and fetches describe a log by its last epoch, so epochs must not decrease. A batch
+        // of a later epoch than the current one is not from the log that this leader has compared:
+        // the driver reads the bytes after the comparison, possibly after a change of leader.
+        let has_possible_epoch =
+            self.log.last_epoch() <= batch.epoch && batch.epoch <= self.election.epoch;
+
+        has_next_offsets && has_possible_epoch
     }
 
     /// The leader has responded, which renews its lease.
@@ -169,10 +201,14 @@ impl<P> Raft<P> {
     /// The leader has responded, and this log is a prefix of the leader's log.
     fn on_fetch_succeeded(&mut self, leader_hw: Option<Offset>) {
         self.on_leader_contact();
+
         // It may have responded as a bootstrap server. A further search would let the lease expire.
         if let Some(leader) = self.election.leader {
             self.requests.end_backoff(Peer::Node(leader));
         }
+
+        // The high watermark is taken only here. In a log that may still diverge, it would commit
+        // records that the leader does not have (Raft, figure 2).
         if let RoleState::Follower(follower) = &mut self.role {
             follower.leader_hw = follower.leader_hw.max(leader_hw);
         }
@@ -185,23 +221,46 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Truncates the records that the leader's log does not have. The high watermark moves only
-    /// after the next fetch, because until then this log may still differ from the leader's.
+    /// Truncates the records that the leader's log does not have. They are not committed, because a
+    /// leader has all committed records (Raft, 5.4).
+    ///
+    /// The rest can still diverge in an earlier epoch, which the next fetch finds out (KIP-595).
     fn on_log_diverged(&mut self, peer: Peer, theirs: OffsetAndEpoch) {
         if theirs.offset.0 < 0 || theirs.epoch < Epoch(0) {
+            explain!(self, "not truncating: the leader's end {theirs} is negative");
             return self.back_off(peer);
         }
+
+        let own = self.log.end_offset_and_epoch();
         let to = self.log.truncation_point(theirs);
-        let committed = self.high_watermark.unwrap_or(self.log.start());
+
+        // A leader that lacks committed records is forged, or was elected by voters that have lost
+        // their disks. The state machine may have applied these records and cannot undo them, and
+        // this log may be their last copy. So the node keeps them and stops.
+        let committed = self.high_watermark.unwrap_or_default().max(self.log.start());
         if to < committed {
             return self.fail_permanently(FatalError::TruncatesCommitted { to, committed });
         }
-        if to >= self.log.end() {
+
+        // The next fetch would get the same response, so it is not sent at once.
+        if to >= own.offset {
+            explain!(self, "not truncating: the log ends at {own}, within the leader's {theirs}");
             return self.back_off(peer);
         }
+
+        explain!(self, "truncating {own} to {to}: the leader's log matches at most up to {theirs}");
         let seq = self.submit_disk_op(DiskOp::Truncate { end: to });
         self.log.truncate(to, seq);
+
+        // A voter set is in force while it is in the log, so it goes with its record (Ongaro's
+        // thesis, 4.1).
+        let loses_voters = self.voter_set_history.last_voters_offset() >= Some(to);
         self.voter_set_history.truncate(to);
+        if loses_voters {
+            let voters = self.voters();
+            explain!(self, "the truncation restores the voters {}", format_voters(voters));
+        }
+
         self.on_leader_contact();
     }
 

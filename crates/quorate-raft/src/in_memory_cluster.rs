@@ -71,8 +71,8 @@ struct Message<R> {
 /// }
 ///
 /// quorum.crash(leader);
-/// let heir = quorum.running_nodes().next().unwrap();
-/// let read = quorum.committed_batches(heir, base);
+/// let survivor = quorum.running_nodes().next().unwrap();
+/// let read = quorum.committed_batches(survivor, base);
 /// assert_eq!(read[0].payload, ["a", "b"]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -106,6 +106,7 @@ impl<R: Clone> InMemoryCluster<R> {
             pending_requests: BTreeMap::new(),
             last_request: 0,
         };
+
         for id in ids {
             let node = InMemoryNode {
                 raft: None,
@@ -125,9 +126,11 @@ impl<R: Clone> InMemoryCluster<R> {
         if let Some(Message { to, input }) = self.messages.pop_front() {
             return self.deliver_input(to, input);
         }
+
         let running = self.nodes.values().filter_map(|node| node.raft.as_ref());
         let due = running.filter_map(Raft::deadline).chain(until).min();
         self.now = due.unwrap_or(self.now).max(self.now);
+
         let ids: Vec<NodeId> = self.running_nodes().collect();
         for id in ids {
             self.deliver_input(id, Input::Tick);
@@ -154,13 +157,16 @@ impl<R: Clone> InMemoryCluster<R> {
         let Some(raft) = self.raft_mut(id) else {
             return Err(AppendError::NotLeader);
         };
+
+        let mut numbered = Vec::new();
         let mut end = base;
-        let batches = batches.iter().map(|records| {
+        for records in batches {
             let batch = Batch::data(end, records.len() as i64, epoch, records.clone());
             end = batch.end;
-            batch
-        });
-        raft.append(now, epoch, base, batches.collect())?;
+            numbered.push(batch);
+        }
+
+        raft.append(now, epoch, base, numbered)?;
         self.process_outputs(id);
         Ok(())
     }
@@ -178,15 +184,19 @@ impl<R: Clone> InMemoryCluster<R> {
         node.raft = None;
         node.events.clear();
         self.messages.retain(|message| message.to != id);
-        self.pending_requests.retain(|_, calling| calling.caller != id);
-        for (request, calling) in std::mem::take(&mut self.pending_requests) {
-            if calling.to == id {
-                let result = Err(RpcError::Disconnected);
-                self.queue_response(calling.caller, calling.call, result);
+
+        // After a restart the node numbers its requests anew, so it must not get old responses.
+        self.pending_requests.retain(|_, pending| pending.caller != id);
+
+        // Raft relies on the driver to end each request.
+        for (request, pending) in std::mem::take(&mut self.pending_requests) {
+            if pending.to == id {
+                self.queue_response(pending.caller, pending.call, Err(RpcError::Disconnected));
             } else {
-                self.pending_requests.insert(request, calling);
+                self.pending_requests.insert(request, pending);
             }
         }
+
         for peer in self.running_nodes().collect::<Vec<_>>() {
             self.queue_input(peer, Input::PeerDown { node: id });
         }
@@ -200,13 +210,14 @@ impl<R: Clone> InMemoryCluster<R> {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_none()) else {
             return Ok(());
         };
+
         let config = Config::new(ReplicaKey::new(id, None));
-        let boot = PersistentState {
+        let state = PersistentState {
             election: node.election,
             log: LogSummary::of_batches(&node.log),
             static_voters: Some(self.voters.clone()),
         };
-        node.raft = Some(Raft::new(config, boot, self.rng.fork(), self.now)?);
+        node.raft = Some(Raft::new(config, state, self.rng.fork(), self.now)?);
         self.process_outputs(id);
         Ok(())
     }
@@ -218,8 +229,7 @@ impl<R: Clone> InMemoryCluster<R> {
 
     /// The running nodes.
     pub fn running_nodes(&self) -> impl Iterator<Item = NodeId> + use<'_, R> {
-        let up = |(id, node): (&NodeId, &InMemoryNode<R>)| node.raft.as_ref().map(|_| *id);
-        self.nodes.iter().filter_map(up)
+        self.nodes.iter().filter(|(_, node)| node.raft.is_some()).map(|(id, _)| *id)
     }
 
     /// The Raft state machine of a running node.
@@ -235,8 +245,7 @@ impl<R: Clone> InMemoryCluster<R> {
 
     /// The high watermark of a node; zero while it is down.
     pub fn high_watermark(&self, id: NodeId) -> Offset {
-        let known = self.raft(id).and_then(Raft::high_watermark);
-        known.unwrap_or(Offset::ZERO)
+        self.raft(id).and_then(Raft::high_watermark).unwrap_or(Offset::ZERO)
     }
 
     /// The committed batches of a node from `from` on.
@@ -331,19 +340,20 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    fn send_response(&mut self, id: NodeId, to: RequestId, reply: Response) {
+    fn send_response(&mut self, id: NodeId, to: RequestId, response: Response) {
         let Some(PendingRequest { caller, call, .. }) = self.pending_requests.remove(&to) else {
             return;
         };
+
+        // Raft names a range of the log, and the driver adds its batches. There are no snapshots.
         let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
         let read_log = |range: Range<Offset>| {
-            let within = log.iter().filter(|batch| range.contains(&batch.base));
-            within.cloned().collect()
+            log.iter().filter(|batch| range.contains(&batch.base)).cloned().collect()
         };
-        // There are no snapshots to fetch.
-        let answer =
-            reply.into_peer_response(read_log, |_| (0, Vec::new())).ok_or(RpcError::Unsupported);
-        self.queue_response(caller, call, answer);
+        let read_snapshot = |_: &_| (0, Vec::new());
+
+        let result = response.into_peer_response(read_log, read_snapshot);
+        self.queue_response(caller, call, result.ok_or(RpcError::Unsupported));
     }
 }
 

@@ -1,14 +1,18 @@
-//! The leader: it appends records, serves fetches, advances the high watermark and announces
-//! itself.
+//! The leader: it appends records and serves fetches.
+//!
+//! A fetch carries the end of the fetcher's log and the epoch of its last record. If the leader's
+//! log has the same record there, the fetch acknowledges everything before it, and the response has
+//! the next records. Otherwise the response tells the fetcher to truncate its log or to load a
+//! snapshot (KIP-595). The leader never truncates its own log (Leader Append-Only; Raft, figure 3).
 
-use quorate_types::{Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, ReplicaKey};
-
-use crate::leader_state::LeaderState;
-use crate::request_manager::{Peer, RequestKind};
-use crate::role::RoleState;
-use crate::rpc::{
-    BeginQuorumEpochRequest, FetchRequest, FetchResponse, FetchResult, Request, Response,
+use quorate_types::{
+    Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey,
 };
+
+use crate::explain::explain;
+use crate::leader_state::LeaderState;
+use crate::role::RoleState;
+use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
 use crate::{AppendError, Batch, Raft, RequestId};
 
 impl<P> Raft<P> {
@@ -25,8 +29,10 @@ impl<P> Raft<P> {
         batches: Vec<Batch<P>>,
     ) -> Result<(), AppendError> {
         self.now = self.now.max(now);
-        let leads = matches!(self.role, RoleState::Leader(_)) && self.shutdown_deadline.is_none();
-        if self.is_failed() || !leads || epoch != self.election.epoch {
+
+        // The state machine has decided on these records with the log as it knew it. If that was in
+        // another epoch or at another end, there may be records that it has not seen.
+        if self.is_failed() || self.check_is_leader(Some(epoch)).is_err() {
             return Err(AppendError::NotLeader);
         }
         if base != self.log.end() {
@@ -38,55 +44,90 @@ impl<P> Raft<P> {
         if self.is_full() {
             return Err(AppendError::Full);
         }
+
         for batch in &batches {
             self.append_to_memory(batch);
         }
         self.append_to_disk(batches);
-        self.complete_fetches(false);
+
+        // The followers get the records while this disk still syncs them. That is safe, because the
+        // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1).
+        self.complete_fetches_with_records();
         self.run_due_actions();
         Ok(())
     }
 
-    /// Handles a fetch. In order: (1) invalid numbers; (2) this node does not lead that epoch; (3)
-    /// the fetcher's log is compared, and its progress recorded if it is a prefix of this log; (4)
-    /// the response is sent, or waits for new records.
+    /// Handles a fetch. The response is sent at once, or waits for new records.
     pub(crate) fn on_fetch(&mut self, from: RequestId, fetch: FetchRequest) {
-        let numbers = fetch.max_wait_ms >= 0
-            && fetch.offset.0 >= 0
-            && fetch.last_epoch >= Epoch(0)
-            && fetch.last_epoch <= fetch.epoch;
-        let observes = |key: ReplicaKey| !self.voters().contains(key);
-        if numbers && fetch.replica.is_none_or(observes) && self.is_newer_epoch(fetch.epoch) {
+        if !has_valid_numbers(&fetch) {
+            return self.respond_with_error(
+                from,
+                &Request::Fetch(fetch),
+                ErrorCode::InvalidRequest,
+            );
+        }
+
+        let is_voter = fetch.replica.is_some_and(|replica| self.voters().contains(replica));
+        if !is_voter && self.is_newer_epoch(fetch.epoch) {
             self.on_newer_observer_epoch(fetch.epoch);
         }
-        let checked = if numbers {
-            self.check_is_leader(Some(fetch.epoch))
-        } else {
-            Err(ErrorCode::InvalidRequest)
-        };
-        let own = fetch.replica.is_some_and(|key| key.id == self.config.local.id);
-        let checked = match checked {
-            Ok(()) if own => Err(ErrorCode::UnknownServerError),
-            checked => checked,
-        };
-        if let Err(error) = checked {
+        if let Err(error) = self.check_fetcher(fetch.epoch, fetch.replica) {
             return self.respond_with_error(from, &Request::Fetch(fetch), error);
         }
-        let result = self.log.validate_offset_and_epoch(fetch.offset, fetch.last_epoch);
-        if let (Some(replica), FetchResult::Nothing | FetchResult::Records(_)) =
-            (fetch.replica, result)
-        {
-            self.record_fetch(replica, fetch.offset);
+
+        // Only a prefix of this log acknowledges anything. A log that diverges has other records at
+        // these offsets, and counting them would commit records that no majority has.
+        if let Some(replica) = fetch.replica {
+            let last = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
+            match self.log.validate_offset_and_epoch(last.offset, last.epoch) {
+                FetchResult::Nothing | FetchResult::Records(_) => {
+                    self.record_fetch(replica, fetch.offset);
+                }
+                FetchResult::Diverging(end) => explain!(
+                    self,
+                    "node {} has to truncate: its log ends at {last}, but matches at most up to {end}",
+                    replica.id
+                ),
+                FetchResult::Snapshot(id) => explain!(
+                    self,
+                    "node {} has to load the snapshot {id}: its log ends at {last}",
+                    replica.id
+                ),
+            }
         }
-        if !matches!(self.role, RoleState::Leader(_)) {
-            // This fetch has committed the removal of the leader itself.
+
+        // This fetch may have committed the removal of the leader itself, which has then resigned.
+        let RoleState::Leader(leader_state) = &self.role else {
             let request = Request::Fetch(fetch);
             return self.respond_with_error(from, &request, ErrorCode::NotLeaderOrFollower);
+        };
+
+        // A new high watermark is worth a response without records: the fetcher applies nothing
+        // before it knows of the commit.
+        let response = self.build_fetch_response(leader_state, &fetch);
+        let has_news = !matches!(response.body, FetchResult::Nothing)
+            || fetch.high_watermark.0 < Offset::to_wire(leader_state.high_watermark);
+        if has_news || fetch.max_wait_ms == 0 {
+            self.respond(from, Response::Fetch(response));
+        } else {
+            self.pending_fetches.add(self.now, from, fetch);
         }
-        match self.immediate_fetch_response(&fetch) {
-            Some(response) => self.respond(from, Response::Fetch(response)),
-            None => self.pending_fetches.add(self.now, from, fetch),
+    }
+
+    /// The checks of the sender of a Fetch or a FetchSnapshot.
+    pub(crate) fn check_fetcher(
+        &self,
+        epoch: Epoch,
+        replica: Option<ReplicaKey>,
+    ) -> Result<(), ErrorCode> {
+        self.check_is_leader(Some(epoch))?;
+
+        // A second process with the id of this node must not acknowledge in its name. The error is
+        // not INVALID_REQUEST, because a Kafka node that gets it ends its process.
+        if replica.is_some_and(|replica| replica.id == self.config.local.id) {
+            return Err(ErrorCode::UnknownServerError);
         }
+        Ok(())
     }
 
     /// A leader sends no BeginQuorumEpoch to observers, so an observer in a larger epoch could not
@@ -97,13 +138,23 @@ impl<P> Raft<P> {
         let RoleState::Leader(leader_state) = &mut self.role else {
             return;
         };
+
+        // Only the largest epoch is tracked, and it is forgotten after two timeouts, so that two
+        // stray fetches far apart do not add up.
         match leader_state.newer_observer_epoch {
             Some((known, since)) if epoch <= known && now < since + timeout * 2 => {
                 if epoch == known && now >= since + timeout {
-                    self.become_unattached(epoch, None);
+                    let reason = "an observer has fetched in a larger epoch for a fetch timeout";
+                    self.become_unattached(epoch, None, reason);
                 }
             }
-            _ => leader_state.newer_observer_epoch = Some((epoch, now)),
+            _ => {
+                leader_state.newer_observer_epoch = Some((epoch, now));
+                explain!(
+                    self,
+                    "an observer fetches in epoch {epoch}; waiting whether it continues"
+                );
+            }
         }
     }
 
@@ -134,22 +185,27 @@ impl<P> Raft<P> {
             leader_state.record_fetch(now, key, end, leader_end);
             leader_state.clear_inactive_observers(now, timeout, self.voter_set_history.voters());
         }
+
         self.record_contact(Some(replica));
         self.advance_high_watermark();
     }
 
     /// Records a contact. Contacts with a majority of the voters renew the leadership.
     pub(crate) fn record_contact(&mut self, replica: Option<ReplicaKey>) {
-        let voters = self.voter_set_history.voters();
-        let Some(replica) = replica.filter(|replica| voters.contains(*replica)) else {
+        let RoleState::Leader(leader_state) = &mut self.role else {
             return;
         };
-        let begin = self.now + self.config.begin_quorum_epoch_interval();
-        if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.postpone_begin_quorum_epoch(replica.id, begin);
-            if leader_state.record_contact(replica.id, self.config.local.id, voters) {
-                self.role_deadline = self.now + self.config.check_quorum_timeout();
-            }
+
+        // Observers cannot commit anything, so their fetches must not keep a leader in its role.
+        let voters = self.voter_set_history.voters();
+        let Some(voter) = replica.filter(|replica| voters.contains(*replica)) else {
+            return;
+        };
+
+        let due = self.now + self.config.begin_quorum_epoch_interval();
+        leader_state.postpone_begin_quorum_epoch(voter.id, due);
+        if leader_state.record_contact(voter.id, self.config.local.id, voters) {
+            self.role_deadline = self.now + self.config.check_quorum_timeout();
         }
     }
 
@@ -172,17 +228,6 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The response to a fetch, or `None` if the fetch has to wait.
-    fn immediate_fetch_response(&self, fetch: &FetchRequest) -> Option<FetchResponse> {
-        let RoleState::Leader(leader_state) = &self.role else {
-            return None;
-        };
-        let response = self.build_fetch_response(leader_state, fetch);
-        let nothing_new = matches!(response.body, FetchResult::Nothing)
-            && fetch.high_watermark.0 >= Offset::to_wire(leader_state.high_watermark);
-        (!nothing_new || fetch.max_wait_ms == 0).then_some(response)
-    }
-
     fn build_fetch_response(
         &self,
         leader_state: &LeaderState,
@@ -197,12 +242,17 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Responds to the pending fetches that now have new records. After a change of the high
-    /// watermark responds to all.
-    pub(crate) fn complete_fetches(&mut self, all: bool) {
+    /// Responds to the pending fetches that now have new records.
+    pub(crate) fn complete_fetches_with_records(&mut self) {
         let end = self.log.end();
-        let woken = self.pending_fetches.take_if(|_, fetch| all || fetch.offset < end);
-        self.send_fetch_responses(woken);
+        let completed = self.pending_fetches.take_if(|_, fetch| fetch.offset < end);
+        self.send_fetch_responses(completed);
+    }
+
+    /// Responds to all pending fetches, because the high watermark has moved.
+    pub(crate) fn complete_all_fetches(&mut self) {
+        let completed = self.pending_fetches.take_if(|_, _| true);
+        self.send_fetch_responses(completed);
     }
 
     /// Responds to the pending fetches whose maximum wait has passed.
@@ -210,6 +260,7 @@ impl<P> Raft<P> {
         let now = self.now;
         let expired = self.pending_fetches.take_if(|until, _| until <= now);
         self.send_fetch_responses(expired);
+
         if let Some(at) = self.pending_fetches.next_expiry() {
             self.schedule_tick(at);
         }
@@ -231,89 +282,29 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Advances the high watermark to the offset that a majority has on disk. It must lie in the
-    /// current epoch and be durable on this node as well.
-    pub(crate) fn advance_leader_high_watermark(&mut self) {
-        let durable_end = self.log.durable_end();
-        let (local, voters) = (self.config.local, self.voter_set_history.voters());
-        let RoleState::Leader(leader_state) = &mut self.role else {
-            return;
-        };
-        let reached = leader_state.majority_end(local, durable_end, voters);
-        if reached > leader_state.high_watermark {
-            leader_state.high_watermark = reached;
-            if let Some(end) = reached {
-                self.raise_high_watermark(end);
-                self.complete_fetches(true);
-                self.on_committed(end);
-            }
-        }
-    }
-
-    /// Sends BeginQuorumEpoch to the voters that have not fetched for a while, or that a read waits
-    /// for.
-    pub(crate) fn send_begin_quorum_epoch(&mut self) {
-        let local = self.config.local.id;
-        for id in self.other_voters() {
-            let RoleState::Leader(leader_state) = &self.role else {
-                return;
-            };
-            let (due, reads) = (leader_state.begin_quorum_epoch_due(id), &leader_state.reads);
-            let (read, read_waits) = (reads.last_requested(), reads.is_waiting_for(id));
-            if due > self.now && !read_waits {
-                self.schedule_tick(due);
-                continue;
-            }
-            if !self.is_peer_ready(Peer::Node(id)) {
-                continue;
-            }
-            let directory = self.voters().get(id).and_then(|voter| voter.directory);
-            let begin = BeginQuorumEpochRequest {
-                voter: Some(ReplicaKey::new(id, directory)),
-                leader: local,
-                epoch: self.election.epoch,
-                endpoints: self.config.endpoints.clone(),
-            };
-            self.send_request(
-                Peer::Node(id),
-                RequestKind::BeginQuorumEpoch { read },
-                Request::BeginQuorumEpoch(begin),
-            );
-            let again = self.now + self.config.begin_quorum_epoch_interval();
-            if let RoleState::Leader(leader_state) = &mut self.role {
-                leader_state.postpone_begin_quorum_epoch(id, again);
-            }
-            self.schedule_tick(again);
-        }
-        self.send_api_versions_request();
-    }
-
-    /// The other voters, ordered by the ends of their logs, the largest first.
-    pub(crate) fn preferred_successors(&self) -> Vec<ReplicaKey> {
-        let RoleState::Leader(leader_state) = &self.role else {
-            return Vec::new();
-        };
-        let others = self.other_voters();
-        let is_other = |key: &ReplicaKey| others.contains(&key.id);
-        let mut keys: Vec<ReplicaKey> = self.voters().replica_keys().filter(is_other).collect();
-        keys.sort_by_key(|key| std::cmp::Reverse(leader_state.progress_of(*key).end));
-        keys
-    }
-
-    /// The state machine resigns.
+    /// The state machine resigns. A late request for an earlier epoch must not end the current one.
     pub(crate) fn on_resign(&mut self, epoch: Epoch) {
         if matches!(self.role, RoleState::Leader(_)) && epoch == self.election.epoch {
-            self.become_resigned();
+            self.become_resigned("the state machine has resigned");
         }
     }
 }
 
-/// Whether the batches are contiguous data batches of the epoch, starting at `base`.
+/// Whether a log can end where the fetch says, and its wait is not negative.
+fn has_valid_numbers(fetch: &FetchRequest) -> bool {
+    fetch.max_wait_ms >= 0
+        && fetch.offset >= Offset::ZERO
+        && fetch.last_epoch >= Epoch(0)
+        && fetch.last_epoch <= fetch.epoch
+}
+
+/// Whether the batches are contiguous data batches of the epoch, starting at `base`. Control
+/// records are refused, because a voter set among them would bypass the rules of voter changes.
 fn are_valid_appends<P>(batches: &[Batch<P>], base: Offset, epoch: Epoch) -> bool {
     let mut end = base;
     for batch in batches {
-        let fits = batch.base == end && batch.end > batch.base && batch.epoch == epoch;
-        if !fits || !batch.control_records.is_empty() {
+        let is_next = batch.base == end && batch.end > batch.base && batch.epoch == epoch;
+        if !is_next || !batch.control_records.is_empty() {
             return false;
         }
         end = batch.end;

@@ -1,5 +1,8 @@
-//! The leader's view of its replicas. It determines the high watermark and whether a majority of
-//! the voters still fetches.
+//! The leader's view of its replicas: how far their logs reach, and whether a majority of the
+//! voters still fetches.
+//!
+//! It starts empty in each epoch, because another leader may have truncated what a replica has
+//! acknowledged in an earlier one (Raft, figure 2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,19 +76,28 @@ impl LeaderState {
         end: Offset,
         leader_end: Offset,
     ) {
+        assert!(end <= leader_end, "{replica} acknowledges {end}, beyond the end {leader_end}");
+
+        // Any client can fetch with any key, so the map needs a limit.
         if self.progress.len() >= MAX_REPLICAS && !self.progress.contains_key(&replica) {
             return;
         }
+
+        // Before the voter set moved into the log, the replica was known by its id alone.
         if replica.directory.is_some() {
-            // Before the voter set moved into the log, the replica was known by its id alone.
             self.progress.remove(&ReplicaKey::new(replica.id, None));
         }
+
+        // Under steady writes a replica is never at the very end. If it has all that the leader had
+        // at its previous fetch, it counts as caught up at that time.
         let progress = self.progress.entry(replica).or_default();
-        if end >= leader_end {
+        if end == leader_end {
             progress.last_caught_up = Some(now);
-        } else if progress.leader_end.is_some_and(|before| end >= before) {
+        } else if progress.leader_end.is_some_and(|previous| end >= previous) {
             progress.last_caught_up = progress.last_caught_up.max(progress.last_fetch);
         }
+
+        // The end can decrease: a static voter may return with an emptied disk.
         progress.end = Some(end);
         progress.last_fetch = Some(now);
         progress.leader_end = Some(leader_end);
@@ -102,9 +114,12 @@ impl LeaderState {
         if from != local && voters.contains_id(from) {
             self.voters_in_contact.insert(from);
         }
+
         let own = usize::from(voters.contains_id(local));
         let others = self.voters_in_contact.iter().filter(|id| voters.contains_id(**id)).count();
         let is_majority = others + own >= voters.majority();
+
+        // Each restart needs new contacts. Otherwise one voter could keep renewing an old majority.
         if is_majority {
             self.voters_in_contact.clear();
         }
@@ -135,68 +150,29 @@ impl LeaderState {
         self.progress.iter().map(|(key, progress)| (*key, *progress))
     }
 
-    /// Removes the observers that have not fetched for `timeout`. Checks only from time to time.
+    /// Removes the observers that have not fetched for `timeout`.
     pub(crate) fn clear_inactive_observers(
         &mut self,
         now: MonoTime,
         timeout: Duration,
         voters: &VoterSet,
     ) {
+        // Every fetch calls this, and must not cost a pass over all replicas.
         if now.since(self.observers_pruned_at) < timeout / 10 {
             return;
         }
         self.observers_pruned_at = now;
-        let before = now - timeout;
+
+        let oldest = now - timeout;
         self.progress.retain(|key, progress| {
-            voters.contains(*key) || progress.last_fetch.is_some_and(|at| at >= before)
+            voters.contains(*key) || progress.last_fetch.is_some_and(|at| at >= oldest)
         });
     }
-
-    /// The offset that a majority has on disk and that is durable on this node, if it lies in this
-    /// epoch.
-    pub(crate) fn majority_end(
-        &self,
-        local: ReplicaKey,
-        durable_end: Offset,
-        voters: &VoterSet,
-    ) -> Option<Offset> {
-        let own = voters.contains(local);
-        let ends = voters.replica_keys().map(|key| {
-            if own && key.id == local.id { Some(durable_end) } else { self.progress_of(key).end }
-        });
-        let ends: Vec<_> = ends.collect();
-        majority_end(ends).map(|end| end.min(durable_end)).filter(|end| *end > self.epoch_start)
-    }
-}
-
-/// The largest offset that a majority has reached. Unknown offsets count as the smallest.
-fn majority_end(mut ends: Vec<Option<Offset>>) -> Option<Offset> {
-    ends.sort_unstable_by(|a, b| b.cmp(a));
-    ends.get(ends.len() / 2).copied().flatten()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn offsets(of: &[i64]) -> Vec<Option<Offset>> {
-        of.iter().map(|end| Offset::from_wire(*end)).collect()
-    }
-
-    #[test]
-    fn the_majority_end_is_the_largest_offset_on_a_majority() {
-        let cases: [(&[i64], Option<i64>); 6] = [
-            (&[7], Some(7)),
-            (&[7, -1], None),
-            (&[7, 5], Some(5)),
-            (&[7, 5, -1], Some(5)),
-            (&[9, 7, 5, 3], Some(5)),
-            (&[], None),
-        ];
-        for (of, expected) in cases {
-            assert_eq!(majority_end(offsets(of)), expected.map(Offset), "{of:?}");
-        }
-    }
 
     #[test]
     fn reaching_the_previous_leader_end_counts_as_caught_up() {

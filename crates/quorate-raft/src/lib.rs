@@ -9,6 +9,33 @@
 //! [`Batch`] it reads only the bounds and the control records. The bytes are an opaque payload, so it
 //! knows neither Kafka's wire format nor metadata records.
 //!
+//! # Raft and KRaft
+//! The safety rules are those of Raft. The comments cite the extended version of the paper, "In
+//! Search of an Understandable Consensus Algorithm", as "Raft", and "Consensus: Bridging Theory and
+//! Practice" as "Ongaro's thesis". The messages differ, because the followers pull:
+//!
+//! | Raft | KRaft |
+//! |---|---|
+//! | term | epoch |
+//! | index | offset; the end of a log is the offset after its last record |
+//! | commit index | high watermark, which is an end too |
+//! | AppendEntries | the response to a Fetch |
+//! | its acknowledgement | the offset of the next Fetch |
+//! | heartbeat | the response to a Fetch without records; BeginQuorumEpoch for a voter that does not fetch |
+//! | no-op entry of a new leader | LeaderChange record |
+//! | configuration, non-voting member | voter set, observer |
+//!
+//! | The rules of | are in |
+//! |---|---|
+//! | votes, timeouts, the leader's lease | `election.rs` |
+//! | roles and restarts | `role.rs` |
+//! | epochs and leaders that peers report | `responses.rs`, `quorum_epoch.rs` |
+//! | commits | `high_watermark.rs` |
+//! | log matching and truncation | `log.rs`, `follower.rs` |
+//! | voter changes | `membership.rs` |
+//! | snapshots | `snapshot.rs` |
+//! | reads | `linearizable_reads.rs` |
+//!
 //! # How to drive it
 //! After each [`Raft::handle`] or [`Raft::append`] take all outputs with [`Raft::poll`] and execute them
 //! in order. Report finished disk operations with [`Input::Durable`]. Raft withholds outputs that depend
@@ -29,7 +56,20 @@
 //! - An epoch has at most one leader. Votes and epochs are never taken back, also not by a restart.
 //! - Records below the high watermark are never truncated. A request for it is [`FatalError`].
 //! - After a failed disk operation the node does not vote or acknowledge records any more.
-//! - At most one fetch is pending over all peers, and at most one request for each peer and role.
+//! - At most one fetch of the current role is pending over all peers.
+//!
+//! Assertions check only what a bug in this crate can break. What a peer or a disk can cause is
+//! refused, ignored, or reported as an error.
+//!
+//! # Logging
+//! Each decision about a vote, an epoch, a truncation or the voters is a [`tracing`] event with its
+//! reason, at the level `debug` and with the target `quorate.quorum`. The fields `node` and `epoch`
+//! are those of the deciding node. Without a subscriber nothing is formatted or written.
+//!
+//! ```text
+//! Follower -> Prospective: the fetch timeout has passed node=1 epoch=4
+//! denied the pre-vote of epoch 4 to node 1: its log ends at 7@4, behind 9@4 here node=2 epoch=4
+//! ```
 //!
 //! # Differences from Kafka 4.2
 //! - Only synced records count for the high watermark, also on the leader. A leader whose disk hangs
@@ -62,6 +102,7 @@
 //!     let raft = Raft::new(config, state.clone(), Rng::new(id as u64), MonoTime::ZERO)?;
 //!     nodes.insert(NodeId(id), raft);
 //! }
+//!
 //! // The content of the disks: here all nodes share the leader's log.
 //! let mut log: Vec<Batch<&str>> = Vec::new();
 //! let mut callers = BTreeMap::new();
@@ -106,12 +147,15 @@
 //!             }
 //!         }
 //!     }
+//!
 //!     for raft in nodes.values_mut() {
-//!         if raft.role() == Role::Leader && !std::mem::replace(&mut appended, true) {
+//!         if raft.role() == Role::Leader && !appended {
+//!             appended = true;
 //!             let (epoch, base) = (raft.epoch(), raft.log_end());
 //!             raft.append(now, epoch, base, vec![Batch::data(base, 10, epoch, "ten records")])?;
 //!         }
 //!     }
+//!
 //!     if inputs.is_empty() {
 //!         now = nodes.values().filter_map(Raft::deadline).min().unwrap_or(now).max(now);
 //!         inputs.extend(nodes.keys().map(|id| (*id, Input::Tick)));
@@ -132,7 +176,9 @@ mod config;
 mod describe_quorum;
 mod disk_queue;
 mod election;
+mod explain;
 mod follower;
+mod high_watermark;
 mod in_memory_cluster;
 mod io;
 mod leader;
@@ -141,6 +187,7 @@ mod linearizable_reads;
 mod log;
 mod membership;
 mod pending_fetches;
+mod quorum_epoch;
 mod raft;
 mod recovery;
 mod request_manager;

@@ -1,4 +1,4 @@
-//! Linearizable reads (Raft dissertation, 6.4).
+//! Linearizable reads (Ongaro's thesis, 6.4).
 //!
 //! A leader that has been replaced may not know it yet, so its state alone cannot answer a read.
 //!
@@ -8,11 +8,15 @@
 //!    majority accepts it, no later leader committed anything before the read.
 //! 4. [`Output::ReadConfirmed`](crate::Output::ReadConfirmed) returns the high watermark. The state
 //!    machine answers the read when it has applied all records before that offset.
+//!
+//! Fetches cannot confirm a read, because they may have been sent before it began. The leader's
+//! lease does not either, because it depends on clocks.
 
 use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, ReplicaKey, VoterSet};
 
+use crate::high_watermark::reached_by_majority;
 use crate::role::RoleState;
 use crate::{Output, Raft, ReadId};
 
@@ -42,19 +46,22 @@ impl PendingReads {
         if self.last_requested == self.confirmed {
             return None;
         }
-        let mut accepted: Vec<ReadId> = voters
-            .replica_keys()
-            .map(|voter| match voters.contains(local) && voter.id == local.id {
-                true => self.last_requested,
-                false => self.accepted.get(&voter.id).copied().unwrap_or_default(),
-            })
-            .collect();
-        accepted.sort_unstable_by(|a, b| b.cmp(a));
-        let reached = *accepted.get(accepted.len() / 2)?;
-        (reached > self.confirmed).then(|| {
-            self.confirmed = reached;
-            reached
-        })
+
+        let is_voter = voters.contains(local);
+        let accepted = voters.ids().map(|voter| {
+            if is_voter && voter == local.id {
+                self.last_requested
+            } else {
+                self.accepted.get(&voter).copied().unwrap_or_default()
+            }
+        });
+        let reached = reached_by_majority(accepted.collect())?;
+        if reached <= self.confirmed {
+            return None;
+        }
+
+        self.confirmed = reached;
+        Some(reached)
     }
 }
 
@@ -74,6 +81,7 @@ impl<P> Raft<P> {
     }
 
     /// Reports the reads that a majority has confirmed, once a record of this epoch is committed.
+    /// Until then the leader does not know how much its predecessors have committed (Raft, 8).
     pub(crate) fn confirm_reads(&mut self) {
         let (local, voters) = (self.config.local, self.voter_set_history.voters());
         if let RoleState::Leader(leader_state) = &mut self.role

@@ -1,5 +1,10 @@
 //! The bounds of the log, its epochs, how much of it is durable, and its snapshots.
 //!
+//! An epoch has one leader, which writes each offset once, and a follower appends only to a prefix
+//! of its leader's log. So if two logs have a record with the same offset and epoch, they are equal
+//! up to that record (Log Matching; Raft, 5.3). The offsets at which the epochs begin are therefore
+//! enough to compare two logs, and the records stay with the driver.
+//!
 //! Invariants:
 //! - `start <= end`. Every epoch in `epochs` starts before `end`, and both columns ascend.
 //! - `durable_end <= end`. A crash does not remove the records before `durable_end`.
@@ -36,8 +41,10 @@ pub(crate) struct Log {
 impl Log {
     /// The log after recovery.
     pub(crate) fn from_summary(summary: &LogSummary) -> Log {
+        // The checkpoint `0-0` comes from formatting. It stands for no records and is never served.
         let mut snapshots = summary.snapshots.clone();
         snapshots.remove(&OffsetAndEpoch::default());
+
         Log {
             start: summary.start,
             end: summary.end,
@@ -51,6 +58,8 @@ impl Log {
     /// Adds a batch at the end.
     pub(crate) fn append<P>(&mut self, batch: &Batch<P>) {
         assert_eq!(batch.base, self.end, "a batch starts where the log ends");
+        assert!(batch.end > batch.base, "the batch at {} has no records", batch.base);
+
         if self.epochs.last().is_none_or(|(last, _)| batch.epoch > *last) {
             self.epochs.push((batch.epoch, batch.base));
         }
@@ -64,10 +73,19 @@ impl Log {
 
     /// Truncates the log; `seq` is the disk operation.
     pub(crate) fn truncate(&mut self, end: Offset, seq: DiskSeq) {
-        assert!(end >= self.start, "a log is not cut below its start");
+        assert!(
+            self.start <= end && end < self.end,
+            "truncation to {end} of the log {}..{}",
+            self.start,
+            self.end
+        );
+
         self.end = end;
         self.durable_end = self.durable_end.min(end);
         self.epochs.retain(|(_, start)| *start < end);
+
+        // Earlier appends may still be syncing. When they finish, they must not vouch for the new
+        // records that will have taken these offsets.
         for op in &mut self.pending {
             op.end = op.end.min(end);
         }
@@ -85,9 +103,12 @@ impl Log {
         self.end = id.offset;
         self.durable_end = id.offset;
         self.epochs.clear();
+
+        // As in a truncation, pending appends were for records that are gone.
         for op in &mut self.pending {
             op.end = id.offset;
         }
+
         self.snapshots.clear();
         self.snapshots.insert(id, size);
     }
@@ -111,22 +132,29 @@ impl Log {
 
     /// The records before `start` and the snapshots before `earliest` have been deleted.
     pub(crate) fn advance_start(&mut self, start: Offset, earliest: OffsetAndEpoch) {
-        let start = start.min(self.end);
-        if start > self.start {
-            self.start = start;
-            let first = self.epoch_at(start);
-            self.epochs.retain(|(epoch, from)| *epoch == first || *from > start);
-            if let Some(head) = self.epochs.first_mut() {
-                head.1 = head.1.max(start);
-            }
-            self.epochs.retain(|(_, from)| *from < self.end);
-        }
         self.snapshots.retain(|id, _| *id >= earliest);
+
+        let start = start.min(self.end);
+        if start <= self.start {
+            return;
+        }
+        self.start = start;
+
+        // The epoch of the first remaining record now begins at the start. An empty log has none.
+        let first_epoch = self.epoch_at(start);
+        self.epochs.retain(|(epoch, from)| *epoch == first_epoch || *from > start);
+        if let Some((_, from)) = self.epochs.first_mut() {
+            *from = start.max(*from);
+        }
+        self.epochs.retain(|(_, from)| *from < self.end);
     }
 
     /// The epoch of the record before `end`, if the log contains it.
     pub(crate) fn epoch_before(&self, end: Offset) -> Option<Epoch> {
-        (self.start < end && end <= self.end).then(|| self.epoch_at(end - 1))
+        if end <= self.start || end > self.end {
+            return None;
+        }
+        Some(self.epoch_at(end - 1))
     }
 
     pub(crate) fn start(&self) -> Offset {
@@ -141,14 +169,15 @@ impl Log {
         self.durable_end
     }
 
-    /// The epoch of the last record or, if the log is empty, of the last snapshot.
+    /// The epoch of the last record or, if the log is empty, of the last snapshot. Deleting records
+    /// that a snapshot covers must not make the log look older in a vote (Raft, 7).
     pub(crate) fn last_epoch(&self) -> Epoch {
-        match self.epochs.last() {
-            Some((epoch, _)) => *epoch,
-            None => self
-                .latest_snapshot()
-                .filter(|id| id.offset == self.end)
-                .map_or(Epoch(0), |id| id.epoch),
+        if let Some((epoch, _)) = self.epochs.last() {
+            return *epoch;
+        }
+        match self.latest_snapshot() {
+            Some(snapshot) if snapshot.offset == self.end => snapshot.epoch,
+            _ => Epoch(0),
         }
     }
 
@@ -157,9 +186,14 @@ impl Log {
         OffsetAndEpoch { offset: self.end, epoch: self.last_epoch() }
     }
 
-    /// Whether every operation is durable (`strictly`), or at least every truncation.
-    pub(crate) fn is_durable_for_fetch(&self, strictly: bool) -> bool {
-        !self.pending.iter().any(|op| strictly || op.is_truncation)
+    /// Whether every operation on the log is durable.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Whether a truncation, or the replacement by a snapshot, is not durable yet.
+    pub(crate) fn has_pending_truncation(&self) -> bool {
+        self.pending.iter().any(|op| op.is_truncation)
     }
 
     /// The number of operations that are not durable.
@@ -186,20 +220,27 @@ impl Log {
         offset: Offset,
         epoch: Epoch,
     ) -> FetchResult<Range<Offset>> {
+        // The fetcher needs a snapshot if the logs may part before the records that are left to
+        // compare (KIP-630). An empty one gets it too, as in Kafka, instead of the whole history.
         if let (Some(latest), Some(earliest)) = (self.latest_snapshot(), self.earliest_snapshot()) {
-            let before = offset < self.start;
-            let other_start = offset == self.start && epoch != earliest.epoch;
-            let too_old = epoch < earliest.epoch;
-            if offset == Offset::ZERO || before || other_start || too_old {
+            let ends_before_start = offset < self.start;
+            let differs_at_start = offset == self.start && epoch != earliest.epoch;
+            let has_older_epoch = epoch < earliest.epoch;
+            if offset == Offset::ZERO || ends_before_start || differs_at_start || has_older_epoch {
                 return FetchResult::Snapshot(latest);
             }
         }
-        let is_empty = self.start == Offset::ZERO && offset == Offset::ZERO;
+
+        // The fetcher's last record is in this log if its epoch is, and reaches as far. Then all its
+        // records are. An empty log is a prefix of any log.
         let end = self.end_offset_for_epoch(epoch);
-        let diverges = end.epoch != epoch || end.offset < offset;
-        if diverges && !is_empty {
-            FetchResult::Diverging(end)
-        } else if offset < self.end {
+        let has_last_record = end.epoch == epoch && offset <= end.offset;
+        let is_empty = self.start == Offset::ZERO && offset == Offset::ZERO;
+        if !has_last_record && !is_empty {
+            return FetchResult::Diverging(end);
+        }
+
+        if offset < self.end {
             FetchResult::Records(offset..self.end)
         } else {
             FetchResult::Nothing
@@ -212,25 +253,38 @@ impl Log {
         if epoch >= self.last_epoch() {
             return self.end_offset_and_epoch();
         }
-        let after = self.epochs.partition_point(|(known, _)| *known <= epoch);
-        let end = self.epochs.get(after).map_or(self.end, |next| next.1);
-        match after.checked_sub(1) {
-            Some(at) => OffsetAndEpoch { offset: end, epoch: self.epochs[at].0 },
-            None => match self.earliest_snapshot() {
-                Some(id) if id.offset == end => id,
-                _ => OffsetAndEpoch { offset: end, epoch },
-            },
+
+        let next = self.epochs.partition_point(|(known, _)| *known <= epoch);
+        let end = self.epochs.get(next).map_or(self.end, |(_, start)| *start);
+        if let Some((found, _)) = self.epochs[..next].last() {
+            return OffsetAndEpoch { offset: end, epoch: *found };
+        }
+
+        // Only a snapshot that ends at the first record knows the epoch before it.
+        match self.earliest_snapshot() {
+            Some(snapshot) if snapshot.offset == end => snapshot,
+            _ => OffsetAndEpoch { offset: end, epoch },
         }
     }
 
     /// The offset at which this log must be truncated to match the leader's log, in which
     /// `theirs.epoch` ends at `theirs.offset`.
     pub(crate) fn truncation_point(&self, theirs: OffsetAndEpoch) -> Offset {
+        // No leader writes records in epoch 0, so there is no end to look up.
         if theirs.epoch == Epoch(0) {
             return theirs.offset.min(self.end);
         }
-        let mine = self.end_offset_for_epoch(theirs.epoch);
-        if mine.epoch == theirs.epoch { theirs.offset.min(mine.offset) } else { mine.offset }
+
+        // One leader has written the records of that epoch in both logs, so they agree up to the
+        // shorter end.
+        let own = self.end_offset_for_epoch(theirs.epoch);
+        if own.epoch == theirs.epoch {
+            return theirs.offset.min(own.offset);
+        }
+
+        // This log lacks that epoch, and the leader lacks the later epochs of this log. So these go.
+        // The next fetch compares the earlier ones (KIP-279).
+        own.offset
     }
 
     fn epoch_at(&self, offset: Offset) -> Epoch {
@@ -317,14 +371,14 @@ mod tests {
         log.add_append_op(DiskSeq(3));
         log.mark_durable(DiskSeq(1));
         assert_eq!(log.durable_end(), Offset(6), "what seq 1 wrote above 6 is gone");
-        assert!(!log.is_durable_for_fetch(false), "the truncation is not durable yet");
+        assert!(log.has_pending_truncation());
         log.mark_durable(DiskSeq(2));
-        assert!(log.is_durable_for_fetch(false));
-        assert!(!log.is_durable_for_fetch(true));
+        assert!(!log.has_pending_truncation());
+        assert!(!log.is_durable());
         log.mark_durable(DiskSeq(3));
         assert_eq!(log.durable_end(), Offset(8));
         assert_eq!(log.end_offset_and_epoch(), OffsetAndEpoch::new(8, 4));
-        assert!(log.is_durable_for_fetch(true));
+        assert!(log.is_durable());
     }
 
     #[test]

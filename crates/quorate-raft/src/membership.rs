@@ -345,7 +345,7 @@ impl<P> Raft<P> {
         }
         let settled = self.voter_set_history.last_voters_offset().is_none_or(|at| at < end);
         if settled && !self.is_voter() {
-            self.become_resigned();
+            self.become_resigned("its removal from the voters is committed");
         }
     }
 

@@ -1,7 +1,9 @@
 //! The state machine: it handles an input and returns outputs.
 //!
 //! Each input has three steps: the input is handled, then the timeouts that have passed, then all
-//! requests are sent that the role needs and that do not wait for the disk.
+//! requests are sent that the role needs and that do not wait for the disk. So the handlers only
+//! change the state and respond. A request that has failed is sent again, because the state still
+//! needs it.
 
 use std::collections::VecDeque;
 
@@ -11,6 +13,7 @@ use quorate_types::{
 };
 
 use crate::disk_queue::DiskQueue;
+use crate::explain::explain;
 use crate::log::Log;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
@@ -18,7 +21,7 @@ use crate::role::{Role, RoleState};
 use crate::rpc::{LeaderAndEpoch, Request, Response};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
-    Config, Destination, DiskOp, DiskSeq, ElectionState, FatalError, Input, Output,
+    Config, Destination, DiskOp, DiskSeq, ElectionState, FatalError, Input, OutboundId, Output,
     PersistentState, RecoveryError, RequestId,
 };
 
@@ -81,6 +84,7 @@ impl<P> Raft<P> {
         now: MonoTime,
     ) -> Result<Raft<P>, RecoveryError> {
         state.log.check_consistency()?;
+
         let fallback = state.static_voters.unwrap_or_default();
         let mut raft = Raft {
             config,
@@ -105,10 +109,13 @@ impl<P> Raft<P> {
             deadline: None,
             outputs: VecDeque::new(),
         };
+
+        // Only a snapshot is known to be committed. The next leader may truncate the records after it.
         if let Some(snapshot) = raft.log.latest_snapshot() {
             raft.push_output(Output::LoadSnapshot { snapshot });
             raft.raise_high_watermark(snapshot.offset);
         }
+
         raft.enter_initial_role(state.election)?;
         raft.run_due_actions();
         Ok(raft)
@@ -117,12 +124,15 @@ impl<P> Raft<P> {
     /// Handles an input. Take all outputs before the next call.
     pub fn handle(&mut self, now: MonoTime, input: Input<P>) {
         self.now = self.now.max(now);
+
         match input {
             Input::Request { from, body } => self.on_request(from, body),
             Input::RequestCancelled { from } => self.pending_fetches.remove(from),
-            Input::Durable { .. } | Input::Response { .. } if self.failed => {
-                self.on_input_after_failure(input);
+            Input::Response { call, result } if self.failed => {
+                self.on_response_after_failure(call, result.is_ok());
             }
+            // This includes `Durable`: after a failed sync the kernel may drop the unwritten pages,
+            // so a later sync that succeeds proves nothing.
             _ if self.failed => {}
             Input::Tick => {}
             Input::Response { call, result } => self.on_response(call, result),
@@ -144,6 +154,7 @@ impl<P> Raft<P> {
             Input::Resign { epoch } => self.on_resign(epoch),
             Input::Shutdown { within } => self.shutdown_deadline = Some(self.now + within),
         }
+
         self.run_due_actions();
     }
 
@@ -269,6 +280,7 @@ impl<P> Raft<P> {
         if self.failed {
             return self.respond_with_error(from, &body, ErrorCode::BrokerNotAvailable);
         }
+
         match body {
             Request::Vote(vote) => self.on_vote(from, &vote),
             Request::BeginQuorumEpoch(begin) => self.on_begin_quorum_epoch(from, begin),
@@ -292,37 +304,52 @@ impl<P> Raft<P> {
         for (to, body) in self.disk.mark_durable(upto) {
             self.push_output(Output::SendResponse { to, body });
         }
+
         self.log.mark_durable(upto);
         self.advance_high_watermark();
     }
 
     /// Handles timeouts, sends requests, reports changes, and determines the next deadline.
     pub(crate) fn run_due_actions(&mut self) {
+        // Each step below schedules a tick for whatever it still waits for.
         self.deadline = None;
+
         if !self.failed {
+            // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}
             self.expire_pending_fetches();
             self.expire_voter_change();
             self.report_stopped();
-            if let Some(at) = self.role_timeout().filter(|_| self.has_role_timer()) {
+            if self.has_role_timer()
+                && let Some(at) = self.role_timeout()
+            {
                 self.schedule_tick(at);
             }
         }
+
+        // Peers act on the epoch in a request, and a candidate counts its own vote. If a crash took
+        // them back, this node could vote again in that epoch (Ongaro's thesis, 3.8).
         if self.disk.is_election_durable() {
             self.send_requests();
         }
+
         self.confirm_reads();
-        self.report_changes();
+        self.report_leader();
+        self.report_voters();
     }
 
     fn send_requests(&mut self) {
-        let silent = self.shutdown_deadline.is_some() || self.failed;
+        let is_stopping = self.shutdown_deadline.is_some() || self.failed;
         match self.role {
+            // Also while it stops, so that a successor takes over without a fetch timeout.
             RoleState::Resigned(_) => self.send_end_quorum_epoch(),
-            _ if silent => {}
+            _ if is_stopping => {}
             RoleState::Unattached => self.discover_leader(),
             RoleState::Prospective(_) | RoleState::Candidate(_) => self.send_vote_requests(),
-            RoleState::Leader(_) => self.send_begin_quorum_epoch(),
+            RoleState::Leader(_) => {
+                self.send_begin_quorum_epoch();
+                self.send_api_versions_request();
+            }
             RoleState::Follower(_) => self.fetch_from_leader(),
         }
     }
@@ -335,73 +362,89 @@ impl<P> Raft<P> {
         }
     }
 
+    /// Reports the end of a shutdown, once.
     fn report_stopped(&mut self) {
         let Some(deadline) = self.shutdown_deadline else {
             return;
         };
-        let alone = self.voters().ids().all(|id| id == self.config.local.id);
-        let leaving = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
-        if !leaving || alone || self.now >= deadline {
-            if !std::mem::replace(&mut self.stopped, true) {
-                self.push_output(Output::Stopped);
-            }
-        } else {
-            self.schedule_tick(deadline);
+
+        // A leader stays until there is a new epoch: the voters have to get its EndQuorumEpoch, and
+        // its successor may need its pre-vote.
+        let is_alone = self.voters().ids().all(|id| id == self.config.local.id);
+        let has_led = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
+        if has_led && !is_alone && self.now < deadline {
+            return self.schedule_tick(deadline);
+        }
+
+        if !self.stopped {
+            self.stopped = true;
+            self.push_output(Output::Stopped);
         }
     }
 
-    /// Reports the leader and the voters if they have changed.
-    fn report_changes(&mut self) {
-        let epoch_start = match &self.role {
-            RoleState::Leader(leader_state) => Some(leader_state.epoch_start),
-            _ => None,
+    /// Reports the epoch and its leader if they have changed.
+    fn report_leader(&mut self) {
+        let epoch = self.election.epoch;
+        let (leader, epoch_start) = match &self.role {
+            RoleState::Leader(leader_state) => {
+                (self.election.leader, Some(leader_state.epoch_start))
+            }
+            // A resigned leader is still the leader of its epoch, but its state machine must stop.
+            _ if self.election.leader == Some(self.config.local.id) => (None, None),
+            _ => (self.election.leader, None),
         };
-        let stepped_down =
-            epoch_start.is_none() && self.election.leader == Some(self.config.local.id);
-        let leader = self.election.leader.filter(|_| !stepped_down);
-        let leader = (self.election.epoch, leader, epoch_start);
-        if self.last_reported.leader != Some(leader) {
-            self.last_reported.leader = Some(leader);
-            let (epoch, leader, epoch_start) = leader;
+
+        if self.last_reported.leader != Some((epoch, leader, epoch_start)) {
+            self.last_reported.leader = Some((epoch, leader, epoch_start));
             self.push_output(Output::Leader { epoch, leader, epoch_start });
         }
+    }
+
+    /// Reports the voter set and the `kraft.version` if they have changed.
+    fn report_voters(&mut self) {
+        // This runs after every input. The revision saves copying and comparing the set each time.
         let revision = self.voter_set_history.revision();
-        if self.last_reported.revision != Some(revision) {
-            self.last_reported.revision = Some(revision);
-            let members = (self.kraft_version(), self.voters().clone());
-            if self.last_reported.version_and_voters.as_ref() != Some(&members) {
-                self.last_reported.version_and_voters = Some(members.clone());
-                let (version, voters) = members;
-                self.push_output(Output::VotersChanged { version, voters });
-            }
+        if self.last_reported.revision == Some(revision) {
+            return;
+        }
+        self.last_reported.revision = Some(revision);
+
+        let (version, voters) = (self.kraft_version(), self.voters().clone());
+        let current = Some((version, voters.clone()));
+        if self.last_reported.version_and_voters != current {
+            self.last_reported.version_and_voters = current;
+            self.push_output(Output::VotersChanged { version, voters });
         }
     }
 
     /// Stops after a fatal error: the node does not acknowledge, vote or fetch any more. A leader
     /// still sends EndQuorumEpoch.
     pub(crate) fn fail_permanently(&mut self, reason: FatalError) {
+        explain!(self, "stopping for good: {reason}");
         if matches!(self.role, RoleState::Leader(_)) {
-            self.become_resigned();
+            self.become_resigned("this node has failed");
         }
         self.failed = true;
+
+        // They depend on an epoch or a vote that will never be known to be durable.
         self.disk.drop_deferred_responses();
         self.push_output(Output::Fatal { reason });
     }
 
-    /// After a failure, only responses to EndQuorumEpoch are handled.
-    fn on_input_after_failure(&mut self, input: Input<P>) {
-        if let Input::Response { call, result } = input
-            && let Some(pending) = self.requests.remove_request(call)
-            && let (Peer::Node(node), RoleState::Resigned(resigned)) =
-                (pending.peer, &mut self.role)
-        {
-            match result {
-                Ok(_) if pending.kind == RequestKind::EndQuorumEpoch => {
-                    resigned.acknowledged.insert(node);
-                }
-                Ok(_) => {}
-                Err(_) => self.back_off(pending.peer),
-            }
+    /// After a failure, a response only decides whether EndQuorumEpoch is sent again. Its epoch is
+    /// not adopted, because it could not be saved.
+    fn on_response_after_failure(&mut self, call: OutboundId, has_response: bool) {
+        let Some(pending) = self.requests.remove_request(call) else {
+            return;
+        };
+        if !matches!((pending.peer, &self.role), (Peer::Node(_), RoleState::Resigned(_))) {
+            return;
+        }
+
+        if !has_response {
+            self.back_off(pending.peer);
+        } else if pending.kind == RequestKind::EndQuorumEpoch {
+            self.on_end_quorum_epoch_response(pending.peer);
         }
     }
 }
@@ -424,6 +467,7 @@ impl<P> Raft<P> {
         self.submit_disk_op(DiskOp::SaveElection(self.election));
     }
 
+    /// Sends a response as soon as the current epoch and vote are durable.
     pub(crate) fn respond(&mut self, to: RequestId, body: Response) {
         if let Some(body) = self.disk.defer_response(to, body) {
             self.push_output(Output::SendResponse { to, body });
@@ -449,18 +493,20 @@ impl<P> Raft<P> {
         if self.failed && !self.disk.is_election_durable() {
             return LeaderAndEpoch::default();
         }
-        // Kafka's nodes end if the leader has no endpoint, so such a leader is omitted.
+
+        // Kafka's nodes end their process if a response names a leader without an endpoint.
         let endpoints = self.leader_endpoints();
-        let leads = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
-        let nameable = |leader: &NodeId| {
-            self.has_leader_endpoint(*leader, &endpoints)
-                && (leads || *leader != self.config.local.id)
-        };
-        LeaderAndEpoch {
-            epoch: self.election.epoch,
-            leader: self.election.leader.filter(nameable),
-            endpoints,
+        let mut leader =
+            self.election.leader.filter(|id| self.has_leader_endpoint(*id, &endpoints));
+
+        // A peer can name this node as the leader of an epoch that it does not remember to have led,
+        // for example after its disk was emptied. It does not repeat that claim.
+        let has_led = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
+        if leader == Some(self.config.local.id) && !has_led {
+            leader = None;
         }
+
+        LeaderAndEpoch { epoch: self.election.epoch, leader, endpoints }
     }
 
     pub(crate) fn endpoints_of(&self, node: NodeId) -> Vec<Endpoint> {
@@ -483,6 +529,8 @@ impl<P> Raft<P> {
         kind: RequestKind,
         body: Request,
     ) {
+        assert!(self.disk.is_election_durable(), "{kind:?} is sent before the epoch is durable");
+
         let call = self.requests.add_pending_request(peer, kind);
         let to = match peer {
             Peer::Bootstrap(index) => Destination::Bootstrap(index),
@@ -525,7 +573,8 @@ impl<P> Raft<P> {
         self.deadline = Some(self.deadline.map_or(at, |wake| wake.min(at)));
     }
 
-    /// The other voters in ascending order.
+    /// The other voters in ascending order. An entry with the id of this node and another directory
+    /// is another voter.
     pub(crate) fn other_voters(&self) -> Vec<NodeId> {
         let own = self.is_voter().then_some(self.config.local.id);
         self.voters().ids().filter(|id| Some(*id) != own).collect()
@@ -536,39 +585,19 @@ impl<P> Raft<P> {
     /// leads until the removal is committed (Ongaro's thesis, 4.2.2; in Kafka it waits as an
     /// observer).
     fn is_being_removed(&self) -> bool {
-        let settled = self.voter_set_history.last_voters_offset() < self.high_watermark;
-        !settled && self.voter_set_history.previous_voters().contains(self.config.local)
+        let is_committed = self.voter_set_history.last_voters_offset() < self.high_watermark;
+        !is_committed && self.voter_set_history.previous_voters().contains(self.config.local)
     }
 
     /// Whether this node may campaign.
     pub(crate) fn can_campaign(&self) -> bool {
-        let stands = self.is_voter() || (self.config.is_controller && self.is_being_removed());
-        stands && self.installing.is_none() && self.shutdown_deadline.is_none() && !self.failed
-    }
-
-    /// Whether a request with that voter key is for this node.
-    pub(crate) fn is_valid_voter_key(&self, voter: Option<quorate_types::ReplicaKey>) -> bool {
-        voter.is_none_or(|voter| voter.matches(self.config.local))
-    }
-
-    pub(crate) fn raise_high_watermark(&mut self, to: Offset) {
-        if to > self.high_watermark.unwrap_or(Offset::ZERO) {
-            self.high_watermark = Some(to);
-            self.push_output(Output::HighWatermark(to));
+        // A snapshot is about to replace the log, so vote requests would describe a log that is gone.
+        if self.installing.is_some() {
+            return false;
         }
-    }
-
-    /// Moves the high watermark as far as role and disk allow.
-    pub(crate) fn advance_high_watermark(&mut self) {
-        match &self.role {
-            RoleState::Leader(_) => self.advance_leader_high_watermark(),
-            RoleState::Follower(follower) => {
-                if let Some(theirs) = follower.leader_hw {
-                    let committed = theirs.min(self.log.durable_end());
-                    self.raise_high_watermark(committed);
-                }
-            }
-            _ => {}
+        if self.shutdown_deadline.is_some() || self.failed {
+            return false;
         }
+        self.is_voter() || (self.config.is_controller && self.is_being_removed())
     }
 }

@@ -33,7 +33,7 @@ pub struct LogSummary {
     /// formatting a dynamic quorum creates.
     pub control_records: Vec<(Offset, ControlRecord)>,
     /// The snapshots with their sizes in bytes, without `0-0`, which is never served. A snapshot
-    /// beyond the end of the log replaces the log.
+    /// beyond the end of the log is refused: recovery has to reset the log to it first.
     pub snapshots: BTreeMap<OffsetAndEpoch, u64>,
 }
 
@@ -63,7 +63,7 @@ pub enum RecoveryError {
         /// The last epoch of the log.
         log_epoch: Epoch,
     },
-    /// The log starts after offset 0, and no snapshot ends at its start.
+    /// The log starts after offset 0, and no snapshot reaches its start.
     #[error("the log starts at {start} but no snapshot reaches that far")]
     Uncovered {
         /// The start of the log.
@@ -92,33 +92,40 @@ impl LogSummary {
         let mut summary = LogSummary::default();
         for batch in batches {
             summary.end = batch.end;
-            let last_epoch = summary.epochs.last().map(|last| last.0);
-            if last_epoch < Some(batch.epoch) {
+            if summary.epochs.last().is_none_or(|(last, _)| batch.epoch > *last) {
                 summary.epochs.push((batch.epoch, batch.base));
             }
-            let offsets = (0..).map(|index| batch.base + index);
-            summary.control_records.extend(offsets.zip(batch.control_records.iter().cloned()));
+            for (index, record) in (0..).zip(&batch.control_records) {
+                summary.control_records.push((batch.base + index, record.clone()));
+            }
         }
         summary
     }
 
-    /// Checks that the ends, epochs and snapshots are consistent.
+    /// Checks that the ends, epochs and snapshots are consistent. They come from a disk, so a
+    /// contradiction is an error and not a failed assertion.
     pub(crate) fn check_consistency(&self) -> Result<(), RecoveryError> {
         if self.end < self.start || self.start < Offset::ZERO {
             return Err(RecoveryError::Inconsistent { at: self.end });
         }
-        let ordered =
-            self.epochs.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
-        let last_inside = self.epochs.last().is_none_or(|last| last.1 < self.end);
-        if !ordered || !last_inside {
+
+        // Logs are compared by a binary search in the epochs.
+        let are_ascending = self.epochs.is_sorted_by(|(epoch, start), (next_epoch, next_start)| {
+            epoch < next_epoch && start < next_start
+        });
+        let is_last_inside = self.epochs.last().is_none_or(|(_, start)| *start < self.end);
+        if !are_ascending || !is_last_inside {
             return Err(RecoveryError::Inconsistent { at: self.end });
         }
-        let ahead = self.snapshots.keys().find(|id| id.offset > self.end);
-        if let Some(id) = ahead {
-            return Err(RecoveryError::Inconsistent { at: id.offset });
+
+        // A snapshot counts as committed, and the high watermark must not be beyond the log.
+        if let Some(ahead) = self.snapshots.keys().find(|id| id.offset > self.end) {
+            return Err(RecoveryError::Inconsistent { at: ahead.offset });
         }
-        let covered = self.snapshots.keys().any(|id| id.offset >= self.start);
-        if self.start > Offset::ZERO && !covered {
+
+        // Without a snapshot, the state that the deleted records have built is lost.
+        let is_start_covered = self.snapshots.keys().any(|id| id.offset >= self.start);
+        if self.start > Offset::ZERO && !is_start_covered {
             return Err(RecoveryError::Uncovered { start: self.start });
         }
         Ok(())

@@ -4,6 +4,7 @@
 //! responses to earlier requests only update the epoch and leader.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use quorate_types::{MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey};
 
@@ -14,6 +15,15 @@ use crate::{OutboundId, ReadId};
 pub(crate) enum Peer {
     Node(NodeId),
     Bootstrap(usize),
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Peer::Node(id) => write!(f, "node {id}"),
+            Peer::Bootstrap(index) => write!(f, "bootstrap server {index}"),
+        }
+    }
 }
 
 /// The kind of a request, with the data that its response needs.
@@ -76,6 +86,8 @@ pub(crate) struct RequestManager {
 impl RequestManager {
     /// Adds a request.
     pub(crate) fn add_pending_request(&mut self, peer: Peer, kind: RequestKind) -> OutboundId {
+        assert!(!(kind.is_fetch() && self.is_fetching()), "a second fetch, to {peer}");
+
         self.last = OutboundId(self.last.0 + 1);
         let id = self.last;
         self.pending.insert(id, PendingRequest { peer, kind, is_from_current_role: true });
@@ -97,7 +109,8 @@ impl RequestManager {
         self.backoffs.remove(&peer);
     }
 
-    /// Marks all pending requests as those of an earlier role, and ends all backoffs.
+    /// Marks all pending requests as those of an earlier role, and ends all backoffs. So the new role
+    /// does not wait for a fetch that a frozen leader holds until its timeout.
     pub(crate) fn on_role_change(&mut self) {
         for pending in self.pending.values_mut() {
             pending.is_from_current_role = false;

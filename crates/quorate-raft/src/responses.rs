@@ -1,12 +1,20 @@
-//! Responses of peers. The epoch, leader and error are handled first, then the rest.
+//! Responses of peers, and the epochs and leaders that peers report.
 //!
-//! In order: (1) a response with an older epoch is ignored; (2) a larger epoch is adopted; (3) a
-//! new leader is followed, and the response is used if it has no error; (4) any other error starts
-//! a backoff. Kafka ends its process if a response contradicts its state, such as a second leader
-//! in an epoch. This node ignores such responses, because a peer must not be able to stop it.
+//! The epoch, leader and error of a response are handled first, in this order:
+//!
+//! 1. A response with an older epoch is ignored.
+//! 2. A larger epoch is adopted (Raft, 5.1).
+//! 3. A new leader is followed, and the response is used if it has no error.
+//! 4. Any other error starts a backoff.
+//!
+//! Kafka ends its process if a response contradicts its state, such as a second leader in an epoch.
+//! This node continues, because a peer must not be able to stop it that way.
+
+use std::fmt::Display;
 
 use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset};
 
+use crate::explain::explain;
 use crate::request_manager::{Peer, PendingRequest, RequestKind};
 use crate::role::RoleState;
 use crate::rpc::{LeaderAndEpoch, PeerResponse};
@@ -21,32 +29,35 @@ impl<P> Raft<P> {
         let Some(pending) = self.requests.remove_request(call) else {
             return;
         };
+
+        // A response to an earlier role is stale: a vote would count for another campaign, and
+        // records could come from a deposed leader. Only a larger epoch in it is still news.
+        if !pending.is_from_current_role {
+            if let Ok(response) = result
+                && let Some(leadership) = response.leadership()
+                && leadership.epoch > self.election.epoch
+            {
+                self.update_leadership(leadership, pending.peer);
+            }
+            return;
+        }
+
         match result {
-            Ok(response) if pending.is_from_current_role => {
-                self.on_current_response(pending, response)
-            }
-            Ok(response) => {
-                let newer = |leadership: &&LeaderAndEpoch| leadership.epoch > self.election.epoch;
-                if let Some(leadership) = response.leadership().filter(newer) {
-                    self.update_leadership(leadership);
-                }
-            }
-            Err(error) if pending.is_from_current_role => self.on_request_failed(pending, error),
-            Err(_) => {}
+            Ok(response) => self.on_current_response(pending, response),
+            Err(error) => self.on_request_failed(pending, error),
         }
     }
 
     fn on_request_failed(&mut self, pending: PendingRequest, error: RpcError) {
         self.back_off(pending.peer);
-        if self.is_known_leader(pending.peer) {
-            self.end_leader_lease();
-        }
+        self.end_lease_if_leader(pending.peer, error);
+
         let unsupported = matches!(
             error,
             RpcError::Unsupported | RpcError::Refused(ErrorCode::UnsupportedVersion)
         );
         match pending.kind {
-            RequestKind::PreVote if unsupported => self.on_pre_vote_unsupported(),
+            RequestKind::PreVote if unsupported => self.on_pre_vote_unsupported(pending.peer),
             RequestKind::UpdateVoter if unsupported => self.on_update_voter_response(true),
             RequestKind::ApiVersions { voter } => self.on_api_versions_response(voter, None),
             _ => {}
@@ -54,21 +65,12 @@ impl<P> Raft<P> {
     }
 
     fn on_current_response(&mut self, pending: PendingRequest, response: PeerResponse<P>) {
-        let usable = match response.leadership() {
-            Some(leadership) => {
-                let leadership = leadership.clone();
-                self.handle_common_response(
-                    pending.peer,
-                    response.error(),
-                    &leadership,
-                    pending.kind,
-                )
-            }
-            None => true,
-        };
-        if !usable {
+        if let Some(leadership) = response.leadership()
+            && !self.handle_common_response(pending, response.error(), leadership)
+        {
             return;
         }
+
         match (pending.kind, response) {
             (RequestKind::PreVote | RequestKind::Vote, PeerResponse::Vote(response)) => {
                 self.on_vote_response(pending.peer, pending.kind, &response);
@@ -108,96 +110,155 @@ impl<P> Raft<P> {
     /// be used.
     fn handle_common_response(
         &mut self,
-        peer: Peer,
+        pending: PendingRequest,
         error: ErrorCode,
         leadership: &LeaderAndEpoch,
-        kind: RequestKind,
     ) -> bool {
-        let behind = leadership.epoch < self.election.epoch;
-        if behind || error == ErrorCode::UnknownLeaderEpoch {
-            self.on_request_rejected(peer, kind);
+        let PendingRequest { peer, kind, .. } = pending;
+
+        if leadership.epoch < self.election.epoch || error == ErrorCode::UnknownLeaderEpoch {
+            self.on_request_rejected(pending, error, leadership.epoch);
+
+            // A voter with a live leader keeps its smaller epoch. That counts as a denial, so that
+            // this node gives up and searches for the leader.
             if kind == RequestKind::PreVote {
-                // The peer has a live leader, and so keeps its own epoch.
                 self.record_vote(peer, kind, false);
             }
             return false;
         }
-        let elsewhere =
-            matches!(error, ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower);
-        let ahead = leadership.epoch > self.election.epoch;
-        let renounces =
+
+        // A leader that has resigned responds like this, possibly before its EndQuorumEpoch arrives.
+        let is_ahead = leadership.epoch > self.election.epoch;
+        let does_not_lead =
             matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::BrokerNotAvailable);
-        if renounces && !ahead && self.is_known_leader(peer) {
+        if does_not_lead && !is_ahead && self.is_known_leader(peer) {
             self.on_leader_resigned();
         }
-        let changed = self.update_leadership(leadership);
-        if ahead || elsewhere {
-            if !changed {
-                self.on_request_rejected(peer, kind);
+
+        // After a redirection that tells something new, the next request goes out at once.
+        let has_changed = self.update_leadership(leadership, peer);
+        let is_redirection =
+            matches!(error, ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower);
+        if is_ahead || is_redirection {
+            if !has_changed {
+                self.on_request_rejected(pending, error, leadership.epoch);
             }
             return false;
         }
-        let tolerated = match kind {
+
+        // These errors are regular results, which the handlers of their requests act on.
+        let is_expected = match kind {
             RequestKind::FetchSnapshot { .. } => error == ErrorCode::SnapshotNotFound,
             RequestKind::UpdateVoter => error == ErrorCode::UnsupportedVersion,
             _ => false,
         };
-        if error != ErrorCode::None && !tolerated {
-            self.on_request_rejected(peer, kind);
+        if error != ErrorCode::None && !is_expected {
+            self.on_request_rejected(pending, error, leadership.epoch);
             return false;
         }
         true
     }
 
-    /// Starts the backoff of a peer after an error. A leader that rejects a fetch loses its lease.
-    fn on_request_rejected(&mut self, peer: Peer, kind: RequestKind) {
+    /// Starts the backoff of a peer whose response in `epoch` cannot be used. A leader that rejects
+    /// a fetch loses its lease.
+    fn on_request_rejected(&mut self, pending: PendingRequest, error: ErrorCode, epoch: Epoch) {
+        let PendingRequest { peer, kind, .. } = pending;
         self.back_off(peer);
-        if kind.is_fetch() && self.is_known_leader(peer) {
-            self.end_leader_lease();
+
+        if kind.is_fetch() {
+            self.end_lease_if_leader(peer, format_args!("{error} in epoch {epoch}"));
+        } else if matches!(kind, RequestKind::PreVote | RequestKind::Vote) {
+            explain!(self, "{peer} has responded to {kind:?} in epoch {epoch}, with error {error}");
         }
     }
 
-    /// Adopts the epoch and leader of a peer if they are newer. Returns whether the epoch or leader
-    /// of this node has changed.
-    pub(crate) fn update_leadership(&mut self, theirs: &LeaderAndEpoch) -> bool {
-        if self.is_newer_epoch(theirs.epoch) {
-            match theirs.leader {
-                Some(leader) if self.can_follow(leader, &theirs.endpoints) => {
-                    self.become_follower(theirs.epoch, leader, theirs.endpoints.clone());
-                }
-                leader => self.become_unattached(theirs.epoch, leader),
-            }
-            return true;
+    /// Ends the lease if the peer whose request has failed is the leader. The leader may be gone,
+    /// and then its successor must not be denied.
+    fn end_lease_if_leader(&mut self, peer: Peer, failure: impl Display) {
+        if !self.is_known_leader(peer) {
+            return;
         }
-        match theirs.leader {
-            Some(leader) if theirs.epoch == self.election.epoch => {
-                self.update_leader(leader, &theirs.endpoints)
-            }
-            _ => false,
+
+        if self.has_live_leader() {
+            explain!(self, "the leader's lease ends: a request to {peer} has failed: {failure}");
         }
+        self.end_leader_lease();
     }
 
-    /// Updates the leader of the current epoch. While the known leader responds, no peer can
-    /// replace it or its address. Otherwise the latest information is used, since earlier
-    /// information may have been forged.
-    fn update_leader(&mut self, leader: NodeId, endpoints: &[Endpoint]) -> bool {
-        let known = self.election.leader;
-        let led = matches!(self.role, RoleState::Resigned(_));
-        if self.has_live_leader() || led || leader == self.config.local.id {
+    /// Adopts the epoch and leader that `source` reports if they are newer. Returns whether this
+    /// node has entered a new epoch or follows a new leader.
+    pub(crate) fn update_leadership(
+        &mut self,
+        theirs: &LeaderAndEpoch,
+        source: impl Display,
+    ) -> bool {
+        let (epoch, endpoints) = (theirs.epoch, &theirs.endpoints);
+
+        if epoch == self.election.epoch {
+            return theirs.leader.is_some_and(|id| self.update_leader(id, endpoints, source));
+        }
+        if epoch < self.election.epoch {
             return false;
         }
-        let follows = matches!(self.role, RoleState::Follower(_) | RoleState::Prospective(_));
-        if known == Some(leader) && follows {
+        if !self.is_newer_epoch(epoch) {
+            explain!(self, "ignored epoch {epoch} of {source}: it is implausibly far ahead");
+            return false;
+        }
+
+        match theirs.leader {
+            Some(leader) if self.can_follow(leader, endpoints) => {
+                let reason = format_args!("{source} reports a larger epoch with leader {leader}");
+                self.become_follower(epoch, leader, endpoints.clone(), reason);
+            }
+            leader => {
+                let reason =
+                    format_args!("{source} reports a larger epoch, but no leader to follow");
+                self.become_unattached(epoch, leader, reason);
+            }
+        }
+        true
+    }
+
+    /// Updates the leader of the current epoch. Returns whether this node follows a new leader.
+    ///
+    /// An epoch has one leader, so of two different reports one is forged. While the known leader
+    /// responds, no peer can replace it or its address. Otherwise the latest report is used, so that
+    /// a forged one that came first does not hide the real leader.
+    fn update_leader(
+        &mut self,
+        leader: NodeId,
+        endpoints: &[Endpoint],
+        source: impl Display,
+    ) -> bool {
+        // A resigned leader knows who has led this epoch, and no report makes this node the leader.
+        let known = self.election.leader;
+        let has_led = matches!(self.role, RoleState::Resigned(_));
+        if self.has_live_leader() || has_led || leader == self.config.local.id {
+            if known != Some(leader) {
+                explain!(self, "ignored leader {leader} of {source}: this node knows otherwise");
+            }
+            return false;
+        }
+
+        // A Prospective voter has given up on this leader. That other voters still name it must not
+        // end the campaign, which their votes decide.
+        let knows_leader = matches!(self.role, RoleState::Follower(_) | RoleState::Prospective(_));
+        if knows_leader && known == Some(leader) {
             if !endpoints.is_empty() {
                 self.leader_endpoints = endpoints.to_vec();
             }
             return false;
         }
+
         if self.can_follow(leader, endpoints) {
-            self.become_follower(self.election.epoch, leader, endpoints.to_vec());
+            let reason = format_args!("{source} reports leader {leader}");
+            self.become_follower(self.election.epoch, leader, endpoints.to_vec(), reason);
             return true;
         }
+
+        // The leader cannot be reached yet, but its id shows that the election of this epoch is over.
         if known.is_none() {
+            explain!(self, "{source} reports leader {leader}, but no endpoint of it is known");
             self.election.leader = Some(leader);
             self.save_election();
         }
@@ -209,7 +270,8 @@ impl<P> Raft<P> {
         epoch > self.election.epoch && is_epoch_jump_allowed(self.election.epoch, epoch)
     }
 
-    fn can_follow(&self, leader: NodeId, endpoints: &[Endpoint]) -> bool {
+    /// Whether the leader is another node, and its address is known.
+    pub(crate) fn can_follow(&self, leader: NodeId, endpoints: &[Endpoint]) -> bool {
         leader != self.config.local.id && self.has_leader_endpoint(leader, endpoints)
     }
 

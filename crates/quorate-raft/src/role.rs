@@ -44,13 +44,14 @@
 //! timeout, and so does a Resigned one in the next epoch. Both campaign again at once.
 
 use std::collections::BTreeSet;
-use std::fmt;
+use std::fmt::{self, Display};
 
 use quorate_types::{
     ControlRecord, Endpoint, Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
     ReplicaKey,
 };
 
+use crate::explain::{explain, format_voters};
 use crate::leader_state::LeaderState;
 use crate::responses::is_valid_epoch;
 use crate::votes::Votes;
@@ -73,7 +74,7 @@ pub enum Role {
     Follower,
 }
 
-impl fmt::Display for Role {
+impl Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -104,7 +105,7 @@ pub(crate) struct ResignedState {
 pub(crate) struct FollowerState {
     /// The end of the leader's lease; see [`Raft::has_live_leader`](crate::Raft::has_live_leader).
     pub(crate) lease_until: MonoTime,
-    /// The high watermark of the leader.
+    /// The largest high watermark that this leader has sent while this log was a prefix of its log.
     pub(crate) leader_hw: Option<Offset>,
     /// When a voter update is due next.
     pub(crate) update_voter_at: MonoTime,
@@ -144,60 +145,89 @@ impl RoleState {
     }
 }
 
-/// The transitions.
+/// The transitions. Each is logged with the `reason` that its caller gives.
 impl<P> Raft<P> {
-    /// Enters the first role after a start. The first match counts: (1) the log is ahead of
-    /// `quorum-state`: Unattached; (2) this node led the epoch: Resigned; (3) it voted for itself
-    /// and knows no leader: Candidate; (4) it knows a reachable leader: Follower; (5) Unattached. A
-    /// single voter does not wait for the timeout.
+    /// Enters the first role after a start.
     pub(crate) fn enter_initial_role(
         &mut self,
         saved: Option<ElectionState>,
     ) -> Result<(), RecoveryError> {
+        // A controller with records has been in the quorum, and may have voted. If it started
+        // without that vote, it could vote again in the same epoch (Ongaro's thesis, 3.8).
         let log_epoch = self.log.last_epoch();
-        let saved = match saved {
-            Some(saved) => saved,
-            None if self.config.is_controller && log_epoch > Epoch(0) => {
-                return Err(RecoveryError::VoteLost { log_epoch });
-            }
-            None => ElectionState::default(),
-        };
-        let epoch = saved.epoch.max(log_epoch);
+        if saved.is_none() && self.config.is_controller && log_epoch > Epoch(0) {
+            return Err(RecoveryError::VoteLost { log_epoch });
+        }
+        self.election = saved.unwrap_or_default();
+
+        let epoch = self.election.epoch.max(log_epoch);
         if !is_valid_epoch(epoch) {
             return Err(RecoveryError::ImpossibleEpoch { epoch });
         }
-        let local = self.config.local;
-        let leader = saved.leader;
-        self.election = saved;
-        self.role = if saved.epoch < log_epoch {
-            self.election = ElectionState { epoch: log_epoch, ..ElectionState::default() };
-            RoleState::Unattached
-        } else if leader == Some(local.id) {
-            self.election.voted = None;
-            RoleState::Resigned(ResignedState::default())
-        } else if leader.is_none() && saved.voted.is_some_and(|voted| voted.matches(local)) {
-            RoleState::Candidate(Votes::new(local.id))
-        } else if leader.is_some_and(|leader| self.voters().contains_id(leader)) {
-            self.new_follower()
-        } else {
-            RoleState::Unattached
-        };
+
+        let (role, reason) = self.restore_role(log_epoch);
+        self.role = role;
+        explain!(
+            self,
+            "starting as {} with a log that ends at {}: {reason}",
+            self.role(),
+            self.log.end_offset_and_epoch()
+        );
+
         self.role_deadline = match self.role {
             RoleState::Follower(_) => self.now + self.config.fetch_timeout,
             _ => self.random_election_deadline(),
         };
+        // A single voter has no other leader to wait for.
         if self.is_voter() && self.voters().len() == 1 {
             self.role_deadline = self.now;
         }
+
         self.save_election();
         self.check_election_result();
         Ok(())
     }
 
-    /// Enters a larger epoch whose leader is unknown or has no known endpoint.
-    ///
-    /// A running election timeout continues, unless a majority has denied its vote.
-    pub(crate) fn become_unattached(&mut self, epoch: Epoch, leader: Option<NodeId>) {
+    /// The role that the saved election state stands for, and the reason. The order is Kafka's.
+    fn restore_role(&mut self, log_epoch: Epoch) -> (RoleState, &'static str) {
+        let local = self.config.local;
+
+        // A record proves that its epoch has begun. The saved leader and vote are of an earlier one.
+        if self.election.epoch < log_epoch {
+            self.election = ElectionState { epoch: log_epoch, ..ElectionState::default() };
+            return (RoleState::Unattached, "the log has a larger epoch than quorum-state");
+        }
+
+        match (self.election.leader, self.election.voted) {
+            // A leader must not resume its epoch. Followers may have fetched records that it had not
+            // synced. It would append others with the same offsets and epoch, and no fetch could
+            // detect the difference (Log Matching; Raft, 5.3).
+            (Some(leader), _) if leader == local.id => {
+                self.election.voted = None;
+                (RoleState::Resigned(ResignedState::default()), "it has led this epoch")
+            }
+            (Some(leader), _) if self.voters().contains_id(leader) => {
+                (self.new_follower(), "quorum-state names the leader")
+            }
+            (Some(_), _) => (RoleState::Unattached, "the voter set does not contain the leader"),
+            (None, Some(voted)) if voted.matches(local) => {
+                (RoleState::Candidate(Votes::new(local.id)), "it has voted for itself")
+            }
+            (None, _) => (RoleState::Unattached, "no leader is known"),
+        }
+    }
+
+    /// Searches for the leader of the current epoch or of a larger one. The leader is unknown, or
+    /// has no known endpoint.
+    pub(crate) fn become_unattached(
+        &mut self,
+        epoch: Epoch,
+        leader: Option<NodeId>,
+        reason: impl Display,
+    ) {
+        // A running election timeout continues. Otherwise a candidate that cannot win could keep
+        // this node from campaigning, by starting one epoch after another (Raft, figure 2). After a
+        // lost pre-vote it starts anew, which leaves time to find the leader.
         let deadline = match &self.role {
             RoleState::Leader(_) | RoleState::Follower(_) => self.random_election_deadline(),
             RoleState::Prospective(votes) if votes.is_lost(self.voters()) => {
@@ -205,9 +235,10 @@ impl<P> Raft<P> {
             }
             _ => self.role_deadline,
         };
+
         self.leader_endpoints.clear();
         self.enter_epoch(epoch, leader);
-        self.set_role(RoleState::Unattached, deadline);
+        self.set_role(RoleState::Unattached, deadline, reason);
         self.fail_pending_fetches();
     }
 
@@ -217,27 +248,37 @@ impl<P> Raft<P> {
         epoch: Epoch,
         leader: NodeId,
         endpoints: Vec<Endpoint>,
+        reason: impl Display,
     ) {
-        let mut timeout = self.config.fetch_timeout;
-        if self.gone_leader_epoch == Some(epoch) {
-            let patience = self.config.failover_election_delay;
-            timeout = self.rng.duration(patience * 4, patience * 8);
-        }
+        assert_ne!(leader, self.config.local.id, "a node cannot follow itself");
+
+        // A failed pre-vote leads back here, even if the leader is known to be gone. Then the next
+        // campaign must not wait for a whole fetch timeout.
+        let timeout = if self.gone_leader_epoch == Some(epoch) {
+            let delay = self.config.failover_election_delay;
+            self.rng.duration(delay * 4, delay * 8)
+        } else {
+            self.config.fetch_timeout
+        };
+
         self.leader_endpoints = endpoints;
         self.enter_epoch(epoch, Some(leader));
-        self.set_role(self.new_follower(), self.now + timeout);
+        self.set_role(self.new_follower(), self.now + timeout, reason);
         self.fail_pending_fetches();
     }
 
-    /// Starts to send pre-votes. Epoch, leader and vote do not change. The reported endpoint of the
-    /// leader is dropped because it did not respond there; the one in the voter set is used again.
-    pub(crate) fn become_prospective(&mut self) {
+    /// Starts to send pre-votes. Epoch, leader and vote do not change, so nothing is saved.
+    pub(crate) fn become_prospective(&mut self, reason: impl Display) {
+        // The leader did not respond at the reported endpoint, which may have been forged. The one
+        // in the voter set is used again.
         self.leader_endpoints.clear();
-        self.start_campaign(RoleState::Prospective);
+        self.start_campaign(RoleState::Prospective, reason);
     }
 
     /// Starts a new epoch and votes for itself.
-    pub(crate) fn become_candidate(&mut self) {
+    pub(crate) fn become_candidate(&mut self, reason: impl Display) {
+        assert_eq!(self.role(), Role::Prospective, "every campaign begins with pre-votes");
+
         self.election = ElectionState {
             epoch: self.election.epoch.next(),
             leader: None,
@@ -245,57 +286,89 @@ impl<P> Raft<P> {
         };
         self.leader_endpoints.clear();
         self.save_election();
-        self.start_campaign(RoleState::Candidate);
+
+        self.start_campaign(RoleState::Candidate, reason);
     }
 
-    fn start_campaign(&mut self, role: fn(Votes) -> RoleState) {
+    fn start_campaign(&mut self, role: fn(Votes) -> RoleState, reason: impl Display) {
         let deadline = self.random_election_deadline();
-        self.set_role(role(Votes::new(self.config.local.id)), deadline);
+        self.set_role(role(Votes::new(self.config.local.id)), deadline, reason);
+
+        // The own vote of a single voter is a majority.
         self.check_election_result();
     }
 
     /// Becomes the leader and appends the first records of the epoch.
     pub(crate) fn become_leader(&mut self, granting: Vec<NodeId>) {
-        self.election.leader = Some(self.config.local.id);
+        let (local, voted) = (self.config.local, self.election.voted);
+        assert_eq!(self.role(), Role::Candidate, "only a candidate can win an election");
+        assert!(voted.is_some_and(|voted| voted.matches(local)), "the winner voted for {voted:?}");
+        assert!(granting.len() >= self.voters().majority(), "{granting:?} are no majority");
+
+        // As in Kafka's file, the state of a leader has no vote. It is saved before the first
+        // record, so a restart finds that this node has led the epoch.
+        self.election.leader = Some(local.id);
         self.election.voted = None;
         self.save_election();
-        let leader_state = RoleState::Leader(Box::new(LeaderState::new(self.log.end())));
-        self.set_role(leader_state, self.now + self.config.check_quorum_timeout());
+
+        let role = RoleState::Leader(Box::new(LeaderState::new(self.log.end())));
+        let deadline = self.now + self.config.check_quorum_timeout();
+        self.set_role(role, deadline, "a majority has granted the vote");
+
+        // Earlier records are committed only together with a record of this epoch. The leader
+        // appends one at once, so that they do not wait for the next write (Raft, 5.4.2 and 8).
         let records = self.epoch_start_records(granting);
         self.append_control_records(records);
     }
 
     /// Stops leading without leaving the epoch.
-    pub(crate) fn become_resigned(&mut self) {
+    pub(crate) fn become_resigned(&mut self, reason: impl Display) {
+        assert_eq!(self.role(), Role::Leader, "only a leader can resign");
+
+        // Nothing is saved: the state of a leader already restarts as Resigned.
         let successors = self.preferred_successors();
         let resigned = ResignedState { successors, ..ResignedState::default() };
         let deadline = self.random_election_deadline();
-        self.set_role(RoleState::Resigned(resigned), deadline);
+        self.set_role(RoleState::Resigned(resigned), deadline, reason);
         self.fail_pending_fetches();
     }
 
-    /// Appends a batch of control records.
+    /// Appends a batch of control records as the leader.
     pub(crate) fn append_control_records(&mut self, records: Vec<ControlRecord>) {
+        assert_eq!(self.role(), Role::Leader, "only the leader creates records");
+
         let base = self.log.end();
         let epoch = self.election.epoch;
         self.append_to_memory(&Batch::control(base, epoch, records.clone(), ()));
-        let new_voters = records.iter().any(|record| matches!(record, ControlRecord::Voters(_)));
-        if let RoleState::Leader(leader_state) = &mut self.role
-            && new_voters
-        {
+
+        // Check-quorum starts anew for a new voter set, because its majority may need a voter whose
+        // fetches have not counted so far.
+        let has_voters = records.iter().any(|record| matches!(record, ControlRecord::Voters(_)));
+        if has_voters && let RoleState::Leader(leader_state) = &mut self.role {
             leader_state.clear_contacts();
             self.role_deadline = self.now + self.config.check_quorum_timeout();
         }
+
         let seq = self.submit_disk_op(DiskOp::AppendControl { base, epoch, records });
         self.log.add_append_op(seq);
-        self.complete_fetches(false);
+        self.complete_fetches_with_records();
     }
 
     /// Adds a batch to the log and its control records to the voter set history.
     pub(crate) fn append_to_memory<Q>(&mut self, batch: &Batch<Q>) {
         self.log.append(batch);
-        for (at, record) in (0..).zip(&batch.control_records) {
-            self.voter_set_history.add_record(batch.base + at, record);
+
+        // A voter set is in force from here on, before it is committed (Ongaro's thesis, 4.1).
+        for (index, record) in (0..).zip(&batch.control_records) {
+            let offset = batch.base + index;
+            self.voter_set_history.add_record(offset, record);
+            if let ControlRecord::Voters(voters) = record {
+                explain!(
+                    self,
+                    "the record at {offset} sets the voters to {}",
+                    format_voters(voters)
+                );
+            }
         }
     }
 
@@ -317,22 +390,28 @@ impl<P> Raft<P> {
         if self.kraft_version() == KRaftVersion::STATIC {
             return records;
         }
-        let only_formatted = self.voter_set_history.last_voters_offset().is_none_or(|at| at.0 < 0);
-        let own = self.own_voter_if_changed();
-        if only_formatted || own.is_some() {
-            let set = match own {
-                Some(entry) => voters.with_voter(self.config.local.id, entry),
-                None => voters.clone(),
-            };
-            records.push(ControlRecord::KRaftVersion(self.kraft_version()));
-            records.push(ControlRecord::Voters(set));
-        }
+
+        // Formatting puts the first voter set into the `0-0` checkpoint, which is never served. The
+        // other replicas can only learn it from the log (KIP-853).
+        let is_in_log = self.voter_set_history.last_voters_offset() >= Some(Offset::ZERO);
+        let new_voters = match self.own_voter_if_changed() {
+            Some(own) => voters.with_voter(self.config.local.id, own),
+            None if !is_in_log => voters.clone(),
+            None => return records,
+        };
+        records.push(ControlRecord::KRaftVersion(self.kraft_version()));
+        records.push(ControlRecord::Voters(new_voters));
         records
     }
 
-    /// Saves the epoch and its leader if they are new. A vote of the same epoch is kept.
+    /// Saves the epoch and its leader if they are new.
     fn enter_epoch(&mut self, epoch: Epoch, leader: Option<NodeId>) {
-        let voted = self.election.voted.filter(|_| epoch == self.election.epoch);
+        let current = self.election.epoch;
+        assert!(epoch >= current, "the epoch goes back from {current} to {epoch}");
+
+        // The vote outlasts every change of role within its epoch, or the node could vote again.
+        let voted = if epoch == current { self.election.voted } else { None };
+
         let next = ElectionState { epoch, leader, voted };
         if next != self.election {
             self.election = next;
@@ -341,20 +420,20 @@ impl<P> Raft<P> {
     }
 
     /// Replaces the role. Its pending requests, partial snapshot and voter change end.
-    fn set_role(&mut self, role: RoleState, deadline: MonoTime) {
+    fn set_role(&mut self, role: RoleState, deadline: MonoTime, reason: impl Display) {
+        explain!(self, "{} -> {}: {reason}", self.role(), role.role());
         self.requests.on_role_change();
         self.role_deadline = deadline;
+
         match std::mem::replace(&mut self.role, role) {
-            RoleState::Follower(mut follower) => {
-                self.drop_partial_snapshot(follower.partial_snapshot.take())
-            }
-            RoleState::Leader(mut leader_state) => {
-                self.fail_voter_change(leader_state.voter_change.take())
-            }
+            RoleState::Follower(follower) => self.drop_partial_snapshot(follower.partial_snapshot),
+            RoleState::Leader(leader_state) => self.fail_voter_change(leader_state.voter_change),
             _ => {}
         }
     }
 
+    /// A new follower grants no lease yet. It may have heard of the leader from a third node or
+    /// from a forged request, so the leader has to respond first.
     fn new_follower(&self) -> RoleState {
         RoleState::Follower(FollowerState {
             lease_until: MonoTime::ZERO,
@@ -365,6 +444,7 @@ impl<P> Raft<P> {
         })
     }
 
+    /// The timeout is random, so that voters rarely campaign together and split the vote (Raft, 5.2).
     pub(crate) fn random_election_deadline(&mut self) -> MonoTime {
         let timeout = self.config.election_timeout;
         self.now + self.rng.duration(timeout, timeout * 2)

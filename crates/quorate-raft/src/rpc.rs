@@ -179,7 +179,8 @@ pub struct FetchRequest {
 }
 
 /// The response to a fetch. The driver adds the bytes of the records: whole batches from the start
-/// of the range on, at least one, at most 8 MiB, and none with an epoch above that of `leadership`.
+/// of the range on, at least one, at most [`max_fetch_bytes`](crate::Config::max_fetch_bytes), and
+/// none with an epoch above that of `leadership`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FetchResponse {
     /// The error of the request.
@@ -420,6 +421,7 @@ impl Response {
                 let epoch = response.leadership.epoch;
                 let body = match response.body {
                     FetchResult::Records(range) => {
+                        // The log is read after Raft has decided, and may have a new leader by now.
                         let mut batches = read_log(range);
                         batches.retain(|batch| batch.epoch <= epoch);
                         FetchResult::Records(batches)

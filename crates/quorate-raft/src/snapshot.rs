@@ -1,12 +1,18 @@
-//! FetchSnapshot: serving snapshots, and loading one if the leader no longer has the records.
+//! FetchSnapshot (KIP-630): serving snapshots, and loading one if the leader no longer has the
+//! records.
 //!
-//! The steps of loading: (1) the leader names a snapshot in a fetch response; (2) chunks are
-//! fetched and written to a partial file; (3) the complete snapshot replaces the log on disk; (4)
-//! the state in memory is reset to it. A change of leader before (3) deletes the partial file.
-//! Between (3) and (4) the node neither fetches nor campaigns.
+//! 1. The leader names a snapshot in a fetch response.
+//! 2. The follower fetches its chunks and writes them to a partial file. Its log stays as it is,
+//!    because until the snapshot is complete, the log is its only copy of what it has acknowledged.
+//! 3. The complete snapshot replaces the log on disk.
+//! 4. The state in memory is reset to it.
+//!
+//! A change of role before step 3 deletes the partial file: the snapshots of two leaders can differ
+//! in their bytes. Between steps 3 and 4 the node neither fetches nor campaigns.
 
 use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset, OffsetAndEpoch, VoterSet};
 
+use crate::explain::{explain, format_voters};
 use crate::request_manager::{Peer, RequestKind};
 use crate::responses::is_valid_offset;
 use crate::role::{PartialSnapshot, RoleState};
@@ -16,42 +22,39 @@ use crate::rpc::{
 use crate::{DiskOp, Output, Raft, RequestId};
 
 impl<P> Raft<P> {
-    /// Handles FetchSnapshot. In order: (1) this node does not lead that epoch; (2) the snapshot
-    /// does not exist; (3) the position is not in it.
+    /// Handles FetchSnapshot.
     pub(crate) fn on_fetch_snapshot(&mut self, from: RequestId, fetch: &FetchSnapshotRequest) {
-        let checked = self.check_is_leader(Some(fetch.epoch)).and_then(|()| {
-            if fetch.replica.is_some_and(|key| key.id == self.config.local.id) {
-                return Err(ErrorCode::UnknownServerError);
-            }
-            self.check_snapshot_position(fetch)
-        });
-        match checked {
-            Ok((size, position)) => {
-                self.record_contact(fetch.replica);
-                let response = FetchSnapshotResponse {
-                    error: ErrorCode::None,
-                    leadership: self.leadership(),
-                    id: fetch.id,
-                    size,
-                    position,
-                    max_bytes: u32::try_from(fetch.max_bytes)
-                        .unwrap_or(0)
-                        .min(self.config.max_snapshot_fetch_bytes),
-                };
-                self.respond(from, Response::FetchSnapshot(response));
-            }
+        let (size, position) = match self.check_fetch_snapshot(fetch) {
+            Ok(size_and_position) => size_and_position,
             Err(error) => {
-                self.respond_with_error(from, &Request::FetchSnapshot(fetch.clone()), error)
+                return self.respond_with_error(
+                    from,
+                    &Request::FetchSnapshot(fetch.clone()),
+                    error,
+                );
             }
-        }
+        };
+
+        // A voter sends no Fetch while it loads a snapshot, which can outlast check-quorum.
+        self.record_contact(fetch.replica);
+
+        let requested_bytes = u32::try_from(fetch.max_bytes).unwrap_or(0);
+        let response = FetchSnapshotResponse {
+            error: ErrorCode::None,
+            leadership: self.leadership(),
+            id: fetch.id,
+            size,
+            position,
+            max_bytes: requested_bytes.min(self.config.max_snapshot_fetch_bytes),
+        };
+        self.respond(from, Response::FetchSnapshot(response));
     }
 
-    fn check_snapshot_position(
-        &self,
-        fetch: &FetchSnapshotRequest,
-    ) -> Result<(u64, u64), ErrorCode> {
-        let size = self.log.snapshot_size(fetch.id);
-        let size = size.ok_or(ErrorCode::SnapshotNotFound)?;
+    /// Returns the size of the requested snapshot and the position in it.
+    fn check_fetch_snapshot(&self, fetch: &FetchSnapshotRequest) -> Result<(u64, u64), ErrorCode> {
+        self.check_fetcher(fetch.epoch, fetch.replica)?;
+
+        let size = self.log.snapshot_size(fetch.id).ok_or(ErrorCode::SnapshotNotFound)?;
         match u64::try_from(fetch.position) {
             Ok(position) if position < size => Ok((size, position)),
             _ => Err(ErrorCode::PositionOutOfRange),
@@ -60,21 +63,41 @@ impl<P> Raft<P> {
 
     /// The leader no longer has the records after the end of this log and names a snapshot.
     pub(crate) fn on_snapshot_offered(&mut self, peer: Peer, id: OffsetAndEpoch) {
-        let sane = id.offset > Offset::ZERO && is_valid_offset(id.offset) && id.epoch > Epoch(0);
-        let behind = self.high_watermark.is_some_and(|known| id.offset < known);
-        if !sane || behind || self.log.snapshot_size(id).is_some() {
+        if let Err(reason) = self.check_offered_snapshot(id) {
+            explain!(self, "not loading the leader's snapshot {id}: {reason}");
             return self.back_off(peer);
         }
+
+        let own = self.log.end_offset_and_epoch();
+        explain!(self, "fetching the snapshot {id}, which the leader offers for a log at {own}");
         self.on_leader_contact();
         if let RoleState::Follower(follower) = &mut self.role {
             follower.partial_snapshot = Some(PartialSnapshot::new(id));
         }
     }
 
+    fn check_offered_snapshot(&self, id: OffsetAndEpoch) -> Result<(), &'static str> {
+        if id.offset <= Offset::ZERO || !is_valid_offset(id.offset) || id.epoch <= Epoch(0) {
+            return Err("its id is out of range");
+        }
+
+        // It replaces the whole log, so it would remove committed records as a truncation does.
+        if Some(id.offset) < self.high_watermark {
+            return Err("it ends below the high watermark");
+        }
+
+        if self.log.snapshot_size(id).is_some() {
+            return Err("this node has it already");
+        }
+        Ok(())
+    }
+
     pub(crate) fn send_fetch_snapshot(&mut self, leader: Peer, partial: PartialSnapshot) {
+        // Otherwise a network that is faster than the disk would fill the memory with chunks.
         if !self.disk.is_durable(partial.last_chunk_seq) {
             return;
         }
+
         let request = FetchSnapshotRequest {
             replica: Some(self.config.local),
             epoch: self.election.epoch,
@@ -97,33 +120,39 @@ impl<P> Raft<P> {
         let RoleState::Follower(follower) = &mut self.role else {
             return;
         };
-        let asked = |partial: &PartialSnapshot| partial.id == id && partial.position == position;
-        if !follower.partial_snapshot.as_ref().is_some_and(asked) {
+        let is_next_chunk = follower
+            .partial_snapshot
+            .is_some_and(|partial| partial.id == id && partial.position == position);
+        if !is_next_chunk {
             return;
         }
+
+        // The leader deletes old snapshots at any time. The next fetch names a newer one.
         if response.error == ErrorCode::SnapshotNotFound || response.id != id {
             let partial = follower.partial_snapshot.take();
+            explain!(self, "dropping the snapshot {id}: the leader no longer serves it");
             self.drop_partial_snapshot(partial);
             self.on_leader_contact();
             return self.back_off(peer);
         }
-        let end = position.checked_add(response.len);
-        let size = u64::try_from(response.size).ok();
-        let fits =
-            i64::try_from(position) == Ok(response.position) && response.len > 0 && end <= size;
-        let (Some(end), true) = (end, fits) else {
+
+        let Some(end) = chunk_end(position, &response) else {
             return self.back_off(peer);
         };
+        let is_last = u64::try_from(response.size) == Ok(end);
         self.on_leader_contact();
-        let written =
-            self.submit_disk_op(DiskOp::SnapshotChunk { id, position, payload: response.payload });
-        let last = Some(end) == size;
-        let partial =
-            (!last).then_some(PartialSnapshot { id, position: end, last_chunk_seq: written });
+
+        let chunk = DiskOp::SnapshotChunk { id, position, payload: response.payload };
+        let last_chunk_seq = self.submit_disk_op(chunk);
         if let RoleState::Follower(follower) = &mut self.role {
-            follower.partial_snapshot = partial;
+            follower.partial_snapshot = if is_last {
+                None
+            } else {
+                Some(PartialSnapshot { id, position: end, last_chunk_seq })
+            };
         }
-        if last {
+
+        if is_last {
             let seq = self.submit_disk_op(DiskOp::InstallSnapshot { id });
             self.log.add_install_op(seq);
             self.installing = Some(id);
@@ -142,8 +171,13 @@ impl<P> Raft<P> {
             return;
         }
         self.installing = None;
+
         self.log.reset_to_snapshot(id, size);
         self.voter_set_history.reset_to_snapshot(id.offset, voters, version);
+        let voters = self.voters();
+        explain!(self, "the snapshot {id} has replaced the log; voters {}", format_voters(voters));
+
+        // A snapshot contains only committed records (Raft, 7).
         self.push_output(Output::LoadSnapshot { snapshot: id });
         self.raise_high_watermark(id.offset);
     }
@@ -156,4 +190,15 @@ impl<P> Raft<P> {
             self.submit_disk_op(DiskOp::DropSnapshot { id });
         }
     }
+}
+
+/// The end of the chunk in a response. `None` unless the chunk starts at `position`, has bytes, and
+/// lies within the snapshot.
+fn chunk_end<P>(position: u64, response: &PeerFetchSnapshotResponse<P>) -> Option<u64> {
+    if u64::try_from(response.position) != Ok(position) || response.len == 0 {
+        return None;
+    }
+
+    let size = u64::try_from(response.size).ok()?;
+    position.checked_add(response.len).filter(|end| *end <= size)
 }

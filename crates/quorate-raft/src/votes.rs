@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use quorate_types::{NodeId, VoterSet};
 
+use crate::explain::format_list;
+
 /// The votes received so far.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Votes {
@@ -17,11 +19,12 @@ impl Votes {
         Votes { granted: BTreeSet::from([own]), rejected: BTreeSet::new() }
     }
 
-    /// Counts a vote. Only the first vote of each voter counts.
+    /// Counts a vote. Only the first response of each voter counts.
     pub(crate) fn record_vote(&mut self, voter: NodeId, granted: bool) {
         if self.has_voted(voter) {
             return;
         }
+
         if granted {
             self.granted.insert(voter);
         } else {
@@ -33,7 +36,8 @@ impl Votes {
         self.granted.contains(&voter) || self.rejected.contains(&voter)
     }
 
-    /// Whether a majority of the voters has granted its vote.
+    /// Whether a majority of the voters has granted its vote. Two majorities share a voter, which
+    /// votes once in an epoch, so at most one candidate wins (Raft, 5.2).
     pub(crate) fn is_won(&self, voters: &VoterSet) -> bool {
         self.granting_voters(voters).count() >= voters.majority()
     }
@@ -44,12 +48,23 @@ impl Votes {
         voters.len() - denied < voters.majority()
     }
 
-    /// The voters that have granted their vote, in ascending order.
+    /// The voters that have granted their vote, in ascending order. A candidate that is being
+    /// removed is not in `voters`, so its own vote does not count (Ongaro's thesis, 4.2.2).
     pub(crate) fn granting_voters<'a>(
         &'a self,
         voters: &'a VoterSet,
     ) -> impl Iterator<Item = NodeId> + 'a {
         voters.ids().filter(|id| self.granted.contains(id))
+    }
+
+    /// The state of the campaign, for a log line.
+    pub(crate) fn describe(&self, voters: &VoterSet) -> String {
+        format!(
+            "granted by {}, denied by {}, still open {}",
+            format_list(self.granting_voters(voters)),
+            format_list(self.rejected.iter()),
+            format_list(voters.ids().filter(|id| !self.has_voted(*id))),
+        )
     }
 }
 

@@ -50,3 +50,18 @@ fn an_empty_observer_is_sent_to_the_snapshot_even_if_the_log_is_complete() {
     assert_eq!(node.raft.log_start(), Offset(0));
     assert_eq!(fetch_as_new_observer(&mut node), FetchResult::Snapshot(id));
 }
+
+#[test]
+fn a_truncation_below_the_log_start_is_an_error_whatever_snapshots_the_disk_has() {
+    // A stray snapshot has the largest epoch, so the high watermark begins below the log start.
+    let mut state = disk_with_log(election_state(3, Some(2), None), &[(1, 8)], 10);
+    state.log.start = Offset(8);
+    state.log.snapshots = [(OffsetAndEpoch::new(8, 1), 50), (OffsetAndEpoch::new(2, 3), 50)].into();
+    let mut node = TestNode::with_state(config(), state);
+
+    let (call, _) = node.take_fetch();
+    node.respond_to_fetch(call, FetchResult::Diverging(OffsetAndEpoch::new(5, 1)), None);
+
+    assert!(node.raft.is_failed());
+    assert_eq!(node.raft.log_end(), Offset(10));
+}
