@@ -82,6 +82,20 @@ impl StateMachine for Locks {
         tx.push(Change::Held(name.clone(), Lease { owner: owner.clone(), expires_at_ms, token }))?;
         Ok(Response::Granted { token })
     }
+
+    fn tick_interval(&self) -> Option<Duration> {
+        Some(Duration::from_secs(1))
+    }
+
+    /// Removes the leases that have expired.
+    fn tick(&self, tx: &mut Transaction<'_, Self>) -> Result<(), EarlyReturn> {
+        for (name, lease) in tx.state().clone() {
+            if lease.expires_at_ms <= tx.now_ms() {
+                tx.push(Change::Freed(name))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(Parser)]
@@ -109,22 +123,46 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(matches!(response, Response::HeldBy(_)))))
 }
 
-#[test]
-fn a_lock_has_one_owner_until_it_ends() {
-    let name = |rng: &mut Rng, names: &[&str]| names[rng.index(names.len())].to_owned();
-    let simulation = quorate_service::Simulation::of(|| Locks).requests(move |rng| {
-        let (lock, owner) = (name(rng, &["a", "b"]), name(rng, &["alice", "bob", "carol"]));
-        match rng.one_in(3) {
-            true => Request::Release { name: lock, owner },
-            false => Request::Acquire { name: lock, owner, ttl_ms: rng.below(5000) as i64 },
+#[cfg(test)]
+mod tests {
+    use quorate_service::simulation::{Simulation, Step};
+
+    use super::*;
+
+    fn new_request(rng: &mut Rng, locks: &OrdMap<String, Lease>) -> Request {
+        let name = ["a", "b"][rng.index(2)].to_owned();
+        let owner = ["alice", "bob", "carol"][rng.index(3)].to_owned();
+        match locks.get(&name) {
+            Some(held) if rng.one_in(4) => Request::Release { name, owner: held.owner.clone() },
+            _ if rng.one_in(4) => Request::Release { name, owner },
+            _ => Request::Acquire { name, owner, ttl_ms: rng.below(5000) as i64 },
         }
-    });
-    let exclusive = simulation.invariant(|step| {
-        let stolen = step.before.iter().find(|(name, lease)| {
-            let new = step.after.get(*name).map(|lease| &lease.owner);
-            lease.expires_at_ms > step.now_ms && new.is_some_and(|owner| *owner != lease.owner)
-        });
-        stolen.map_or(Ok(()), |(name, lease)| Err(format!("{} lost {name}", lease.owner)))
-    });
-    println!("{:?}", exclusive.seeds(0..100).run().unwrap());
+    }
+
+    /// Until a lease expires, only a request of its owner changes it.
+    fn leases_are_respected(step: &Step<'_, Locks>) -> Result<(), String> {
+        let requester = match step.request {
+            Some(Request::Acquire { owner, .. } | Request::Release { owner, .. }) => Some(owner),
+            _ => None,
+        };
+        for (name, lease) in step.before {
+            let is_protected = lease.expires_at_ms > step.now_ms && requester != Some(&lease.owner);
+            if is_protected && step.after.get(name) != Some(lease) {
+                return Err(format!("{} lost {name}", lease.owner));
+            }
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_lock_has_one_owner_until_it_ends() {
+        let simulation = Simulation::of(|| Locks)
+            .requests_from_state(new_request)
+            .invariant(leases_are_respected)
+            .eventually(Duration::from_secs(7), |locks| match locks.len() {
+                0 => Ok(()),
+                count => Err(format!("{count} locks have not expired")),
+            });
+        println!("{:?}", simulation.seeds(0..100).run().unwrap());
+    }
 }

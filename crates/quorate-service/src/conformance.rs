@@ -67,11 +67,17 @@ impl<S: StateMachine> quorate_engine::StateMachine for RecordStateMachine<S> {
 pub fn suite<S: StateMachine>(
     new_records: impl Fn(&mut Rng) -> Vec<S::Record> + 'static,
 ) -> Suite<RecordStateMachine<S>> {
-    Suite::new(new_records).with_snapshots(|state: &S::State| {
-        let mut loaded = S::State::default();
-        for record in S::snapshot(state.clone()) {
-            S::apply(&mut loaded, &reload_record::<S>(&record));
-        }
-        Ok(loaded)
-    })
+    Suite::new(new_records).with_snapshots(|state| Ok(reload_snapshot::<S>(state)))
+}
+
+/// The state that a replica loads from a snapshot of `state`.
+///
+/// # Panics
+/// If a record cannot be encoded and decoded.
+pub(crate) fn reload_snapshot<S: StateMachine>(state: &S::State) -> S::State {
+    let mut loaded = S::State::default();
+    for record in S::snapshot(state.clone()) {
+        S::apply(&mut loaded, &reload_record::<S>(&record));
+    }
+    loaded
 }

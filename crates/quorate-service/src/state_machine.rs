@@ -295,6 +295,13 @@ pub(crate) struct HandlerCall {
     pub(crate) at: MonoTime,
 }
 
+#[cfg(feature = "simulation")]
+impl HandlerCall {
+    pub(crate) fn has_records(&self) -> bool {
+        self.end > self.offset
+    }
+}
+
 impl<S: StateMachine> ServiceController<S> {
     fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<RequestId>) {
         let Some(on_handled) = &self.on_handled else {

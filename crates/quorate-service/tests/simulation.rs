@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use quorate_service::Simulation;
 use quorate_service::prelude::*;
+use quorate_service::simulation::Failure;
 
 /// A register that is set or incremented.
 struct Register {
@@ -73,6 +74,14 @@ fn a_correct_service_is_linearizable_under_faults() {
 fn a_response_that_is_not_linearizable_is_found() {
     let failure = simulation(true).run().unwrap_err();
     assert!(failure.violation.contains("no order of the requests explains"), "{failure}");
+    assert!(failing_step(&failure).contains("got the response"), "{failure}");
+}
+
+/// The one marked line of the history.
+fn failing_step(failure: &Failure) -> &str {
+    let marked: Vec<_> = failure.history.iter().filter(|line| line.starts_with("-->")).collect();
+    assert_eq!(marked.len(), 1, "{failure}");
+    marked[0]
 }
 
 /// A counter whose snapshots are empty.
@@ -99,9 +108,14 @@ impl StateMachine for EmptySnapshots {
 }
 
 #[test]
-fn a_snapshot_that_loses_the_state_is_found() {
-    let simulation = Simulation::of(|| EmptySnapshots).requests(|rng| 1 + rng.below(9) as i64);
-    simulation.seeds(0..100).run().unwrap_err();
+fn a_snapshot_that_loses_the_state_is_found_in_every_run() {
+    for seed in 0..5 {
+        let simulation = Simulation::of(|| EmptySnapshots).requests(|rng| 1 + rng.below(9) as i64);
+        let failure = simulation.seeds(seed..seed + 1).run().unwrap_err();
+        assert!(failure.violation.ends_with("is loaded as 0"), "{failure}");
+        assert!(failing_step(&failure).contains("changes 0 to"), "{failure}");
+        assert!(!failure.to_string().contains("fault:"), "it needs none: {failure}");
+    }
 }
 
 #[test]
@@ -114,4 +128,22 @@ fn a_broken_invariant_is_shown_with_its_history() {
     assert!(failure.violation.contains("became"), "{failure}");
     let faults = failure.history.iter().filter(|line| line.contains("fault:"));
     assert_eq!(faults.count(), 0, "it needs none: {failure}");
+
+    // The step is marked where it happened, between its request and the later ones.
+    assert!(failing_step(&failure).contains(r#"the request {"Set":"#), "{failure}");
+    let (before, after) = failure
+        .history
+        .split_at(failure.history.iter().position(|line| line.starts_with("-->")).unwrap());
+    assert!(before.last().unwrap().contains("is sent to replica"), "{failure}");
+    assert!(after[1].contains("got the response"), "{failure}");
+}
+
+#[test]
+fn every_invariant_is_checked_and_may_panic() {
+    let asserting = simulation(false).invariant(|step| {
+        assert!(step.after >= step.before, "it has decreased");
+        Ok(())
+    });
+    let failure = asserting.invariant(|_| Ok(())).run().unwrap_err();
+    assert!(failure.violation.contains("it has decreased"), "{failure}");
 }

@@ -9,7 +9,7 @@ use quorate_protocol::messages::{ApiKey, ApiRequest, Request, RequestHeader, Res
 use quorate_sim::violation::CheckResult;
 use quorate_types::{MonoTime, NodeId};
 
-use super::linearizability::{response_json, snapshot_json};
+use super::linearizability::response_json;
 use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
 use crate::client_request::{Attempt, ClientRequest, RequestAttempts};
@@ -21,14 +21,16 @@ const FIRST_CLIENT_CONN_ID: u64 = 1 << 40;
 
 /// A request or a read of a client.
 #[derive(Debug)]
-pub(super) struct Operation {
+pub(super) struct Operation<State> {
     client: usize,
     pub(super) id: RequestId,
     /// The request as JSON; empty for a read.
     pub(super) request: String,
+    /// The request in the encoding of the service.
+    encoded_request: Bytes,
     pub(super) began_at: MonoTime,
     pub(super) ended_at: MonoTime,
-    pub(super) outcome: Option<Outcome>,
+    pub(super) outcome: Option<Outcome<State>>,
     attempts: RequestAttempts,
     /// The number of the current attempt.
     attempt_id: u64,
@@ -37,16 +39,32 @@ pub(super) struct Operation {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Outcome {
+pub(super) enum Outcome<State> {
     /// As JSON.
     Response(String),
     Read {
-        state: String,
+        state: State,
         end: i64,
     },
 }
 
-impl fmt::Display for Operation {
+impl<State> Operation<State> {
+    /// The request of an operation that is not a read.
+    pub(super) fn decode_request<S: StateMachine>(&self) -> S::Request {
+        S::decode(&self.encoded_request).expect("a replica has decoded it")
+    }
+}
+
+impl<State> fmt::Display for Outcome<State> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Outcome::Response(response) => write!(f, "the response {response}"),
+            Outcome::Read { end, .. } => write!(f, "the state at offset {end}"),
+        }
+    }
+}
+
+impl<State> fmt::Display for Operation<State> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.request {
             "" => write!(f, "a read of client {}", self.client + 1),
@@ -105,21 +123,24 @@ impl<S: StateMachine> World<'_, S> {
     }
 
     fn begin_operation(&mut self, client: usize) -> CheckResult {
+        let state = self.committed_state();
         let rng = &mut self.simulation.rng;
-        let request = (!rng.one_in(4)).then(|| (self.new_request)(rng));
+        let request = (!rng.one_in(4)).then(|| (self.new_request)(rng, &state));
+
         let id = RequestId(u128::from(self.next_id()));
-        let (request, client_request) = match request {
-            None => (String::new(), ClientRequest::Read),
+        let (request, encoded_request, client_request) = match request {
+            None => (String::new(), Bytes::new(), ClientRequest::Read),
             Some(request) => {
                 let json = serde_json::to_string(&request).expect("a request can be encoded");
-                let request = S::encode(&request).expect("a request can be encoded").into();
-                (json, ClientRequest::Submit { id, is_repeated: false, request })
+                let request = Bytes::from(S::encode(&request).expect("a request can be encoded"));
+                (json, request.clone(), ClientRequest::Submit { id, is_repeated: false, request })
             }
         };
         self.operations.push(Operation {
             client,
             id,
             request,
+            encoded_request,
             began_at: self.simulation.now,
             ended_at: self.simulation.now,
             outcome: None,
@@ -214,15 +235,14 @@ impl<S: StateMachine> World<'_, S> {
             drop(committed);
             if is_running && end >= wanted {
                 self.operations[index].pending_read = None;
-                let state = snapshot_json::<S>(state);
                 self.complete_operation(index, Outcome::Read { state, end });
             }
         }
     }
 
-    fn complete_operation(&mut self, index: usize, outcome: Outcome) {
+    fn complete_operation(&mut self, index: usize, outcome: Outcome<S::State>) {
         let operation = &mut self.operations[index];
-        let text = format!("{operation} got {outcome:?}");
+        let text = format!("{operation} got {outcome}");
         let client = operation.client;
         (operation.outcome, operation.ended_at) = (Some(outcome), self.simulation.now);
         self.note(|| text);

@@ -38,7 +38,7 @@ pub(super) struct ServiceCluster<'a, S: StateMachine> {
     /// Responses to clients, which are not in the simulated network.
     pub(super) responses: Vec<(NodeId, ConnId, Bytes)>,
     handled_requests: Arc<Mutex<Vec<HandlerCall>>>,
-    history: Option<Vec<String>>,
+    history: Option<Vec<(MonoTime, String)>>,
 }
 
 impl<'a, S: StateMachine> ServiceCluster<'a, S> {
@@ -58,20 +58,18 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
         }
     }
 
-    /// The requests that leaders have handled.
-    pub(super) fn handled_requests(&self) -> impl Iterator<Item = HandlerCall> + use<S> {
-        let handled = self.handled_requests.lock().unwrap_or_else(PoisonError::into_inner);
-        handled.clone().into_iter()
+    /// The requests and ticks that leaders have handled.
+    pub(super) fn handler_calls(&self) -> Vec<HandlerCall> {
+        self.handled_requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn note(&mut self, now: MonoTime, text: impl FnOnce() -> String) {
         if let Some(history) = &mut self.history {
-            let (seconds, micros) = (now.0 / 1_000_000, now.0 % 1_000_000);
-            history.push(format!("{seconds:4}.{micros:06}  {}", text()));
+            history.push((now, text()));
         }
     }
 
-    pub(super) fn into_history(self) -> Vec<String> {
+    pub(super) fn into_history(self) -> Vec<(MonoTime, String)> {
         self.history.unwrap_or_default()
     }
 

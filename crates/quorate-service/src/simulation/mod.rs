@@ -12,13 +12,21 @@
 //! - Every [`read`](crate::Service::read) returned the state at its place in the log, with all changes that
 //!   were acknowledged before.
 //! - After the faults all requests get a response, and all replicas have the same state.
-//! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every request.
+//! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every change and every tick.
+//! - The [`snapshot`](StateMachine::snapshot) of the state after every change leads to an equal state.
+//! - What must hold [`eventually`](Simulation::eventually) did so in time.
 //!
-//! A failing run is repeated with fewer faults as long as it still fails. The [`Failure`] shows its history.
+//! States are compared and printed, so they need `PartialEq` and `Debug`.
+//!
+//! A failing run is repeated with fewer faults as long as it still fails. The [`Failure`] shows its history, in which
+//! `-->` marks the failing step.
 
 mod clients;
 mod cluster;
+mod history;
 mod linearizability;
+mod model;
+mod state_checks;
 mod world;
 
 use std::fmt;
@@ -27,6 +35,8 @@ use std::time::Duration;
 
 pub use quorate_types::Rng;
 
+use self::history::{FAILING_STEP_MARK, FailedStep};
+use self::model::Model;
 use self::world::World;
 use crate::state_machine::StateMachine;
 
@@ -34,23 +44,35 @@ use crate::state_machine::StateMachine;
 const FAULTS_PER_RUN: usize = 8;
 
 type NewService<S> = Box<dyn Fn() -> S>;
-type NewRequest<S> = Box<dyn Fn(&mut Rng) -> <S as StateMachine>::Request>;
+type NewRequest<S> =
+    Box<dyn Fn(&mut Rng, &<S as StateMachine>::State) -> <S as StateMachine>::Request>;
 type Invariant<S> = Box<dyn Fn(&Step<'_, S>) -> Result<(), String>>;
+type Condition<S> = Box<dyn Fn(&<S as StateMachine>::State) -> Result<(), String>>;
+
+/// A condition that must hold some time after the last request and fault.
+struct Eventually<S: StateMachine> {
+    within: Duration,
+    condition: Condition<S>,
+}
 
 /// A simulation of a service; see the [module](self).
 pub struct Simulation<S: StateMachine> {
     new_service: NewService<S>,
     new_request: NewRequest<S>,
-    invariant: Invariant<S>,
+    invariants: Vec<Invariant<S>>,
+    conditions: Vec<Eventually<S>>,
     seeds: Range<u64>,
 }
 
-/// A committed request that has changed the state.
+/// A committed request that has pushed records, or a [`tick`](StateMachine::tick) with or without records.
+#[non_exhaustive]
 pub struct Step<'a, S: StateMachine> {
-    /// The state before the request.
+    /// The state before the step.
     pub before: &'a S::State,
     /// The state after it.
     pub after: &'a S::State,
+    /// The request, or `None` for a tick.
+    pub request: Option<&'a S::Request>,
     /// The leader's clock, as [`Transaction::now_ms`](crate::Transaction::now_ms) returned it.
     pub now_ms: i64,
 }
@@ -73,7 +95,7 @@ pub struct Failure {
     pub seed: u64,
     /// The property that did not hold.
     pub violation: String,
-    /// What happened in the run.
+    /// What happened in the run. The line of the failing step begins with `-->`.
     pub history: Vec<String>,
 }
 
@@ -86,6 +108,9 @@ impl fmt::Debug for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {}", self.seed, self.violation)?;
+        if !self.history.is_empty() {
+            writeln!(f, "the history, in which {FAILING_STEP_MARK} marks the failing step:")?;
+        }
         self.history.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
@@ -145,28 +170,55 @@ impl<S: StateMachine> SimulationBuilder<S> {
     /// Creates the requests of the clients. By default there are 100 runs without an
     /// [`invariant`](Simulation::invariant).
     pub fn requests(self, new_request: impl Fn(&mut Rng) -> S::Request + 'static) -> Simulation<S> {
+        self.requests_from_state(move |rng, _| new_request(rng))
+    }
+
+    /// Like [`requests`](Self::requests), for requests that refer to the state, such as to ids that the service has
+    /// assigned. The generator gets the committed state. Other requests may change it before this one is handled.
+    pub fn requests_from_state(
+        self,
+        new_request: impl Fn(&mut Rng, &S::State) -> S::Request + 'static,
+    ) -> Simulation<S> {
         Simulation {
             new_service: self.0,
             new_request: Box::new(new_request),
-            invariant: Box::new(|_| Ok(())),
+            invariants: Vec::new(),
+            conditions: Vec::new(),
             seeds: 0..100,
         }
     }
 }
 
-impl<S: StateMachine> Simulation<S> {
+impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     /// A simulation of the service that `new_service` creates for each replica.
     pub fn of(new_service: impl Fn() -> S + 'static) -> SimulationBuilder<S> {
         SimulationBuilder(Box::new(new_service))
     }
 
-    /// Checks every request that has changed the state. Return an error to fail the run.
+    /// Adds a check of every [`Step`]: of the requests that have pushed records, and of all ticks. Return an error or
+    /// panic to fail the run.
     #[must_use]
     pub fn invariant(
-        self,
+        mut self,
         invariant: impl Fn(&Step<'_, S>) -> Result<(), String> + 'static,
     ) -> Self {
-        Simulation { invariant: Box::new(invariant), ..self }
+        self.invariants.push(Box::new(invariant));
+        self
+    }
+
+    /// Adds a condition that the committed state must reach without further requests, for example that all leases
+    /// have expired. The run fails if it does not return `Ok` once `within` this virtual time.
+    ///
+    /// The time begins when all requests and faults have ended and the replicas have recovered. All clocks are then
+    /// set to the one that was furthest ahead, so `within` need not allow for clocks that have jumped.
+    #[must_use]
+    pub fn eventually(
+        mut self,
+        within: Duration,
+        condition: impl Fn(&S::State) -> Result<(), String> + 'static,
+    ) -> Self {
+        self.conditions.push(Eventually { within, condition: Box::new(condition) });
+        self
     }
 
     /// The seeds, one for each run.
@@ -225,13 +277,28 @@ impl<S: StateMachine> Simulation<S> {
         is_traced: bool,
     ) -> Result<Summary, Box<Failure>> {
         let mut world = World::new(&self.new_service, &self.new_request, seed, is_traced);
-        let checked =
-            world.run(faults).and_then(|()| linearizability::check_run(&world, &self.invariant));
-        match checked {
+        let completed = world.run(faults);
+        let completed = completed.and_then(|()| world.run_until_conditions_hold(&self.conditions));
+        match self.check_run(&world, completed) {
             Ok(()) => Ok(world.summary()),
-            Err(violation) => {
-                Err(Box::new(Failure { seed, violation, history: world.into_history() }))
+            Err(failed) => {
+                let history = world.into_history(&failed);
+                Err(Box::new(Failure { seed, violation: failed.violation, history }))
             }
         }
+    }
+
+    /// Checks a run, which may have ended early. A wrong step is reported first, because it may have caused the rest.
+    fn check_run(
+        &self,
+        world: &World<'_, S>,
+        completed: Result<(), String>,
+    ) -> Result<(), FailedStep> {
+        let at_end = |violation| world.failure_at_end(violation);
+        let model = Model::replay(world).map_err(at_end)?;
+        state_checks::check_steps(world, &model, &self.invariants)?;
+        completed.map_err(at_end)?;
+        linearizability::check_operations(world, &model)?;
+        state_checks::check_replicas(world, &model).map_err(at_end)
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct World<'a, S: StateMachine> {
     pub(super) new_request: &'a NewRequest<S>,
     pub(super) simulation: Simulation<ServiceCluster<'a, S>>,
     pub(super) client_events: BTreeMap<(MonoTime, u64), ClientEvent>,
-    pub(super) operations: Vec<Operation>,
+    pub(super) operations: Vec<Operation<S::State>>,
     /// The attempts that wait for a response on a connection.
     pub(super) pending_attempts: BTreeMap<ConnId, PendingAttempt>,
     pub(super) last_id: u64,
@@ -74,10 +74,6 @@ impl<'a, S: StateMachine> World<'a, S> {
             responses: self.operations.len(),
             leaders: self.simulation.invariants.led_epoch_count(),
         }
-    }
-
-    pub(super) fn into_history(self) -> Vec<String> {
-        self.simulation.cluster.into_history()
     }
 
     /// Starts everything and injects the faults, then waits until all operations have ended.
@@ -164,7 +160,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         Ok(())
     }
 
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
+    pub(super) fn run_for(&mut self, time: Duration) -> Result<(), String> {
         let end = self.simulation.now + time;
         loop {
             let next = self.client_events.keys().next().map(|(at, _)| *at);
