@@ -83,6 +83,12 @@ impl Config {
         self.fetch_timeout * 3 / 2
     }
 
+    /// How long a voter change waits for fetches of the new voters. A running voter needs one round
+    /// trip and one sync. The refusal must arrive well before the requester's own timeout.
+    pub(crate) fn voter_confirmation_timeout(&self) -> Duration {
+        self.request_timeout / 4
+    }
+
     /// After this time without a fetch of a voter, the leader sends it BeginQuorumEpoch again.
     pub(crate) fn begin_quorum_epoch_interval(&self) -> Duration {
         self.fetch_timeout / 2

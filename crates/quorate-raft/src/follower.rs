@@ -5,13 +5,16 @@
 //! all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log: batches
 //! must continue it, and committed records stay.
 
-use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Voter};
+use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, ReplicaKey, Voter};
 
 use crate::explain::{explain, format_voters};
 use crate::request_manager::{Peer, PeerReadiness, RequestKind};
 use crate::responses::is_valid_offset;
 use crate::role::{PartialSnapshot, RoleState};
-use crate::rpc::{FetchRequest, FetchResult, PeerFetchResponse, Request, UpdateVoterRequest};
+use crate::rpc::{
+    AddVoterRequest, FetchRequest, FetchResult, PeerFetchResponse, RemoveVoterRequest, Request,
+    UpdateVoterRequest,
+};
 use crate::{Batch, DiskOp, FatalError, Raft};
 
 impl<P> Raft<P> {
@@ -279,6 +282,9 @@ impl<P> Raft<P> {
         let RoleState::Follower(follower) = &mut self.role else {
             return false;
         };
+
+        // The request takes the place of a fetch. One in each fetch timeout leaves time to fetch the
+        // voter set that it leads to.
         if self.now < follower.update_voter_at {
             let at = follower.update_voter_at;
             if self.needs_update_voter() {
@@ -290,10 +296,12 @@ impl<P> Raft<P> {
         if !self.needs_update_voter() {
             return false;
         }
+
         if !self.is_voter() {
             self.send_join_request(leader);
             return true;
         }
+
         let update = UpdateVoterRequest {
             epoch: self.election.epoch,
             voter: self.config.local,
@@ -304,6 +312,31 @@ impl<P> Raft<P> {
         true
     }
 
+    /// Requests to become a voter.
+    fn send_join_request(&mut self, leader: Peer) {
+        let local = self.config.local;
+
+        // An id is in the voter set only once, so the entry of a previous disk is removed first
+        // (KIP-853).
+        if let Some(previous) = self.voters().get(local.id) {
+            let remove =
+                RemoveVoterRequest { voter: ReplicaKey::new(local.id, previous.directory) };
+            return self.send_request(
+                leader,
+                RequestKind::RemoveVoter,
+                Request::RemoveVoter(remove),
+            );
+        }
+
+        // The commit may need a fetch of this node, which sends none before it has the response.
+        let add = AddVoterRequest {
+            voter: local,
+            endpoints: self.config.endpoints.clone(),
+            ack_when_committed: false,
+        };
+        self.send_request(leader, RequestKind::AddVoter, Request::AddVoter(add));
+    }
+
     fn needs_update_voter(&self) -> bool {
         let RoleState::Follower(follower) = &self.role else {
             return false;
@@ -311,12 +344,17 @@ impl<P> Raft<P> {
         if self.config.endpoints.is_empty() || !self.config.is_controller {
             return false;
         }
-        let dynamic = self.kraft_version() > KRaftVersion::STATIC;
-        match (self.is_voter(), dynamic) {
-            (true, false) => !follower.is_voter_updated,
-            (true, true) => self.own_voter_if_changed().is_some(),
-            (false, _) => dynamic && self.config.auto_join,
+
+        let is_dynamic = self.kraft_version() > KRaftVersion::STATIC;
+        if !self.is_voter() {
+            return is_dynamic && self.config.auto_join;
         }
+        if is_dynamic {
+            return self.own_voter_if_changed().is_some();
+        }
+
+        // The leader of a static quorum keeps the reports in memory, so each new leader needs one.
+        !follower.is_voter_updated
     }
 
     /// The correct entry of this node in the voter set, if the current entry differs.
@@ -325,6 +363,7 @@ impl<P> Raft<P> {
         if !self.is_voter() || self.config.endpoints.is_empty() {
             return None;
         }
+
         let own = Voter {
             directory: entry.directory,
             endpoints: self.config.endpoints.clone(),

@@ -187,6 +187,7 @@ impl<P> Raft<P> {
         }
 
         self.record_contact(Some(replica));
+        self.confirm_proposed_voter(replica);
         self.advance_high_watermark();
     }
 
@@ -266,7 +267,7 @@ impl<P> Raft<P> {
         }
     }
 
-    fn send_fetch_responses(&mut self, fetches: Vec<(RequestId, FetchRequest)>) {
+    pub(crate) fn send_fetch_responses(&mut self, fetches: Vec<(RequestId, FetchRequest)>) {
         for (from, fetch) in fetches {
             if let RoleState::Leader(leader_state) = &self.role {
                 let response = self.build_fetch_response(leader_state, &fetch);

@@ -81,6 +81,9 @@
 //! - Contradictory messages are ignored where Kafka ends its process. A missing `quorum-state` is an error.
 //! - A voter that is removed by an uncommitted record continues to campaign, because it may be the only
 //!   one that can win.
+//! - A voter change is refused with `NOT_ENOUGH_REPLICAS` unless a majority of the new voter set fetches
+//!   after the request has arrived. Once it is appended, its only error is `REQUEST_TIMED_OUT`; see
+//!   [`rpc::VoterChangeResponse::is_refusal`].
 //!
 //! [`InMemoryCluster`] drives a quorum in memory for the tests of state machines.
 //!

@@ -1,16 +1,30 @@
-//! Voter changes (KIP-853). Only one is pending at a time. Each appends a voter set, which is in
-//! force as soon as it is appended.
+//! Voter changes (KIP-853). Each appends a voter set, which is in force as soon as it is appended.
 //!
-//! A change is refused until the high watermark of the epoch is known and the previous set is
-//! committed, so that two voter sets in force always have overlapping majorities. An appended
-//! change stays pending until it is committed, even if its request times out.
+//! Safety rests on one fact: if two voter sets differ in one voter, each majority of the first
+//! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So they cannot elect two
+//! leaders or commit two logs. [`Raft::check_voter_change`] ensures that the sets in force never
+//! differ in more.
+//!
+//! A change has these steps:
+//!
+//! 1. The leader checks the request.
+//! 2. Only for an addition: it requests the versions of the new voter, and checks its progress.
+//! 3. It waits until a majority of the new voter set has fetched. Kafka has no such step.
+//! 4. It appends the voter set.
+//! 5. It responds when the set is committed. A leader that is no longer a voter resigns.
+//!
+//! An error before step 4 is a refusal, and nothing has changed. After step 4 the outcome of a
+//! failed request is unknown; see [`VoterChangeResponse::is_refusal`].
 
-use quorate_types::{
-    ControlRecord, Endpoint, ErrorCode, KRaftVersion, MonoTime, Offset, ReplicaKey, VersionRange,
-    Voter, VoterSet,
-};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_types::{
+    ControlRecord, Endpoint, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, ReplicaKey,
+    VersionRange, Voter, VoterSet,
+};
+
+use crate::explain::{explain, format_voters};
 use crate::request_manager::{Peer, RequestKind};
 use crate::role::RoleState;
 use crate::rpc::{
@@ -19,12 +33,13 @@ use crate::rpc::{
 };
 use crate::voter_change_errors::{
     VoterChangeKind, change_pending_error, duplicate_voter_error, lagging_voter_error,
-    missing_endpoint_error, uncommitted_voters_error, unknown_high_watermark_error,
-    unreachable_voter_error, unremovable_voter_error, unsupported_version_error,
+    missing_endpoint_error, no_majority_error, outcome_unknown_error, uncommitted_voters_error,
+    unknown_high_watermark_error, unreachable_voter_error, unremovable_voter_error,
+    unsupported_version_error,
 };
 use crate::{Raft, RequestId};
 
-/// A replica must have fetched within this time to become a voter.
+/// A replica must have fetched within this time to become a voter, as in Kafka.
 const MAX_FETCH_AGE: Duration = Duration::from_secs(3600);
 
 /// The pending voter change.
@@ -32,6 +47,7 @@ const MAX_FETCH_AGE: Duration = Duration::from_secs(3600);
 pub(crate) struct VoterChange {
     /// The request without a response.
     pending_request: Option<(RequestId, VoterChangeKind)>,
+    /// When the request times out.
     expires: MonoTime,
     stage: VoterChangeStage,
 }
@@ -40,8 +56,36 @@ pub(crate) struct VoterChange {
 enum VoterChangeStage {
     /// The leader requests the versions of the new voter.
     Probing { request: AddVoterRequest, is_request_sent: bool },
+    /// The leader waits for fetches of the new voter set.
+    Confirming(ProposedVoters),
     /// The voter set is appended. The log ended here.
     Appended { end: Offset },
+}
+
+/// A voter set that is appended if a majority of it fetches in time.
+#[derive(Debug, Clone)]
+struct ProposedVoters {
+    voters: VoterSet,
+    /// Its voters that are known to run.
+    confirmed: BTreeSet<NodeId>,
+    /// When the change is refused.
+    deadline: MonoTime,
+    /// Whether to respond after the commit instead of after the append.
+    ack_when_committed: bool,
+}
+
+impl ProposedVoters {
+    fn has_majority(&self) -> bool {
+        self.confirmed.len() >= self.voters.majority()
+    }
+
+    /// Counts a replica if it is one of the voters. Another directory with the same id does not
+    /// count, because its acknowledgements would not count either.
+    fn confirm(&mut self, replica: ReplicaKey) {
+        if self.voters.contains(replica) {
+            self.confirmed.insert(replica.id);
+        }
+    }
 }
 
 /// The reason why `kraft.version` cannot be raised.
@@ -63,22 +107,24 @@ pub enum UpgradeError {
     #[error("voter {voter} has not reported support for it")]
     Unsupported {
         /// The voter.
-        voter: quorate_types::NodeId,
+        voter: NodeId,
     },
 }
 
+/// Adding and removing voters.
 impl<P> Raft<P> {
-    /// Adds a voter. In order: (1)–(4) [`Raft::check_voter_change`]; (5) the id must be new; (6)
-    /// the versions of the new voter are requested; (7) they must include the finalized version;
-    /// (8) the voter must have caught up; (9) the voter set is appended; (10) and committed.
+    /// Handles AddRaftVoter. [`Raft::on_api_versions_response`] continues.
     pub(crate) fn on_add_voter(&mut self, from: RequestId, add: AddVoterRequest) {
         if let Err(error_response) = self.check_add_voter(&add) {
-            return self.respond(from, Response::AddVoter(error_response));
+            return self
+                .respond_to_voter_change(Some((from, VoterChangeKind::Add)), error_response);
         }
+
         let stage = VoterChangeStage::Probing { request: add, is_request_sent: false };
         self.start_voter_change(from, VoterChangeKind::Add, stage);
     }
 
+    /// The checks have the order of Kafka's `AddVoterHandler`, so a request gets the same error.
     fn check_add_voter(&self, add: &AddVoterRequest) -> Result<(), VoterChangeResponse> {
         self.check_is_leader(None).map_err(VoterChangeResponse::from_error)?;
         if !has_id_and_directory(add.voter) {
@@ -88,26 +134,28 @@ impl<P> Raft<P> {
             let default = self.config.endpoints.first();
             return Err(missing_endpoint_error(&add.endpoints, default));
         }
+
         self.check_voter_change(Some(VoterChangeKind::Add))?;
+
+        // To replace the directory of a voter would remove one voter and add another. That takes
+        // two changes.
         if self.voters().contains_id(add.voter.id) {
             return Err(duplicate_voter_error(add.voter, self.voters()));
         }
         Ok(())
     }
 
-    /// Removes a voter. In order: (1)–(4) [`Raft::check_voter_change`]; (5) the voter set must
-    /// contain exactly that voter and another one; (6) the voter set is appended; (7) after the
-    /// commit a leader that has been removed resigns.
+    /// Handles RemoveRaftVoter. [`Raft::advance_voter_change`] continues.
     pub(crate) fn on_remove_voter(&mut self, from: RequestId, remove: &RemoveVoterRequest) {
         if let Err(error_response) = self.check_remove_voter(remove.voter) {
-            return self.respond(from, Response::RemoveVoter(error_response));
+            return self
+                .respond_to_voter_change(Some((from, VoterChangeKind::Remove)), error_response);
         }
-        let voters = self.voters().without_voter(remove.voter.id);
-        let end = self.log.end() + 1;
-        let stage = VoterChangeStage::Appended { end };
+
+        let proposed = self.propose_voters(self.voters().without_voter(remove.voter.id));
+        self.request_fetches(&proposed);
+        let stage = VoterChangeStage::Confirming(proposed);
         self.start_voter_change(from, VoterChangeKind::Remove, stage);
-        self.append_control_records(vec![ControlRecord::Voters(voters)]);
-        self.advance_high_watermark();
     }
 
     fn check_remove_voter(&self, voter: ReplicaKey) -> Result<(), VoterChangeResponse> {
@@ -115,91 +163,52 @@ impl<P> Raft<P> {
         if !has_id_and_directory(voter) {
             return Err(VoterChangeKind::Remove.invalid_voter_error());
         }
+
         self.check_voter_change(Some(VoterChangeKind::Remove))?;
+
+        // The directory must match, so that a late request does not remove the voter's new disk
+        // (KIP-853). An empty voter set could never commit or elect again.
         if !self.voters().contains(voter) || self.voters().len() == 1 {
             return Err(unremovable_voter_error(voter, self.voters()));
         }
         Ok(())
     }
 
-    /// Stores the endpoints and versions that a voter has sent: in the voter set of a dynamic
-    /// quorum, or in memory for as long as this node leads.
-    pub(crate) fn on_update_voter(&mut self, from: RequestId, update: UpdateVoterRequest) {
-        let checked = self.check_update_voter(&update);
-        if checked.is_ok() {
-            self.record_contact(Some(update.voter));
-            self.apply_voter_update(update);
-        }
-        let error = checked.err().unwrap_or(ErrorCode::None);
-        let leadership = self.leadership();
-        self.respond(from, Response::UpdateVoter(QuorumEpochResponse { error, leadership }));
-    }
-
-    fn check_update_voter(&self, update: &UpdateVoterRequest) -> Result<(), ErrorCode> {
-        self.check_is_leader(Some(update.epoch))?;
-        let range = update.kraft_versions;
-        let sane = range.min >= 0 && range.max >= range.min;
-        if !has_id_and_directory(update.voter)
-            || !self.has_default_endpoint(&update.endpoints)
-            || !sane
-        {
-            return Err(ErrorCode::InvalidRequest);
-        }
-        if update.voter.id == self.config.local.id {
-            return Err(ErrorCode::UnknownServerError);
-        }
-        self.check_voter_change(None).map_err(|error_response| error_response.error)?;
-        if !range.contains(self.kraft_version().0) {
-            return Err(ErrorCode::InvalidRequest);
-        }
-        if !self.voters().contains(update.voter) {
-            return Err(ErrorCode::VoterNotFound);
-        }
-        Ok(())
-    }
-
-    fn apply_voter_update(&mut self, update: UpdateVoterRequest) {
-        let voter = Voter {
-            directory: update.voter.directory,
-            endpoints: update.endpoints,
-            kraft_versions: update.kraft_versions,
-        };
-        if self.kraft_version() == KRaftVersion::STATIC {
-            if let RoleState::Leader(leader_state) = &mut self.role {
-                leader_state.reported_voters.insert(update.voter.id, voter);
-            }
-            return;
-        }
-        let voters = self.voters().with_voter(update.voter.id, voter);
-        if voters != *self.voters() {
-            self.append_control_records(vec![ControlRecord::Voters(voters)]);
-        }
-    }
-
-    /// The conditions of a voter change: (1) no other change is pending; (2) the high watermark of
-    /// this epoch is known; (3) the quorum is dynamic; (4) the last voter set is committed.
-    fn check_voter_change(
-        &self,
-        asked: Option<VoterChangeKind>,
-    ) -> Result<(), VoterChangeResponse> {
+    /// The conditions of every new voter set. `kind` is `None` for an update of a voter.
+    fn check_voter_change(&self, kind: Option<VoterChangeKind>) -> Result<(), VoterChangeResponse> {
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower));
         };
+
+        // The pending change was derived from the voter set in force, which must stay as it is.
         if leader_state.voter_change.is_some() {
             return Err(change_pending_error());
         }
-        let committed = leader_state.high_watermark.ok_or_else(unknown_high_watermark_error)?;
-        if let Some(asked) = asked
+
+        // An earlier leader may have appended a voter set that this log lacks. That set and a new
+        // one could differ in two voters, and each could elect a leader. Once a record of this
+        // epoch is committed, a log with that set cannot win an election (Ongaro, "bug in
+        // single-server membership changes", raft-dev, 2015; KIP-853).
+        let Some(committed) = leader_state.high_watermark else {
+            return Err(unknown_high_watermark_error());
+        };
+
+        // Static voters come from the configuration of each node, which no record can change.
+        if let Some(kind) = kind
             && self.kraft_version() == KRaftVersion::STATIC
         {
-            return Err(asked.static_quorum_error());
+            return Err(kind.static_quorum_error());
         }
+
+        // Until the last set is committed, a majority may still use the one before it, which would
+        // be two changes away from the new set (Ongaro's thesis, 4.1).
         match self.voter_set_history.last_voters_offset() {
             Some(at) if at >= committed => Err(uncommitted_voters_error(at, committed)),
             _ => Ok(()),
         }
     }
 
+    /// Whether the other voters can connect to a voter: they use the default listener.
     fn has_default_endpoint(&self, endpoints: &[Endpoint]) -> bool {
         let default = self.config.endpoints.first();
         default.is_none_or(|default| endpoints.iter().any(|known| known.name == default.name))
@@ -229,15 +238,16 @@ impl<P> Raft<P> {
     /// Requests the versions of the new voter, once.
     pub(crate) fn send_api_versions_request(&mut self) {
         let Some(VoterChange {
-            stage: VoterChangeStage::Probing { request, is_request_sent: asked },
-            ..
+            stage: VoterChangeStage::Probing { request, is_request_sent }, ..
         }) = self.pending_voter_change()
         else {
             return;
         };
-        if std::mem::replace(asked, true) {
+        if *is_request_sent {
             return;
         }
+        *is_request_sent = true;
+
         let (voter, endpoints) = (request.voter, request.endpoints.clone());
         let kind = RequestKind::ApiVersions { voter };
         self.send_request_to(Peer::Node(voter.id), endpoints, kind, Request::ApiVersions);
@@ -257,9 +267,26 @@ impl<P> Raft<P> {
             }
             _ => return,
         };
-        match self.check_new_voter(voter, response) {
-            Ok(range) => self.append_new_voter(&request, range),
-            Err(error_response) => self.finish_voter_change(error_response),
+        let kraft_versions = match self.check_new_voter(voter, response) {
+            Ok(range) => range,
+            Err(error_response) => return self.finish_voter_change(error_response),
+        };
+
+        let entry =
+            Voter { directory: voter.directory, endpoints: request.endpoints, kraft_versions };
+        let mut proposed = self.propose_voters(self.voters().with_voter(voter.id, entry));
+        proposed.ack_when_committed = request.ack_when_committed;
+
+        // A controller that joins by itself does not fetch while it waits for the response, which is
+        // why it does not wait for the commit. Its request and its latest fetch show that it runs.
+        if !request.ack_when_committed && self.has_fetched_within(voter, self.config.fetch_timeout)
+        {
+            proposed.confirm(voter);
+        }
+
+        self.request_fetches(&proposed);
+        if let Some(change) = self.pending_voter_change() {
+            change.stage = VoterChangeStage::Confirming(proposed);
         }
     }
 
@@ -271,42 +298,114 @@ impl<P> Raft<P> {
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower));
         };
+
+        // A voter must be able to read the control records of the log (KIP-853).
         let finalized = self.kraft_version().0;
         let offered = response.ok_or_else(unreachable_voter_error)?;
         let range = offered
             .filter(|range| range.contains(finalized))
             .ok_or_else(|| unsupported_version_error(voter, offered, finalized))?;
-        let progress = leader_state.progress_of(voter);
-        let since = self.now - MAX_FETCH_AGE;
-        let fresh = progress.last_fetch.is_some_and(|at| at >= since);
-        if !fresh || progress.last_caught_up.is_none() {
+
+        // Commits could have to wait for the new voter to copy the whole log (Ongaro's thesis, 4.2.1).
+        let has_caught_up = leader_state.progress_of(voter).last_caught_up.is_some();
+        if !has_caught_up || !self.has_fetched_within(voter, MAX_FETCH_AGE) {
             return Err(lagging_voter_error(voter));
         }
         Ok(range)
     }
 
-    fn append_new_voter(&mut self, request: &AddVoterRequest, kraft_versions: VersionRange) {
-        let voter = Voter {
-            directory: request.voter.directory,
-            endpoints: request.endpoints.clone(),
-            kraft_versions,
+    fn has_fetched_within(&self, replica: ReplicaKey, time: Duration) -> bool {
+        let RoleState::Leader(leader_state) = &self.role else {
+            return false;
         };
-        let voters = self.voters().with_voter(request.voter.id, voter);
-        let end = self.log.end() + 1;
-        let mut answered = None;
-        if let Some(change) = self.pending_voter_change() {
-            change.stage = VoterChangeStage::Appended { end };
-            if !request.ack_when_committed {
-                answered = change.pending_request.take();
+        let last_fetch = leader_state.progress_of(replica).last_fetch;
+        last_fetch.is_some_and(|at| self.now.since(at) <= time)
+    }
+
+    /// Begins to confirm a voter set. The leader counts itself if it stays a voter.
+    ///
+    /// The new set must commit its own record. If no majority of it runs, there is no leader until
+    /// the missing voters return, and so no way to undo the change. Earlier fetches prove nothing,
+    /// because a voter may have stopped a moment ago. etcd's `strict-reconfig-check` has the same
+    /// purpose.
+    fn propose_voters(&self, voters: VoterSet) -> ProposedVoters {
+        explain!(self, "waiting for fetches from a majority of {}", format_voters(&voters));
+        let mut proposed = ProposedVoters {
+            voters,
+            confirmed: BTreeSet::new(),
+            deadline: self.now + self.config.voter_confirmation_timeout(),
+            ack_when_committed: true,
+        };
+        proposed.confirm(self.config.local);
+        proposed
+    }
+
+    /// Responds to the pending fetches of the proposed voters, so that those that run fetch again at
+    /// once. A pending fetch does not count: it arrived before the request.
+    fn request_fetches(&mut self, proposed: &ProposedVoters) {
+        if proposed.has_majority() {
+            return;
+        }
+        let fetches = self.pending_fetches.take_if(|_, fetch| {
+            fetch.replica.is_some_and(|replica| proposed.voters.contains(replica))
+        });
+        self.send_fetch_responses(fetches);
+    }
+
+    /// Counts a fetch for the proposed voter set. The log of the replica is a prefix of this log.
+    pub(crate) fn confirm_proposed_voter(&mut self, replica: ReplicaKey) {
+        let now = self.now;
+        if let Some(VoterChange { stage: VoterChangeStage::Confirming(proposed), .. }) =
+            self.pending_voter_change()
+            && now < proposed.deadline
+        {
+            proposed.confirm(replica);
+        }
+    }
+
+    /// Appends a confirmed voter set, and handles the timeouts of the pending change.
+    pub(crate) fn advance_voter_change(&mut self) {
+        let now = self.now;
+        if let Some(VoterChange {
+            stage: VoterChangeStage::Confirming(proposed), expires, ..
+        }) = self.pending_voter_change()
+        {
+            let deadline = proposed.deadline.min(*expires);
+            if proposed.has_majority() {
+                let (voters, ack_when_committed) =
+                    (proposed.voters.clone(), proposed.ack_when_committed);
+                self.append_voters(voters, ack_when_committed);
+            } else if now < deadline {
+                return self.schedule_tick(deadline);
+            } else {
+                let refusal = no_majority_error(&proposed.voters, &proposed.confirmed);
+                return self.finish_voter_change(refusal);
             }
         }
+
+        self.expire_voter_change();
+    }
+
+    fn append_voters(&mut self, voters: VoterSet, ack_when_committed: bool) {
+        let end = self.log.end() + 1;
+        let mut acknowledged = None;
+        if let Some(change) = self.pending_voter_change() {
+            change.stage = VoterChangeStage::Appended { end };
+            if !ack_when_committed {
+                acknowledged = change.pending_request.take();
+            }
+        }
+
         self.append_control_records(vec![ControlRecord::Voters(voters)]);
-        self.respond_to_voter_change(answered, VoterChangeResponse::from_error(ErrorCode::None));
+        let success = VoterChangeResponse::from_error(ErrorCode::None);
+        self.respond_to_voter_change(acknowledged, success);
+
+        // A majority of the new set may have records that a majority of the old one lacked.
         self.advance_high_watermark();
     }
 
-    /// Handles the timeout of the request for a voter change. An appended change stays pending.
-    pub(crate) fn expire_voter_change(&mut self) {
+    /// Handles the timeout of the request.
+    fn expire_voter_change(&mut self) {
         let now = self.now;
         let Some(change) = self.pending_voter_change() else {
             return;
@@ -315,22 +414,16 @@ impl<P> Raft<P> {
             return;
         }
         let expires = change.expires;
-        if expires > now {
+        if now < expires {
             return self.schedule_tick(expires);
         }
-        match change.stage {
-            VoterChangeStage::Probing { .. } => {
-                self.finish_voter_change(VoterChangeResponse::from_error(
-                    ErrorCode::RequestTimedOut,
-                ));
-            }
-            VoterChangeStage::Appended { .. } => {
-                let requested_by = change.pending_request.take();
-                self.respond_to_voter_change(
-                    requested_by,
-                    VoterChangeResponse::from_error(ErrorCode::RequestTimedOut),
-                );
-            }
+
+        if let VoterChangeStage::Appended { .. } = change.stage {
+            // The record is in force and may still be committed, so the change stays pending.
+            let request = change.pending_request.take();
+            self.respond_to_voter_change(request, outcome_unknown_error());
+        } else {
+            self.finish_voter_change(unreachable_voter_error());
         }
     }
 
@@ -343,8 +436,11 @@ impl<P> Raft<P> {
         {
             self.finish_voter_change(VoterChangeResponse::from_error(ErrorCode::None));
         }
-        let settled = self.voter_set_history.last_voters_offset().is_none_or(|at| at < end);
-        if settled && !self.is_voter() {
+
+        // A removed leader continues until its removal is committed. Before that, the new voters may
+        // be unable to elect a leader without it (Ongaro's thesis, 4.2.2).
+        let is_committed = self.voter_set_history.last_voters_offset().is_none_or(|at| at < end);
+        if is_committed && !self.is_voter() {
             self.become_resigned("its removal from the voters is committed");
         }
     }
@@ -357,21 +453,33 @@ impl<P> Raft<P> {
         }
     }
 
-    /// This node no longer leads. The log of the next leader determines whether the change
-    /// survives.
+    /// This node no longer leads.
     pub(crate) fn fail_voter_change(&mut self, change: Option<VoterChange>) {
-        if let Some(change) = change {
-            let response = VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower);
-            self.respond_to_voter_change(change.pending_request, response);
-        }
+        let Some(change) = change else {
+            return;
+        };
+
+        // The log of the next leader determines whether an appended change survives. Kafka responds
+        // with NOT_LEADER_OR_FOLLOWER also then. Brokers and clients repeat the request after that
+        // error, and would report a refusal of the repetition as the outcome.
+        let response = match change.stage {
+            VoterChangeStage::Appended { .. } => outcome_unknown_error(),
+            _ => VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower),
+        };
+        self.respond_to_voter_change(change.pending_request, response);
     }
 
     fn respond_to_voter_change(
         &mut self,
-        requested_by: Option<(RequestId, VoterChangeKind)>,
+        request: Option<(RequestId, VoterChangeKind)>,
         response: VoterChangeResponse,
     ) {
-        if let Some((to, kind)) = requested_by {
+        if let Some((to, kind)) = request {
+            if response.error != ErrorCode::None {
+                let reason = response.message.as_deref().unwrap_or_default();
+                explain!(self, "a voter change fails with {}. {reason}", response.error);
+            }
+
             let response = match kind {
                 VoterChangeKind::Add => Response::AddVoter(response),
                 VoterChangeKind::Remove => Response::RemoveVoter(response),
@@ -379,25 +487,72 @@ impl<P> Raft<P> {
             self.respond(to, response);
         }
     }
+}
 
-    /// Requests to become a voter. If the voter set has an entry for a previous disk of this node,
-    /// its removal is requested first.
-    pub(crate) fn send_join_request(&mut self, leader: Peer) {
-        let local = self.config.local;
-        match self.voters().get(local.id) {
-            Some(old) => {
-                let voter = ReplicaKey::new(local.id, old.directory);
-                let remove = RemoveVoterRequest { voter };
-                self.send_request(leader, RequestKind::RemoveVoter, Request::RemoveVoter(remove));
+/// Updating voters, and moving them from the configuration into the log.
+impl<P> Raft<P> {
+    /// Stores the endpoints and versions that a voter has sent: in the voter set of a dynamic
+    /// quorum, or in memory for as long as this node leads.
+    pub(crate) fn on_update_voter(&mut self, from: RequestId, update: UpdateVoterRequest) {
+        let checked = self.check_update_voter(&update);
+        if checked.is_ok() {
+            // The voter has sent this request in place of a fetch.
+            self.record_contact(Some(update.voter));
+            self.apply_voter_update(update);
+        }
+
+        let error = checked.err().unwrap_or(ErrorCode::None);
+        let leadership = self.leadership();
+        self.respond(from, Response::UpdateVoter(QuorumEpochResponse { error, leadership }));
+    }
+
+    fn check_update_voter(&self, update: &UpdateVoterRequest) -> Result<(), ErrorCode> {
+        self.check_is_leader(Some(update.epoch))?;
+
+        let range = update.kraft_versions;
+        let is_valid_range = range.min >= 0 && range.max >= range.min;
+        if !has_id_and_directory(update.voter)
+            || !self.has_default_endpoint(&update.endpoints)
+            || !is_valid_range
+        {
+            return Err(ErrorCode::InvalidRequest);
+        }
+
+        // The leader writes its own entry when its epoch begins. The sender is another process.
+        if update.voter.id == self.config.local.id {
+            return Err(ErrorCode::UnknownServerError);
+        }
+
+        self.check_voter_change(None).map_err(|error_response| error_response.error)?;
+        if !range.contains(self.kraft_version().0) {
+            return Err(ErrorCode::InvalidRequest);
+        }
+
+        // An update never changes who votes: a new disk has lost the votes and records of the old one.
+        if !self.voters().contains(update.voter) {
+            return Err(ErrorCode::VoterNotFound);
+        }
+        Ok(())
+    }
+
+    fn apply_voter_update(&mut self, update: UpdateVoterRequest) {
+        let voter = Voter {
+            directory: update.voter.directory,
+            endpoints: update.endpoints,
+            kraft_versions: update.kraft_versions,
+        };
+
+        // The log of a static quorum must not contain voter sets. The upgrade uses the reports.
+        if self.kraft_version() == KRaftVersion::STATIC {
+            if let RoleState::Leader(leader_state) = &mut self.role {
+                leader_state.reported_voters.insert(update.voter.id, voter);
             }
-            None => {
-                let add = AddVoterRequest {
-                    voter: local,
-                    endpoints: self.config.endpoints.clone(),
-                    ack_when_committed: false,
-                };
-                self.send_request(leader, RequestKind::AddVoter, Request::AddVoter(add));
-            }
+            return;
+        }
+
+        let voters = self.voters().with_voter(update.voter.id, voter);
+        if voters != *self.voters() {
+            self.append_control_records(vec![ControlRecord::Voters(voters)]);
         }
     }
 
@@ -421,6 +576,8 @@ impl<P> Raft<P> {
         if epoch != self.election.epoch || self.is_failed() {
             return Err(UpgradeError::NotLeader);
         }
+
+        // There is no way back: the configured voters may differ from those in the log (KIP-853).
         let from = self.kraft_version();
         if to == from {
             return Ok(());
@@ -428,6 +585,9 @@ impl<P> Raft<P> {
         if to < from || to > KRaftVersion::LATEST {
             return Err(UpgradeError::Unreachable { from, to });
         }
+
+        // The first voter set has the same voters, so majorities do not change. Each needs its
+        // directory, and must be able to read the new records.
         let local = Voter {
             directory: self.config.local.directory,
             endpoints: self.config.endpoints.clone(),
@@ -435,9 +595,10 @@ impl<P> Raft<P> {
         };
         let mut voters = VoterSet::default();
         for id in self.voters().ids() {
-            let reported = match id == self.config.local.id {
-                true => Some(&local),
-                false => leader_state.reported_voters.get(&id),
+            let reported = if id == self.config.local.id {
+                Some(&local)
+            } else {
+                leader_state.reported_voters.get(&id)
             };
             let supports_version =
                 |voter: &&Voter| voter.kraft_versions.contains(to.0) && voter.directory.is_some();
@@ -446,6 +607,7 @@ impl<P> Raft<P> {
             };
             voters = voters.with_voter(id, voter.clone());
         }
+
         if !validate_only {
             self.append_control_records(vec![
                 ControlRecord::KRaftVersion(to),

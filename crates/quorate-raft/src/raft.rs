@@ -318,7 +318,7 @@ impl<P> Raft<P> {
             // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}
             self.expire_pending_fetches();
-            self.expire_voter_change();
+            self.advance_voter_change();
             self.report_stopped();
             if self.has_role_timer()
                 && let Some(at) = self.role_timeout()

@@ -1,12 +1,44 @@
-//! The errors of refused voter changes. The texts are Kafka's.
+//! The errors of voter changes. Where Kafka has the same error, the text is Kafka's.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_types::{
-    Endpoint, ErrorCode, KRaftVersion, Offset, ReplicaKey, VersionRange, VoterSet,
+    Endpoint, ErrorCode, KRaftVersion, NodeId, Offset, ReplicaKey, VersionRange, VoterSet,
 };
 
 use crate::rpc::VoterChangeResponse;
+
+/// How the messages begin with which a leader refuses a change as `REQUEST_TIMED_OUT`.
+const TIMED_OUT_REFUSALS: [&str; 2] =
+    ["Request timed out waiting for ", "Aborted add voter operation for "];
+
+impl VoterChangeResponse {
+    /// Whether the response proves that the request has appended nothing. After any other error the
+    /// change may have taken effect, or may still do so.
+    ///
+    /// This holds for Kafka's leaders too. They send `NOT_LEADER_OR_FOLLOWER` also after the append,
+    /// so it is no such proof. [`Raft`](crate::Raft) sends it only before.
+    pub fn is_refusal(&self) -> bool {
+        match self.error {
+            // Kafka uses this code before and after the append. Only the message differs.
+            ErrorCode::RequestTimedOut => {
+                let message = self.message.as_deref().unwrap_or_default();
+                TIMED_OUT_REFUSALS.iter().any(|start| message.starts_with(start))
+            }
+            ErrorCode::NotEnoughReplicas
+            | ErrorCode::DuplicateVoter
+            | ErrorCode::VoterNotFound
+            | ErrorCode::InvalidRequest
+            | ErrorCode::UnsupportedVersion
+            | ErrorCode::InconsistentClusterId
+            | ErrorCode::ClusterAuthorizationFailed
+            | ErrorCode::BrokerNotAvailable
+            | ErrorCode::NotController => true,
+            _ => false,
+        }
+    }
+}
 
 /// The kind of a voter change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +149,41 @@ pub(crate) fn lagging_voter_error(voter: ReplicaKey) -> VoterChangeResponse {
     VoterChangeResponse::new(ErrorCode::RequestTimedOut, message)
 }
 
+/// No majority of the new voter set has fetched.
+///
+/// Kafka has no such refusal. Its admin client does not retry this code and shows the message, and its
+/// controllers log it and try to join again later.
+pub(crate) fn no_majority_error(
+    voters: &VoterSet,
+    confirmed: &BTreeSet<NodeId>,
+) -> VoterChangeResponse {
+    let ids: Vec<String> = voters.ids().map(|id| id.to_string()).collect();
+    let silent = voters.iter().filter(|(id, _)| !confirmed.contains(id));
+    let silent: Vec<String> = silent
+        .map(|(id, voter)| match voter.directory {
+            Some(directory) => format!("voter {id} (directory {directory})"),
+            None => format!("voter {id}"),
+        })
+        .collect();
+
+    let message = format!(
+        "The change would cost the quorum: {} of the new voters [{}] must run, but no fetch came \
+         from {}. Nothing was changed. Start the silent voters, or first remove those that will not \
+         return.",
+        voters.majority(),
+        ids.join(", "),
+        silent.join(", "),
+    );
+    VoterChangeResponse::new(ErrorCode::NotEnoughReplicas, message)
+}
+
+/// The voter set is appended, but the request has timed out or the leadership has ended.
+pub(crate) fn outcome_unknown_error() -> VoterChangeResponse {
+    let message = "The new voter set was appended, but is not known to be committed. It may still \
+                   take effect.";
+    VoterChangeResponse::new(ErrorCode::RequestTimedOut, message)
+}
+
 /// A replica in Kafka's format.
 struct KafkaReplicaKey(ReplicaKey);
 
@@ -137,5 +204,36 @@ impl fmt::Display for KafkaVoterSet<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = self.0.replica_keys().map(|key| KafkaReplicaKey(key).to_string());
         write!(f, "[{}]", keys.collect::<Vec<_>>().join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_before_the_append_are_refusals() {
+        let voter = ReplicaKey::new(NodeId(4), None);
+        for refusal in [
+            change_pending_error(),
+            unknown_high_watermark_error(),
+            uncommitted_voters_error(Offset(5), Offset(4)),
+            unreachable_voter_error(),
+            lagging_voter_error(voter),
+            no_majority_error(&VoterSet::of_ids([1, 3]), &BTreeSet::from([NodeId(1)])),
+        ] {
+            assert!(refusal.is_refusal(), "{refusal:?}");
+        }
+
+        for other in [
+            outcome_unknown_error(),
+            VoterChangeResponse::from_error(ErrorCode::None),
+            VoterChangeResponse::from_error(ErrorCode::RequestTimedOut),
+            VoterChangeResponse::new(ErrorCode::RequestTimedOut, "The request timed out."),
+            VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower),
+            VoterChangeResponse::from_error(ErrorCode::UnknownServerError),
+        ] {
+            assert!(!other.is_refusal(), "{other:?}");
+        }
     }
 }

@@ -1,8 +1,13 @@
 //! The voter sets and `kraft.version`s in the log, by offset.
 //!
-//! The last one is in force, committed or not; a truncation restores the one before. Records of a
-//! snapshot have the offset before the end of the snapshot, so the voter set of a `0-0` checkpoint
-//! has offset −1.
+//! The last one is in force, committed or not (Ongaro's thesis, 4.1). A node learns of a commit
+//! later than the leader, or never. If it waited for that, the leader could begin a second change
+//! while a majority still used the set before the first, and two majorities need not overlap.
+//!
+//! An uncommitted set can be truncated, which restores the one before. So earlier sets are kept.
+//!
+//! Records of a snapshot have the offset before the end of the snapshot, so the voter set of a `0-0`
+//! checkpoint has offset −1.
 
 use quorate_types::{ControlRecord, KRaftVersion, Offset, VoterSet};
 
@@ -37,15 +42,18 @@ impl VoterSetHistory {
 
     /// Removes the records from `end` on.
     pub(crate) fn truncate(&mut self, end: Offset) {
-        let cut = |at: Option<Offset>| at >= Some(end);
-        if cut(self.last_voters_offset()) || cut(self.kraft_versions.last().map(|(at, _)| *at)) {
+        let is_removed = |at: Option<Offset>| at >= Some(end);
+        let last_version_offset = self.kraft_versions.last().map(|(at, _)| *at);
+        if is_removed(self.last_voters_offset()) || is_removed(last_version_offset) {
             self.revision += 1;
         }
+
         self.voters.retain(|(at, _)| *at < end);
         self.kraft_versions.retain(|(at, _)| *at < end);
     }
 
-    /// Replaces the history by the content of a snapshot that ends at `end`.
+    /// Replaces the history by the content of a snapshot that ends at `end`. A snapshot has only
+    /// committed records, so no truncation can need an earlier set (KIP-630).
     pub(crate) fn reset_to_snapshot(
         &mut self,
         end: Offset,
@@ -78,7 +86,8 @@ impl VoterSetHistory {
         before.map_or(&self.static_voters, |at| &self.voters[at].1)
     }
 
-    /// The version and the voter set in force for a log that ends at `end`.
+    /// The version and the voter set in force for a log that ends at `end`. A snapshot stores these,
+    /// because a later set may still be truncated.
     pub(crate) fn members_before(&self, end: Offset) -> (KRaftVersion, &VoterSet) {
         let version = self.kraft_versions.iter().rev().find(|(at, _)| *at < end);
         let voters = self.voters.iter().rev().find(|(at, _)| *at < end);

@@ -65,7 +65,7 @@ pub enum RequestError {
     /// This replica did not receive the latest changes in time. Read from another one.
     #[error("this replica did not receive the latest changes in time")]
     ReplicaBehind,
-    /// The leader has rejected the change of the voters.
+    /// The leader has rejected the change of the voters. The request had no effect.
     #[error("the leader has rejected the change: {0}")]
     Rejected(String),
     /// One side cannot read the messages of the other: they run different versions of the service.
@@ -169,11 +169,16 @@ impl<S: StateMachine> Client<S> {
     }
 
     pub(crate) async fn remove_voter(&self, id: i32) -> Result<(), RequestError> {
-        let reason = self.send(ClientRequest::RemoveVoter { id }).await?;
-        match reason.is_empty() {
-            true => Ok(()),
-            false => Err(RequestError::Rejected(String::from_utf8_lossy(&reason).into_owned())),
+        // An attempt at a leader that has just failed would make the outcome unknown. A read has no
+        // effect, and ends when there is a working leader.
+        if self.begin_linearizable_read().await.is_err() {
+            return Err(RequestError::Unavailable {
+                addresses: self.connections.addresses.join(","),
+            });
         }
+
+        self.send(ClientRequest::RemoveVoter { id, is_repeated: false }).await?;
+        Ok(())
     }
 
     /// Repeats a request until there is a response or the time is over.

@@ -38,7 +38,11 @@ pub(crate) enum ClientRequest {
     /// Begin a linearizable read. The response is the offset that the state must have reached, as decimal text.
     Read,
     /// Remove a voter. The response is the reason why it was rejected, or empty.
-    RemoveVoter { id: i32 },
+    RemoveVoter {
+        id: i32,
+        /// Whether an attempt before may have removed it.
+        is_repeated: bool,
+    },
 }
 
 impl ClientRequest {
@@ -53,9 +57,10 @@ impl ClientRequest {
                 bytes.put_slice(request);
             }
             ClientRequest::Read => bytes.put_u8(READ),
-            ClientRequest::RemoveVoter { id } => {
+            ClientRequest::RemoveVoter { id, is_repeated } => {
                 bytes.put_u8(REMOVE_VOTER);
                 bytes.put_i32(*id);
+                bytes.put_u8(u8::from(*is_repeated));
             }
         }
         bytes.into()
@@ -70,7 +75,10 @@ impl ClientRequest {
                 request: bytes,
             }),
             READ => Some(ClientRequest::Read),
-            REMOVE_VOTER => Some(ClientRequest::RemoveVoter { id: bytes.try_get_i32().ok()? }),
+            REMOVE_VOTER => Some(ClientRequest::RemoveVoter {
+                id: bytes.try_get_i32().ok()?,
+                is_repeated: bytes.try_get_u8().ok()? != 0,
+            }),
             _ => None,
         }
     }
@@ -125,7 +133,9 @@ impl RequestAttempts {
     pub(crate) fn next_attempt(&mut self) -> (Attempt, EnvelopeRequest) {
         let has_other_attempts = self.may_take_effect();
         let mut attempt = Attempt { claims_to_be_alone: false };
-        if let ClientRequest::Submit { is_repeated, .. } = &mut self.request {
+        if let ClientRequest::Submit { is_repeated, .. }
+        | ClientRequest::RemoveVoter { is_repeated, .. } = &mut self.request
+        {
             *is_repeated |= has_other_attempts;
             attempt.claims_to_be_alone = !*is_repeated;
         }
@@ -148,7 +158,13 @@ impl RequestAttempts {
             // The leader does not remember such an attempt if it had no effect. A later one could then take effect
             // after the caller was told otherwise.
             _ if attempt.claims_to_be_alone && self.possibly_effective_count > 1 => Ok(None),
-            ErrorCode::None => Ok(Some(response.response_data.unwrap_or_default())),
+            ErrorCode::None => {
+                let data = response.response_data.unwrap_or_default();
+                if matches!(self.request, ClientRequest::RemoveVoter { .. }) && !data.is_empty() {
+                    return Err(self.rejected_removal_error(&data));
+                }
+                Ok(Some(data))
+            }
             ErrorCode::MessageTooLarge => Err(RequestError::TooLarge),
             RESPONSE_LOST => Err(RequestError::ResponseLost),
             ErrorCode::InvalidRequest => {
@@ -157,6 +173,15 @@ impl RequestAttempts {
             }
             _ => Err(RequestError::Failed),
         }
+    }
+
+    /// The error for a rejected attempt to remove a voter. The rejection says nothing about another
+    /// attempt, which another leader may have appended.
+    fn rejected_removal_error(&self, reason: &[u8]) -> RequestError {
+        if self.possibly_effective_count > 1 {
+            return RequestError::OutcomeUnknown;
+        }
+        RequestError::Rejected(String::from_utf8_lossy(reason).into_owned())
     }
 }
 
@@ -234,11 +259,30 @@ mod tests {
             is_repeated: true,
             request: Bytes::from_static(b"add 1"),
         };
-        for request in [submit, ClientRequest::Read, ClientRequest::RemoveVoter { id: 2 }] {
+        for request in
+            [submit, ClientRequest::Read, ClientRequest::RemoveVoter { id: 2, is_repeated: true }]
+        {
             assert_eq!(ClientRequest::decode(request.encode()), Some(request));
         }
         assert_eq!(ClientRequest::decode(Bytes::from_static(b"{}")), None);
         assert_eq!(ClientRequest::decode(Bytes::new()), None);
+    }
+
+    #[test]
+    fn a_removal_is_rejected_only_if_no_attempt_can_have_taken_effect() {
+        for (first_error, expected) in [
+            (ErrorCode::NotController, RequestError::Rejected("no".into())),
+            (ErrorCode::NetworkException, RequestError::OutcomeUnknown),
+        ] {
+            let request = ClientRequest::RemoveVoter { id: 2, is_repeated: false };
+            let mut attempts = RequestAttempts::new(request).unwrap();
+            let (first, _) = attempts.next_attempt();
+            assert_eq!(attempts.on_response(first, response_envelope(Err(first_error))), Ok(None));
+
+            let (second, _) = attempts.next_attempt();
+            let rejection = response_envelope(Ok("no".into()));
+            assert_eq!(attempts.on_response(second, rejection), Err(expected));
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ use quorate_protocol::messages::{
     ApiKey, ApiVersionsResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse, Request,
     RequestHeader, Response,
 };
+use quorate_raft::rpc::VoterChangeResponse;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
 use quorate_types::{
     ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic,
@@ -218,18 +219,31 @@ impl<S: StateMachine> RunningReplica<S> {
                 Some(id) => drop(self.pending_reads.insert(id, to)),
                 None => self.respond_to_client(&to, Err(ErrorCode::NotController)),
             },
-            Some(ClientRequest::RemoveVoter { id }) if origin.can_change_voters() => {
-                let voter = self.replica.quorum.raft().voters().get(NodeId(id));
-                let directory = voter.and_then(|voter| voter.directory);
-                let request = RemoveRaftVoterRequest {
-                    voter_id: id,
-                    voter_directory_id: directory.map_or(Uuid::ZERO, |directory| directory.0),
-                    ..Default::default()
-                };
-                self.handle_quorum_request(now, to, request.into());
+            Some(ClientRequest::RemoveVoter { id, is_repeated }) if origin.can_change_voters() => {
+                self.remove_voter(now, to, NodeId(id), is_repeated);
             }
             _ => self.respond_to_client(&to, Err(ErrorCode::InvalidRequest)),
         }
+    }
+
+    /// Passes a removal to Raft, which needs the directory of the voter.
+    fn remove_voter(&mut self, now: Now, to: Responder, id: NodeId, is_repeated: bool) {
+        // A voter is not gone before its removal is committed.
+        let raft = self.replica.quorum.raft();
+        let (_, committed) =
+            raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
+        let Some(voter) = raft.voters().get(id).or(committed.get(id)) else {
+            let reason =
+                if is_repeated { String::new() } else { format!("replica {id} is not a voter") };
+            return self.respond_to_client(&to, Ok(reason.into()));
+        };
+
+        let request = RemoveRaftVoterRequest {
+            voter_id: id.0,
+            voter_directory_id: voter.directory.map_or(Uuid::ZERO, |directory| directory.0),
+            ..Default::default()
+        };
+        self.handle_quorum_request(now, to, request.into());
     }
 
     fn forward_to_leader(&mut self, now: Now, to: Responder, data: &Bytes, origin: RequestOrigin) {
@@ -384,17 +398,23 @@ fn client_error_code(error: CommandError) -> ErrorCode {
 
 /// The reason why a voter was not removed; empty if it was.
 fn voter_removal_response(response: RemoveRaftVoterResponse) -> Result<Bytes, ErrorCode> {
-    let error = response.error_code;
-    match error {
-        // An earlier attempt has removed it.
-        ErrorCode::None | ErrorCode::VoterNotFound => Ok(Bytes::new()),
-        ErrorCode::NotLeaderOrFollower | ErrorCode::RequestTimedOut => {
-            Err(ErrorCode::NetworkException)
+    let response =
+        VoterChangeResponse { error: response.error_code, message: response.error_message };
+    match response.error {
+        ErrorCode::None => Ok(Bytes::new()),
+        // Raft has appended nothing, and the client tries again.
+        ErrorCode::NotLeaderOrFollower | ErrorCode::BrokerNotAvailable => {
+            Err(ErrorCode::NotController)
         }
-        _ => {
-            let message = response.error_message.filter(|it| !it.is_empty());
+        ErrorCode::RequestTimedOut if response.is_refusal() => {
+            Err(ErrorCode::ThrottlingQuotaExceeded)
+        }
+        error if response.is_refusal() => {
+            let message = response.message.filter(|it| !it.is_empty());
             Ok(message.unwrap_or_else(|| error.to_string()).into())
         }
+        // The outcome is unknown.
+        _ => Err(ErrorCode::NetworkException),
     }
 }
 

@@ -383,7 +383,9 @@ impl<S: StateMachine> Service<S> {
     /// Removes a replica that will not return. Stop it first, or it joins again.
     ///
     /// # Errors
-    /// [`RequestError::Rejected`], for example if another change of the voters is in progress.
+    /// [`RequestError::Rejected`] if the replica is not a voter, or if no majority of the remaining voters
+    /// runs. Nothing has changed then, nor after [`RequestError::Unavailable`]. After
+    /// [`RequestError::OutcomeUnknown`] the replica may be removed, now or later.
     pub async fn remove_voter(&self, id: i32) -> Result<(), RequestError> {
         self.client.remove_voter(id).await
     }

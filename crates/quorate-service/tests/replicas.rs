@@ -6,6 +6,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_client::{Connection, ConnectionConfig};
+use quorate_protocol::messages::ApiVersionsRequest;
 use quorate_service::RequestId;
 use quorate_service::prelude::*;
 use tempfile::TempDir;
@@ -172,6 +174,55 @@ async fn a_new_replica_joins_and_replaces_one_that_is_gone() {
     // Replicas 3 and 4 are a majority of 2, 3 and 4.
     fourth.submit("after".into()).await.unwrap();
     assert_eq!(read_words(&fourth).await, ["before", "after"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_that_would_cost_the_quorum_is_rejected() {
+    let directory = TempDir::new().unwrap();
+    let peers = peers(1..=3);
+    let mut replicas = Vec::new();
+    for id in 1..=3 {
+        replicas.push(start_replica(&directory, id, &peers).await);
+    }
+    let are_voters_in_log = async {
+        let request = ApiVersionsRequest::from_quorate();
+        for peer in peers.to_string().split(',') {
+            let (_, address) = peer.split_once('@').unwrap();
+            let connection = Connection::open(address, &ConnectionConfig::default()).await.unwrap();
+            loop {
+                let features = connection.send(&request).await.unwrap().finalized_features;
+                if features.iter().any(|it| it.name == "kraft.version" && it.max_version_level == 1)
+                {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    };
+    replicas[0].submit("before".into()).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), are_voters_in_log).await.unwrap();
+
+    // Each remaining replica tries to remove the other, so one request is forwarded.
+    drop(replicas.pop());
+    for (replica, other) in replicas.iter().zip([2, 1]) {
+        let result = replica.remove_voter(other).await;
+        let Err(RequestError::Rejected(reason)) = result else { panic!("{result:?}") };
+        assert!(reason.contains("voter 3 (directory "), "{reason}");
+    }
+    replicas[0].submit("after".into()).await.unwrap();
+
+    replicas[0].remove_voter(3).await.unwrap();
+    let not_a_voter = RequestError::Rejected("replica 3 is not a voter".into());
+    assert_eq!(replicas[0].remove_voter(3).await, Err(not_a_voter));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_voter_is_not_removed() {
+    let directory = TempDir::new().unwrap();
+    let replica = start_replica(&directory, 1, &peers(1..=1)).await;
+    replica.submit("before".into()).await.unwrap();
+    let result = replica.remove_voter(1).await;
+    assert!(matches!(result, Err(RequestError::Rejected(_))), "{result:?}");
 }
 
 #[tokio::test]

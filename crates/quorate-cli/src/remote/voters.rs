@@ -1,17 +1,22 @@
 //! `quorate quorum add` and `remove`: change the voters of a dynamic quorum.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
+use quorate::client::ClientError;
 use quorate::protocol::control::VoterEndpoint;
-use quorate::protocol::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
+use quorate::protocol::messages::{
+    AddRaftVoterRequest, ApiKey, ApiRequest, RemoveRaftVoterRequest,
+};
+use quorate::raft::rpc::VoterChangeResponse;
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, Uuid};
 use serde_json::json;
 
-use super::{ClientArgs, error_text};
+use super::{ClientArgs, error_text, reject_retriable_error};
 use crate::output;
 use crate::settings::{ControllerSettings, Settings};
 
@@ -35,7 +40,8 @@ pub struct AddVoter {
 /// Remove a controller from the voters.
 ///
 /// If the controller is running, it continues as an observer until it is stopped. `quorate quorum
-/// replication` shows ids and directory ids.
+/// replication` shows ids and directory ids. The removal is rejected unless a majority of the remaining
+/// voters runs.
 #[derive(Debug, Args)]
 pub struct RemoveVoter {
     #[command(flatten)]
@@ -72,14 +78,12 @@ impl AddVoter {
                 .collect(),
             ..Default::default()
         };
-        let response = self.client.send_with_retries(&request, |response| response.error_code)?;
-        Ok(VoterOutcome {
-            voter: controller.node.0,
-            directory: directory.into(),
-            code: response.error_code,
-            message: &response.error_message,
-        }
-        .print_voter_outcome(self.json, "added"))
+
+        let outcome = send_voter_change(&self.client, &request, |response| VoterChangeResponse {
+            error: response.error_code,
+            message: response.error_message,
+        })?;
+        Ok(outcome.print(controller.node.0, directory.into(), "added", self.json))
     }
 }
 
@@ -91,42 +95,124 @@ impl RemoveVoter {
             voter_directory_id: self.directory_id,
             ..Default::default()
         };
-        let response = self.client.send_with_retries(&request, |response| response.error_code)?;
-        Ok(VoterOutcome {
-            voter: self.id,
-            directory: self.directory_id,
-            code: response.error_code,
-            message: &response.error_message,
-        }
-        .print_voter_outcome(self.json, "removed"))
+
+        let outcome = send_voter_change(&self.client, &request, |response| VoterChangeResponse {
+            error: response.error_code,
+            message: response.error_message,
+        })?;
+        Ok(outcome.print(self.id, self.directory_id, "removed", self.json))
     }
 }
 
-/// The result for a voter.
-struct VoterOutcome<'a> {
-    voter: i32,
-    directory: Uuid,
-    code: ErrorCode,
-    message: &'a Option<String>,
+/// The outcome of a voter change.
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Done,
+    /// Nothing has changed, for this reason.
+    Rejected(String),
+    /// The change may have taken effect, or may still do so. This is the last error.
+    Unknown(String),
 }
 
-impl VoterOutcome<'_> {
-    /// Prints the result. Returns whether the request has succeeded.
-    fn print_voter_outcome(&self, as_json: bool, done: &str) -> bool {
-        let is_done = self.code == ErrorCode::None;
-        if as_json {
-            let outcome = json!({
-                "id": self.voter,
-                "directoryId": self.directory.to_string(),
-                "outcome": is_done.then_some(done),
-                "error": (!is_done).then(|| error_text(self.code, self.message)),
-            });
-            output::print_line(format_args!("{outcome:#}"));
-        } else if is_done {
-            output::print_line(format_args!("voter {} {done}", self.voter));
-        } else {
-            output::print_error(error_text(self.code, self.message));
+/// Sends a voter change until the leader has responded. After an error nothing has changed.
+fn send_voter_change<R: ApiRequest>(
+    client: &ClientArgs,
+    request: &R,
+    convert: impl Fn(R::Response) -> VoterChangeResponse,
+) -> anyhow::Result<Outcome> {
+    // A refusal of the last attempt says nothing about the attempts before it.
+    let may_take_effect = Cell::new(false);
+    let result = client.repeat_until_success(|client| {
+        let response = client.send_to_controller(request).inspect_err(|error| {
+            may_take_effect.set(may_take_effect.get() || may_have_been_handled(error));
+        })?;
+        let response = convert(response);
+        may_take_effect.set(may_take_effect.get() || !response.is_refusal());
+        reject_retriable_error(response.error)?;
+        Ok(response)
+    });
+
+    Outcome::new(result, may_take_effect.get())
+}
+
+/// Whether the leader may have received the voter change. The client also sends other requests, to find it.
+fn may_have_been_handled(error: &ClientError) -> bool {
+    match error {
+        ClientError::Disconnected { api, .. } | ClientError::TimedOut { api, .. } => {
+            matches!(api, ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter)
         }
-        is_done
+        ClientError::Protocol { .. } => true,
+        _ => false,
+    }
+}
+
+impl Outcome {
+    /// The outcome from the result of the last attempt, and from whether any attempt may take effect.
+    fn new(
+        result: anyhow::Result<VoterChangeResponse>,
+        may_take_effect: bool,
+    ) -> anyhow::Result<Outcome> {
+        let response = match result {
+            Ok(response) => response,
+            Err(error) if may_take_effect => return Ok(Outcome::Unknown(format!("{error:#}"))),
+            Err(error) => return Err(error),
+        };
+        if response.error == ErrorCode::None {
+            return Ok(Outcome::Done);
+        }
+
+        let text = error_text(response.error, &response.message);
+        Ok(if may_take_effect { Outcome::Unknown(text) } else { Outcome::Rejected(text) })
+    }
+
+    /// Prints the outcome. Returns whether the change has succeeded.
+    fn print(&self, voter: i32, directory: Uuid, done: &str, as_json: bool) -> bool {
+        let (outcome, error) = match self {
+            Outcome::Done => (done, None),
+            Outcome::Rejected(reason) => {
+                ("rejected", Some(format!("voter {voter} was not {done}: {reason}")))
+            }
+            Outcome::Unknown(error) => {
+                let text = format!(
+                    "outcome unknown: voter {voter} may be {done}, now or later; `quorate quorum status` \
+                     shows the voters. The last error: {error}"
+                );
+                ("unknown", Some(text))
+            }
+        };
+
+        if as_json {
+            let json = json!({
+                "id": voter,
+                "directoryId": directory.to_string(),
+                "outcome": outcome,
+                "error": error,
+            });
+            output::print_line(format_args!("{json:#}"));
+        } else if let Some(error) = error {
+            output::print_error(error);
+        } else {
+            output::print_line(format_args!("voter {voter} {done}"));
+        }
+        *self == Outcome::Done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_failure_after_an_attempt_that_may_take_effect_has_an_unknown_outcome() {
+        let not_found = || Ok(VoterChangeResponse::from_error(ErrorCode::VoterNotFound));
+        assert!(matches!(Outcome::new(not_found(), false), Ok(Outcome::Rejected(_))));
+        assert!(matches!(Outcome::new(not_found(), true), Ok(Outcome::Unknown(_))));
+
+        let no_leader = || Err(anyhow::anyhow!("no leader"));
+        assert!(Outcome::new(no_leader(), false).is_err());
+        assert!(matches!(Outcome::new(no_leader(), true), Ok(Outcome::Unknown(_))));
+
+        let done = Ok(VoterChangeResponse::from_error(ErrorCode::None));
+        assert!(matches!(Outcome::new(done, true), Ok(Outcome::Done)));
     }
 }

@@ -123,6 +123,33 @@ fn a_controller_is_added_to_the_voters_and_removed() {
 }
 
 #[test]
+fn a_removal_that_would_cost_the_quorum_is_rejected() {
+    let mut cluster = ProcessCluster::new(false);
+    (1..=3).for_each(|id| cluster.start(id));
+    let until = Instant::now() + Duration::from_secs(20);
+    let mut status = cluster.status();
+    while status["maxFollowerLag"] != 0 && Instant::now() < until {
+        status = cluster.status();
+    }
+    let followers: Vec<usize> = (1..=3).filter(|id| status["leaderId"] != *id).collect();
+    let (healthy, dead) = (followers[0], followers[1]);
+    cluster.process_mut(dead).kill();
+    let remove = |id: usize| {
+        let directory = status["voters"][id - 1]["directoryId"].as_str().unwrap();
+        cluster.run(&["quorum", "remove", "--id", &id.to_string(), "--directory-id", directory])
+    };
+
+    let (code, _, errors) = remove(healthy);
+    assert_eq!(code, Some(1));
+    assert!(errors.contains(&format!("voter {healthy} was not removed: ")), "{errors}");
+    assert!(errors.contains(&format!("no fetch came from voter {dead} ")), "{errors}");
+    assert_eq!(cluster.status()["voters"].as_array().unwrap().len(), 3);
+
+    let (code, _, errors) = remove(dead);
+    assert_eq!(code, Some(0), "{errors}");
+}
+
+#[test]
 fn topics_are_managed_through_a_broker() {
     let mut cluster = ProcessCluster::new(false);
     (1..=3).for_each(|id| cluster.start(id));

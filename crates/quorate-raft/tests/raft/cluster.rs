@@ -219,6 +219,12 @@ impl Cluster {
         self.stable_leader().expect("a stable leader within a minute")
     }
 
+    /// Runs until the voter set in force at a node has that size.
+    pub fn wait_for_voter_count(&mut self, at: NodeId, count: usize) {
+        let has_count = |cluster: &Cluster| cluster.raft(at).voters().len() == count;
+        assert!(self.run_until(Duration::from_secs(10), has_count), "{:?}", self.raft(at).voters());
+    }
+
     /// Runs for this time.
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;

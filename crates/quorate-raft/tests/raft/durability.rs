@@ -129,6 +129,7 @@ fn the_response_to_a_voter_change_waits_for_the_commit() {
     let mut cluster = Cluster::dynamic(3, 3, NetworkConditions::reliable());
     cluster.start_all();
     let leader = cluster.wait_for_leader();
+    cluster.run(std::time::Duration::from_millis(100));
     let others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
     for id in &others {
         cluster.set_disk_health(*id, DiskHealth::Hanging);

@@ -216,12 +216,15 @@ fn a_leader_that_removes_itself_needs_a_majority_of_the_others() {
     cluster.start_all();
     let leader = cluster.wait_for_leader();
     let others = followers(&cluster, leader);
-    // Two of the four others remain. With the leader they would be three of five.
-    cluster.partitioned_pairs.insert((leader, others[0]));
-    cluster.partitioned_pairs.insert((leader, others[1]));
-    let before = cluster.nodes[&leader].high_watermark;
     let voter = replica_key(leader.0);
     cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    // No voter can acknowledge the removal before two of them are cut off.
+    cluster.wait_for_voter_count(leader, 4);
+    // Two of the four others remain. With the leader they would be three of five.
+    for id in &others[..2] {
+        cluster.partitioned_pairs.insert((leader, *id));
+    }
+    let before = cluster.nodes[&leader].high_watermark;
     cluster.run(ms(2500));
     assert_eq!(cluster.nodes[&leader].high_watermark, before, "two of four are not a majority");
     cluster.run(ms(1000));
@@ -235,13 +238,19 @@ fn removing_a_follower_does_not_decrease_the_high_watermark() {
     let leader = cluster.wait_for_leader();
     let others = followers(&cluster, leader);
     // One follower is behind, and the other one is removed, so the majority has fewer records.
-    cluster.isolate(others[0]);
-    cluster.append(leader, 9).unwrap();
+    cluster.network.max_batches = 1;
+    cluster.crash(others[0], false);
+    for _ in 0..9 {
+        cluster.append(leader, 1).unwrap();
+    }
     cluster.run(ms(50));
     let before = cluster.nodes[&leader].high_watermark;
     let voter = replica_key(others[1].0);
     let request =
         cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    cluster.start(others[0]);
+    cluster.wait_for_voter_count(leader, 2);
+    cluster.isolate(others[0]);
     cluster.run(ms(100));
     assert_eq!(cluster.nodes[&leader].high_watermark, before);
     assert!(

@@ -18,3 +18,4 @@ mod snapshots;
 mod test_node;
 mod trace;
 mod transitions;
+mod voter_confirmation;

@@ -34,12 +34,14 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     assert_eq!(too_early, Some(refused(no_high_watermark)));
     cluster.wait_for_leader();
     let others = followers(&cluster, leader);
-    cluster.partitioned_pairs.extend(others.iter().map(|id| (leader, *id)));
     let first = cluster.send_request(leader, remove());
+    cluster.wait_for_voter_count(leader, 2);
+    cluster.partitioned_pairs.extend(others.iter().map(|id| (leader, *id)));
     cluster.run(ms(2100));
     let timeout_error = cluster.responses.remove(&first);
-    let timeout = rpc::VoterChangeResponse::from_error(ErrorCode::RequestTimedOut);
-    assert_eq!(timeout_error, Some(rpc::Response::RemoveVoter(timeout)));
+    let appended = "The new voter set was appended, but is not known to be committed. It may still \
+                    take effect.";
+    assert_eq!(timeout_error, Some(refused(appended)));
     let voter = replica_key(others[1].0);
     let second = cluster.send_and_expect_response(
         leader,
