@@ -21,7 +21,7 @@ impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Peer::Node(id) => write!(f, "node {id}"),
-            Peer::Bootstrap(index) => write!(f, "bootstrap server {index}"),
+            Peer::Bootstrap(index) => write!(f, "the bootstrap server at index {index}"),
         }
     }
 }

@@ -11,11 +11,31 @@ use quorate::types::MonoTime;
 /// How many events of a kind are logged in an interval.
 const EVENTS_MAX: u32 = 5;
 
+/// The same for changes of the quorum's leader. Each election causes two, and a few elections in a row must be
+/// logged in full.
+const QUORUM_LEADER_EVENTS_MAX: u32 = 30;
+
 /// The length of an interval.
 pub const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The kind of an event.
-type EventKind = (u8, Option<ConnectionErrorKind>);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum EventKind {
+    Denied,
+    LoginFailed,
+    Connection(ConnectionErrorKind),
+    Fault,
+    QuorumLeader,
+}
+
+impl EventKind {
+    fn events_max(self) -> u32 {
+        match self {
+            EventKind::QuorumLeader => QUORUM_LEADER_EVENTS_MAX,
+            _ => EVENTS_MAX,
+        }
+    }
+}
 
 /// Counts the events of each kind.
 #[derive(Debug, Default)]
@@ -43,7 +63,7 @@ impl EventRateLimiter {
             suppressed: 0,
             last_suppressed: None,
         });
-        if window.logged < EVENTS_MAX {
+        if window.logged < kind.events_max() {
             window.logged += 1;
             return Some(event);
         }
@@ -69,16 +89,20 @@ impl EventRateLimiter {
 /// The kind of an event that any client can cause.
 fn event_kind(event: &KafkaEvent) -> Option<EventKind> {
     match event {
-        KafkaEvent::Denied { .. } => Some((0, None)),
-        KafkaEvent::LoginFailed { .. } => Some((1, None)),
-        KafkaEvent::Node(NodeEvent::Connection { kind, .. }) => Some((2, Some(*kind))),
-        KafkaEvent::Node(NodeEvent::Fault(_)) => Some((3, None)),
+        KafkaEvent::Denied { .. } => Some(EventKind::Denied),
+        KafkaEvent::LoginFailed { .. } => Some(EventKind::LoginFailed),
+        KafkaEvent::Node(NodeEvent::Connection { kind, .. }) => Some(EventKind::Connection(*kind)),
+        KafkaEvent::Node(NodeEvent::Fault(_)) => Some(EventKind::Fault),
+        // Each forged request with a larger epoch causes one.
+        KafkaEvent::Node(NodeEvent::QuorumLeader { .. }) => Some(EventKind::QuorumLeader),
         _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate::types::Epoch;
+
     use super::*;
 
     fn connection_event(kind: ConnectionErrorKind, number: u32) -> KafkaEvent {
@@ -125,6 +149,19 @@ mod tests {
                 .pass_or_suppress(later, connection_event(ConnectionErrorKind::InvalidLength, 0))
                 .is_some()
         );
+    }
+
+    #[test]
+    fn a_flood_of_epochs_is_limited_and_the_last_one_is_reported() {
+        let event = |epoch| NodeEvent::QuorumLeader { epoch: Epoch(epoch), leader: None }.into();
+        let mut limiter = EventRateLimiter::default();
+
+        let logged =
+            (1..=1000).filter_map(|epoch| limiter.pass_or_suppress(MonoTime::ZERO, event(epoch)));
+        assert_eq!(logged.count(), 30);
+
+        let suppressed = limiter.take_suppressed_events(MonoTime::ZERO + RATE_LIMIT_INTERVAL);
+        assert_eq!(suppressed, [(event(1000), 970)]);
     }
 
     #[test]
