@@ -299,7 +299,8 @@ impl<P> Raft<P> {
             return;
         };
 
-        // A pre-vote must never count as a vote: the voter can grant it to any number of candidates.
+        // A pre-vote must never count as a vote: the voter can grant it to any number of
+        // candidates.
         let votes = match (&mut self.role, kind) {
             (RoleState::Prospective(votes), RequestKind::PreVote)
             | (RoleState::Candidate(votes), RequestKind::Vote) => votes,
@@ -431,8 +432,9 @@ impl<P> Raft<P> {
         }
 
         // Check-quorum: a leader that no majority fetches from commits nothing. It would keep its
-        // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their votes
-        // to a successor. The same holds if its disk hangs, because commits wait for that disk.
+        // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their
+        // votes to a successor. The same holds if its disk hangs, because commits wait for that
+        // disk.
         let check_quorum_at = self.role_deadline;
         let Some(pending_since) = self.disk.oldest_pending_since() else {
             return Some(check_quorum_at);
@@ -465,8 +467,8 @@ impl<P> Raft<P> {
         self.gone_leader_epoch = Some(self.election.epoch);
         self.end_leader_lease();
 
-        // All followers notice at the same time, and would split the vote. So each waits by its rank
-        // among the remaining voters, and the first usually wins without competition.
+        // All followers notice at the same time, and would split the vote. So each waits by its
+        // rank among the remaining voters, and the first usually wins without competition.
         let remaining = self.voters().ids().filter(|id| *id != node);
         let rank = remaining.take_while(|id| *id < local).count() as u32;
         let stagger = self.config.failover_election_delay;

@@ -1,9 +1,9 @@
 //! The follower: it fetches from the leader, one request at a time. The response extends the log,
 //! truncates it, or names a snapshot to load.
 //!
-//! The leader decides how the logs relate (`log.rs`), and the follower obeys, because the leader has
-//! all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log: batches
-//! must continue it, and committed records stay.
+//! The leader decides how the logs relate (`log.rs`), and the follower obeys, because the leader
+//! has all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log:
+//! batches must continue it, and committed records stay.
 
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, ReplicaKey, Voter};
 
@@ -283,8 +283,8 @@ impl<P> Raft<P> {
             return false;
         };
 
-        // The request takes the place of a fetch. One in each fetch timeout leaves time to fetch the
-        // voter set that it leads to.
+        // The request takes the place of a fetch. One in each fetch timeout leaves time to fetch
+        // the voter set that it leads to.
         if self.now < follower.update_voter_at {
             let at = follower.update_voter_at;
             if self.needs_update_voter() {
@@ -319,14 +319,13 @@ impl<P> Raft<P> {
         // An id is in the voter set only once, so the entry of a previous disk is removed first
         // (KIP-853).
         if let Some(previous) = self.voters().get(local.id) {
-            let remove =
-                RemoveVoterRequest { voter: ReplicaKey::new(local.id, previous.directory) };
-            return self.send_request(
-                leader,
-                RequestKind::RemoveVoter,
-                Request::RemoveVoter(remove),
-            );
+            let voter = ReplicaKey::new(local.id, previous.directory);
+            explain!(self, "requesting the removal of {voter}, a previous disk of this node");
+            let remove = Request::RemoveVoter(RemoveVoterRequest { voter });
+            return self.send_request(leader, RequestKind::RemoveVoter, remove);
         }
+
+        explain!(self, "requesting to become a voter, because auto-join is enabled");
 
         // The commit may need a fetch of this node, which sends none before it has the response.
         let add = AddVoterRequest {
@@ -369,7 +368,7 @@ impl<P> Raft<P> {
             endpoints: self.config.endpoints.clone(),
             kraft_versions: self.config.kraft_versions,
         };
-        (own != *entry).then_some(own)
+        if own == *entry { None } else { Some(own) }
     }
 
     /// The leader has applied the update or does not support it.

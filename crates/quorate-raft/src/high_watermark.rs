@@ -50,7 +50,8 @@ impl<P> Raft<P> {
         };
 
         // The result can be smaller than before: a new voter may be behind, or a voter may return
-        // with an emptied disk. But committed records may have been applied, so they stay committed.
+        // with an emptied disk. But committed records may have been applied, so they stay
+        // committed.
         if Some(end) <= leader_state.high_watermark {
             return;
         }

@@ -231,8 +231,8 @@ impl Log {
             }
         }
 
-        // The fetcher's last record is in this log if its epoch is, and reaches as far. Then all its
-        // records are. An empty log is a prefix of any log.
+        // The fetcher's last record is in this log if its epoch is, and reaches as far. Then all
+        // its records are. An empty log is a prefix of any log.
         let end = self.end_offset_for_epoch(epoch);
         let has_last_record = end.epoch == epoch && offset <= end.offset;
         let is_empty = self.start == Offset::ZERO && offset == Offset::ZERO;
@@ -282,8 +282,8 @@ impl Log {
             return theirs.offset.min(own.offset);
         }
 
-        // This log lacks that epoch, and the leader lacks the later epochs of this log. So these go.
-        // The next fetch compares the earlier ones (KIP-279).
+        // This log lacks that epoch, and the leader lacks the later epochs of this log. So these
+        // go. The next fetch compares the earlier ones (KIP-279).
         own.offset
     }
 

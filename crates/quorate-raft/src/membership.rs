@@ -120,6 +120,7 @@ impl<P> Raft<P> {
                 .respond_to_voter_change(Some((from, VoterChangeKind::Add)), error_response);
         }
 
+        explain!(self, "requesting the versions of {}, which is to become a voter", add.voter);
         let stage = VoterChangeStage::Probing { request: add, is_request_sent: false };
         self.start_voter_change(from, VoterChangeKind::Add, stage);
     }
@@ -223,6 +224,7 @@ impl<P> Raft<P> {
     ) {
         let expires = self.now + self.config.request_timeout;
         if let RoleState::Leader(leader_state) = &mut self.role {
+            assert!(leader_state.voter_change.is_none(), "two voter changes at a time");
             leader_state.voter_change =
                 Some(VoterChange { pending_request: Some((from, kind)), expires, stage });
         }
@@ -277,8 +279,9 @@ impl<P> Raft<P> {
         let mut proposed = self.propose_voters(self.voters().with_voter(voter.id, entry));
         proposed.ack_when_committed = request.ack_when_committed;
 
-        // A controller that joins by itself does not fetch while it waits for the response, which is
-        // why it does not wait for the commit. Its request and its latest fetch show that it runs.
+        // A controller that joins by itself does not fetch while it waits for the response, which
+        // is why it does not wait for the commit. Its request and its latest fetch show that it
+        // runs.
         if !request.ack_when_committed && self.has_fetched_within(voter, self.config.fetch_timeout)
         {
             proposed.confirm(voter);
@@ -306,7 +309,8 @@ impl<P> Raft<P> {
             .filter(|range| range.contains(finalized))
             .ok_or_else(|| unsupported_version_error(voter, offered, finalized))?;
 
-        // Commits could have to wait for the new voter to copy the whole log (Ongaro's thesis, 4.2.1).
+        // Commits could have to wait for the new voter to copy the whole log (Ongaro's thesis,
+        // 4.2.1).
         let has_caught_up = leader_state.progress_of(voter).last_caught_up.is_some();
         if !has_caught_up || !self.has_fetched_within(voter, MAX_FETCH_AGE) {
             return Err(lagging_voter_error(voter));
@@ -340,8 +344,8 @@ impl<P> Raft<P> {
         proposed
     }
 
-    /// Responds to the pending fetches of the proposed voters, so that those that run fetch again at
-    /// once. A pending fetch does not count: it arrived before the request.
+    /// Responds to the pending fetches of the proposed voters, so that those that run fetch again
+    /// at once. A pending fetch does not count: it arrived before the request.
     fn request_fetches(&mut self, proposed: &ProposedVoters) {
         if proposed.has_majority() {
             return;
@@ -387,6 +391,11 @@ impl<P> Raft<P> {
     }
 
     fn append_voters(&mut self, voters: VoterSet, ack_when_committed: bool) {
+        let old: BTreeSet<NodeId> = self.voters().ids().collect();
+        let new: BTreeSet<NodeId> = voters.ids().collect();
+        let changed = old.symmetric_difference(&new).count();
+        assert_eq!(changed, 1, "{old:?} and {new:?} must differ in one voter");
+
         let end = self.log.end() + 1;
         let mut acknowledged = None;
         if let Some(change) = self.pending_voter_change() {
@@ -434,11 +443,12 @@ impl<P> Raft<P> {
             self.pending_voter_change()
             && *appended <= end
         {
+            explain!(self, "the voters {} are committed", format_voters(self.voters()));
             self.finish_voter_change(VoterChangeResponse::from_error(ErrorCode::None));
         }
 
-        // A removed leader continues until its removal is committed. Before that, the new voters may
-        // be unable to elect a leader without it (Ongaro's thesis, 4.2.2).
+        // A removed leader continues until its removal is committed. Before that, the new voters
+        // may be unable to elect a leader without it (Ongaro's thesis, 4.2.2).
         let is_committed = self.voter_set_history.last_voters_offset().is_none_or(|at| at < end);
         if is_committed && !self.is_voter() {
             self.become_resigned("its removal from the voters is committed");
@@ -494,43 +504,57 @@ impl<P> Raft<P> {
     /// Stores the endpoints and versions that a voter has sent: in the voter set of a dynamic
     /// quorum, or in memory for as long as this node leads.
     pub(crate) fn on_update_voter(&mut self, from: RequestId, update: UpdateVoterRequest) {
-        let checked = self.check_update_voter(&update);
-        if checked.is_ok() {
-            // The voter has sent this request in place of a fetch.
-            self.record_contact(Some(update.voter));
-            self.apply_voter_update(update);
-        }
+        let voter = update.voter;
+        let error = match self.check_update_voter(&update) {
+            Ok(()) => {
+                explain!(self, "voter {voter} has reported its endpoints and versions");
 
-        let error = checked.err().unwrap_or(ErrorCode::None);
+                // The voter has sent this request in place of a fetch.
+                self.record_contact(Some(voter));
+                self.apply_voter_update(update);
+                ErrorCode::None
+            }
+            Err(VoterChangeResponse { error, message }) => {
+                let reason = message.as_deref().unwrap_or_default();
+                explain!(self, "the update of voter {voter} fails with {error}. {reason}");
+                error
+            }
+        };
+
         let leadership = self.leadership();
         self.respond(from, Response::UpdateVoter(QuorumEpochResponse { error, leadership }));
     }
 
-    fn check_update_voter(&self, update: &UpdateVoterRequest) -> Result<(), ErrorCode> {
-        self.check_is_leader(Some(update.epoch))?;
+    /// The message of a refusal is only logged, because the response has no field for it.
+    fn check_update_voter(&self, update: &UpdateVoterRequest) -> Result<(), VoterChangeResponse> {
+        let refuse = |error, reason: &str| Err(VoterChangeResponse::new(error, reason));
+        self.check_is_leader(Some(update.epoch)).map_err(VoterChangeResponse::from_error)?;
 
         let range = update.kraft_versions;
-        let is_valid_range = range.min >= 0 && range.max >= range.min;
-        if !has_id_and_directory(update.voter)
-            || !self.has_default_endpoint(&update.endpoints)
-            || !is_valid_range
-        {
-            return Err(ErrorCode::InvalidRequest);
+        if !has_id_and_directory(update.voter) {
+            return refuse(ErrorCode::InvalidRequest, "It has no id or no directory");
+        }
+        if !self.has_default_endpoint(&update.endpoints) {
+            return refuse(ErrorCode::InvalidRequest, "It has no endpoint of the default listener");
+        }
+        if range.min < 0 || range.max < range.min {
+            return refuse(ErrorCode::InvalidRequest, "Its range of versions is invalid");
         }
 
         // The leader writes its own entry when its epoch begins. The sender is another process.
         if update.voter.id == self.config.local.id {
-            return Err(ErrorCode::UnknownServerError);
+            return refuse(ErrorCode::UnknownServerError, "It has the id of the leader");
         }
 
-        self.check_voter_change(None).map_err(|error_response| error_response.error)?;
+        self.check_voter_change(None)?;
         if !range.contains(self.kraft_version().0) {
-            return Err(ErrorCode::InvalidRequest);
+            return refuse(ErrorCode::InvalidRequest, "It does not support the kraft.version");
         }
 
-        // An update never changes who votes: a new disk has lost the votes and records of the old one.
+        // An update never changes who votes: a new disk has lost the votes and records of the old
+        // one.
         if !self.voters().contains(update.voter) {
-            return Err(ErrorCode::VoterNotFound);
+            return refuse(ErrorCode::VoterNotFound, "It is not in the voter set");
         }
         Ok(())
     }
@@ -609,6 +633,7 @@ impl<P> Raft<P> {
         }
 
         if !validate_only {
+            explain!(self, "raising kraft.version to {}: all voters support it", to.0);
             self.append_control_records(vec![
                 ControlRecord::KRaftVersion(to),
                 ControlRecord::Voters(voters),

@@ -41,8 +41,8 @@ pub struct Raft<P> {
     /// used.
     pub(crate) leader_endpoints: Vec<Endpoint>,
     pub(crate) role: RoleState,
-    /// The end of the election timeout or, for a follower, of the fetch timeout or, for a leader, of
-    /// the check-quorum timeout.
+    /// The end of the election timeout or, for a follower, of the fetch timeout or, for a leader,
+    /// of the check-quorum timeout.
     pub(crate) role_deadline: MonoTime,
     pub(crate) log: Log,
     pub(crate) voter_set_history: VoterSetHistory,
@@ -110,7 +110,8 @@ impl<P> Raft<P> {
             outputs: VecDeque::new(),
         };
 
-        // Only a snapshot is known to be committed. The next leader may truncate the records after it.
+        // Only a snapshot is known to be committed. The next leader may truncate the records after
+        // it.
         if let Some(snapshot) = raft.log.latest_snapshot() {
             raft.push_output(Output::LoadSnapshot { snapshot });
             raft.raise_high_watermark(snapshot.offset);
@@ -499,8 +500,8 @@ impl<P> Raft<P> {
         let mut leader =
             self.election.leader.filter(|id| self.has_leader_endpoint(*id, &endpoints));
 
-        // A peer can name this node as the leader of an epoch that it does not remember to have led,
-        // for example after its disk was emptied. It does not repeat that claim.
+        // A peer can name this node as the leader of an epoch that it does not remember to have
+        // led, for example after its disk was emptied. It does not repeat that claim.
         let has_led = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
         if leader == Some(self.config.local.id) && !has_led {
             leader = None;
@@ -591,7 +592,8 @@ impl<P> Raft<P> {
 
     /// Whether this node may campaign.
     pub(crate) fn can_campaign(&self) -> bool {
-        // A snapshot is about to replace the log, so vote requests would describe a log that is gone.
+        // A snapshot is about to replace the log, so vote requests would describe a log that is
+        // gone.
         if self.installing.is_some() {
             return false;
         }

@@ -109,8 +109,8 @@ impl RequestManager {
         self.backoffs.remove(&peer);
     }
 
-    /// Marks all pending requests as those of an earlier role, and ends all backoffs. So the new role
-    /// does not wait for a fetch that a frozen leader holds until its timeout.
+    /// Marks all pending requests as those of an earlier role, and ends all backoffs. So the new
+    /// role does not wait for a fetch that a frozen leader holds until its timeout.
     pub(crate) fn on_role_change(&mut self) {
         for pending in self.pending.values_mut() {
             pending.is_from_current_role = false;

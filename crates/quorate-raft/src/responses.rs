@@ -95,8 +95,14 @@ impl<P> Raft<P> {
             (RequestKind::UpdateVoter, PeerResponse::UpdateVoter(response)) => {
                 self.on_update_voter_response(response.error == ErrorCode::None);
             }
-            (RequestKind::AddVoter, PeerResponse::AddVoter(_))
-            | (RequestKind::RemoveVoter, PeerResponse::RemoveVoter(_)) => {}
+            // The log shows whether this node has joined. Until then it repeats the request.
+            (RequestKind::AddVoter, PeerResponse::AddVoter(response))
+            | (RequestKind::RemoveVoter, PeerResponse::RemoveVoter(response)) => {
+                if response.error != ErrorCode::None {
+                    let reason = response.message.as_deref().unwrap_or_default();
+                    explain!(self, "the request to join fails with {}. {reason}", response.error);
+                }
+            }
             (RequestKind::ApiVersions { voter }, PeerResponse::ApiVersions(response)) => {
                 let usable = response.error == ErrorCode::None;
                 self.on_api_versions_response(voter, usable.then_some(response.kraft_versions));
@@ -127,7 +133,8 @@ impl<P> Raft<P> {
             return false;
         }
 
-        // A leader that has resigned responds like this, possibly before its EndQuorumEpoch arrives.
+        // A leader that has resigned responds like this, possibly before its EndQuorumEpoch
+        // arrives.
         let is_ahead = leadership.epoch > self.election.epoch;
         let does_not_lead =
             matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::BrokerNotAvailable);
@@ -222,8 +229,8 @@ impl<P> Raft<P> {
     /// Updates the leader of the current epoch. Returns whether this node follows a new leader.
     ///
     /// An epoch has one leader, so of two different reports one is forged. While the known leader
-    /// responds, no peer can replace it or its address. Otherwise the latest report is used, so that
-    /// a forged one that came first does not hide the real leader.
+    /// responds, no peer can replace it or its address. Otherwise the latest report is used, so
+    /// that a forged one that came first does not hide the real leader.
     fn update_leader(
         &mut self,
         leader: NodeId,
@@ -256,7 +263,8 @@ impl<P> Raft<P> {
             return true;
         }
 
-        // The leader cannot be reached yet, but its id shows that the election of this epoch is over.
+        // The leader cannot be reached yet, but its id shows that the election of this epoch is
+        // over.
         if known.is_none() {
             explain!(self, "{source} reports leader {leader}, but no endpoint of it is known");
             self.election.leader = Some(leader);

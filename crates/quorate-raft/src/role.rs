@@ -192,16 +192,17 @@ impl<P> Raft<P> {
     fn restore_role(&mut self, log_epoch: Epoch) -> (RoleState, &'static str) {
         let local = self.config.local;
 
-        // A record proves that its epoch has begun. The saved leader and vote are of an earlier one.
+        // A record proves that its epoch has begun. The saved leader and vote are of an earlier
+        // one.
         if self.election.epoch < log_epoch {
             self.election = ElectionState { epoch: log_epoch, ..ElectionState::default() };
             return (RoleState::Unattached, "the log has a larger epoch than quorum-state");
         }
 
         match (self.election.leader, self.election.voted) {
-            // A leader must not resume its epoch. Followers may have fetched records that it had not
-            // synced. It would append others with the same offsets and epoch, and no fetch could
-            // detect the difference (Log Matching; Raft, 5.3).
+            // A leader must not resume its epoch. Followers may have fetched records that it had
+            // not synced. It would append others with the same offsets and epoch, and no fetch
+            // could detect the difference (Log Matching; Raft, 5.3).
             (Some(leader), _) if leader == local.id => {
                 self.election.voted = None;
                 (RoleState::Resigned(ResignedState::default()), "it has led this epoch")
@@ -444,7 +445,8 @@ impl<P> Raft<P> {
         })
     }
 
-    /// The timeout is random, so that voters rarely campaign together and split the vote (Raft, 5.2).
+    /// The timeout is random, so that voters rarely campaign together and split the vote (Raft,
+    /// 5.2).
     pub(crate) fn random_election_deadline(&mut self) -> MonoTime {
         let timeout = self.config.election_timeout;
         self.now + self.rng.duration(timeout, timeout * 2)

@@ -136,6 +136,26 @@ fn a_truncation_is_logged_with_both_ends() {
 }
 
 #[test]
+fn a_refused_voter_update_is_logged_with_the_reason_that_its_response_lacks() {
+    let voter = node::replica_key(2);
+    let lines = log_lines(Level::DEBUG, |node| {
+        node.become_leader();
+        node.send_request(rpc::Request::UpdateVoter(rpc::UpdateVoterRequest {
+            epoch: Epoch(2),
+            voter,
+            endpoints: Vec::new(),
+            kraft_versions: config().kraft_versions,
+        }));
+    });
+
+    let expected = format!(
+        "the update of voter {voter} fails with INVALID_REQUEST. It has no endpoint of the default \
+         listener node=1 epoch=2"
+    );
+    assert_eq!(lines.last(), Some(&expected));
+}
+
+#[test]
 fn a_flood_of_requests_is_not_logged_at_the_default_level() {
     let lines = log_lines(Level::INFO, |node| {
         for epoch in 2..100 {
