@@ -146,7 +146,7 @@ fn bench_delete_topic(criterion: &mut Criterion) {
 }
 
 fn write_snapshot(image: &MetadataImage) -> Vec<Bytes> {
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(0), quorum: None };
+    let header = SnapshotHeader::default();
     let mut file = SnapshotBatches::new(image.clone(), &header, Epoch(1), WallTime(0))
         .expect("a supported version");
     std::iter::from_fn(|| file.next_batch().expect("a valid batch")).collect()

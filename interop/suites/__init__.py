@@ -4,6 +4,7 @@ from .broker import BrokerSuite
 from .clients import ClientsSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
+from .histories import HistoriesSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .operators import OperatorsSuite
@@ -16,7 +17,7 @@ from .torture import TortureSuite
 from .verdicts import VerdictsSuite
 
 SUITES = [
-    BrokerSuite, MixedSuite, ClientsSuite, MalformedSuite, FloodSuite,
+    BrokerSuite, MixedSuite, HistoriesSuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite,
     RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip

@@ -175,6 +175,11 @@ impl ObserverNode {
         let Some((image, end)) = self.loader.poll_image() else {
             return false;
         };
+        // A new log has only the records of Raft at first. Kafka publishes nothing then either.
+        if !image.features().has_metadata_version() {
+            return false;
+        }
+
         let delta = Delta::new(std::mem::take(&mut self.published_image), image.clone());
         self.events.extend(delta_events(&delta).events);
         self.published_image = image.clone();

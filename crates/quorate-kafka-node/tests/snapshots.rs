@@ -413,6 +413,7 @@ fn begin() -> SnapshotStep {
     let header = SnapshotHeader {
         last_contained_log_timestamp: WallTime(5),
         quorum: Some((KRaftVersion::DYNAMIC, VoterSet::default())),
+        epochs: Vec::new(),
     };
     let image = MetadataImage::default();
     SnapshotStep::Begin(
@@ -484,7 +485,8 @@ fn a_snapshot_from_the_leader_cancels_the_one_being_written() {
     let mut worker = worker(&disk);
     step(&mut worker, begin()).unwrap();
     let id = OffsetAndEpoch::new(10, 1);
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(5), quorum: None };
+    let header =
+        SnapshotHeader { last_contained_log_timestamp: WallTime(5), ..SnapshotHeader::default() };
     let (writer, first) = SnapshotWriter::new(id.epoch, &header, WallTime(9)).unwrap();
     let last = writer.finish(WallTime(9)).unwrap();
     let bytes = Bytes::from([first, last].concat());

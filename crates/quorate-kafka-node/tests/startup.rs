@@ -355,7 +355,7 @@ fn write_bootstrap_file(cluster: &mut TestCluster, id: NodeId, file: &[u8]) {
 
 /// A snapshot file with these records.
 fn encode_snapshot(records: &[VersionedRecord]) -> Vec<u8> {
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(0), quorum: None };
+    let header = SnapshotHeader::default();
     let values: Vec<_> = records.iter().map(|record| record.encode_frame().unwrap()).collect();
     let (mut writer, header) = SnapshotWriter::new(Epoch(0), &header, WallTime(0)).unwrap();
     let mut bytes = header.to_vec();

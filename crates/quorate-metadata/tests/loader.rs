@@ -87,7 +87,10 @@ fn a_snapshot_is_published_unless_it_is_empty() {
         image,
         id: OffsetAndEpoch::new(10, 2),
         size_bytes: 100,
-        header: SnapshotHeader { last_contained_log_timestamp: WallTime(77), quorum: None },
+        header: SnapshotHeader {
+            last_contained_log_timestamp: WallTime(77),
+            ..SnapshotHeader::default()
+        },
         orphaned_topic_configs: Vec::new(),
     };
     let mut loader = Loader::new();
@@ -204,7 +207,8 @@ fn a_large_image_is_written_in_several_batches() {
     assert_eq!(copy, image);
 
     let id = OffsetAndEpoch::new(9, 3);
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(5), quorum: None };
+    let header =
+        SnapshotHeader { last_contained_log_timestamp: WallTime(5), ..SnapshotHeader::default() };
     let mut file = SnapshotBatches::new(image.clone(), &header, id.epoch, WallTime(6)).unwrap();
     let mut loader = SnapshotLoader::new(id);
     let mut count = 0;
@@ -221,7 +225,8 @@ fn a_large_image_is_written_in_several_batches() {
 #[test]
 fn a_snapshot_without_its_footer_or_with_an_invalid_record_is_rejected() {
     let id = OffsetAndEpoch::new(9, 3);
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(5), quorum: None };
+    let header =
+        SnapshotHeader { last_contained_log_timestamp: WallTime(5), ..SnapshotHeader::default() };
     let mut file =
         SnapshotBatches::new(image([topic("a", 1)]), &header, id.epoch, WallTime(6)).unwrap();
     let mut loader = SnapshotLoader::new(id);

@@ -205,6 +205,11 @@ impl ConnectionPool {
         if versions.is_empty() { None } else { Some(versions) }
     }
 
+    /// The current connection to that address, established or not.
+    pub fn connection(&self, address: &Address) -> Option<ConnId> {
+        self.connections.get(address)?.conn()
+    }
+
     /// Whether an input is for one of these connections.
     pub fn accepts_input(&self, input: &Input) -> bool {
         input.conn().is_some_and(|conn| self.addresses.contains_key(&conn))

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_raft::{DiskSeq, ElectionState};
 use quorate_storage::vfs::replace_file;
 use quorate_storage::{MetadataLog, PartialSnapshot, QuorumState, Retention, StorageError};
-use quorate_types::{KRaftVersion, NodeId, Offset, OffsetAndEpoch, VoterSet, WallTime};
+use quorate_types::{EpochStart, KRaftVersion, NodeId, Offset, OffsetAndEpoch, VoterSet, WallTime};
 
 use crate::background::BackgroundWorker;
 use crate::snapshots::{SnapshotProgress, SnapshotStep};
@@ -163,6 +163,8 @@ pub enum DiskDone {
         voters: Option<VoterSet>,
         /// The `kraft.version` in the snapshot.
         version: KRaftVersion,
+        /// The starts of the epochs in the snapshot, if its header lists them.
+        epochs: Vec<EpochStart>,
     },
     /// Batches were read.
     Read {
@@ -431,6 +433,13 @@ impl DiskWorker {
             Some((version, _)) => (version, None),
             None => (KRaftVersion::STATIC, None),
         };
-        Ok(Some(DiskDone::Installed { upto, id, size: info.size, voters, version }))
+        Ok(Some(DiskDone::Installed {
+            upto,
+            id,
+            size: info.size,
+            voters,
+            version,
+            epochs: header.epochs,
+        }))
     }
 }

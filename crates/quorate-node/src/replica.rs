@@ -275,7 +275,9 @@ impl<C: Codec> Replica<C> {
                 }
                 QuorumEvent::Leader { epoch, leader, epoch_start } => {
                     match epoch_start {
-                        Some(start) => self.engine.become_leader(epoch, start),
+                        // The engine waits until the first record of the epoch is committed, as in Kafka.
+                        // A data record thus proves that commit (`EpochHistory::committed_end`).
+                        Some(start) => self.engine.become_leader(epoch, start + 1),
                         None => self.engine.step_down(),
                     }
                     for id in self.unconfirmed_responses.drain() {

@@ -61,6 +61,7 @@ pub fn initial_raft_state(
         start: recovered.log_start,
         end: recovered.end,
         epochs: recovered.epochs.clone(),
+        history: recovered.history.clone(),
         control_records: recovered.control.clone(),
         snapshots,
     };

@@ -12,7 +12,7 @@
 //! use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
 //! use quorate_types::{Epoch, WallTime};
 //!
-//! let header = SnapshotHeader { last_contained_log_timestamp: WallTime(7), quorum: None };
+//! let header = SnapshotHeader { last_contained_log_timestamp: WallTime(7), ..SnapshotHeader::default() };
 //! let (mut writer, file) = SnapshotWriter::new(Epoch(3), &header, WallTime(9))?;
 //! let mut file = file.to_vec();
 //! file.extend(writer.encode_data_batch(WallTime(9), &[Bytes::from_static(b"record")])?);
@@ -28,18 +28,21 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use quorate_types::{ControlRecord, Epoch, KRaftVersion, Offset, VoterSet, WallTime};
+use quorate_types::{ControlRecord, Epoch, EpochStart, KRaftVersion, Offset, VoterSet, WallTime};
 
 use crate::batch::{self, BatchError, BatchView};
 
 /// The content of a snapshot's header batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapshotHeader {
     /// The append time of the last batch in the snapshot; 0 in `bootstrap.checkpoint`.
     pub last_contained_log_timestamp: WallTime,
     /// The `kraft.version` and the voters at the end of the snapshot; `None` at version 0, whose
     /// log contains neither. The set is empty if no voters are recorded.
     pub quorum: Option<(KRaftVersion, VoterSet)>,
+    /// The starts of the latest epochs in the snapshot, ascending. They identify the history of a log
+    /// whose records are deleted. Kafka skips this tagged field, and its own snapshots have none.
+    pub epochs: Vec<EpochStart>,
 }
 
 /// The errors of reading and writing snapshots.
@@ -81,9 +84,10 @@ impl SnapshotWriter {
         header: &SnapshotHeader,
         timestamp: WallTime,
     ) -> Result<(SnapshotWriter, Bytes), SnapshotError> {
-        let last_contained = header.last_contained_log_timestamp;
-        let mut records =
-            vec![ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained }];
+        let mut records = vec![ControlRecord::SnapshotHeader {
+            last_contained_log_timestamp: header.last_contained_log_timestamp,
+            epochs: header.epochs.clone(),
+        }];
         if let Some((version, voters)) = &header.quorum {
             records.push(ControlRecord::KRaftVersion(*version));
             if !voters.is_empty() {
@@ -216,7 +220,7 @@ impl SnapshotReader {
 
     fn parse_header(&self, records: &[ControlRecord]) -> Result<SnapshotHeader, SnapshotError> {
         let [
-            ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained },
+            ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained, epochs },
             quorum @ ..,
         ] = records
         else {
@@ -234,7 +238,11 @@ impl SnapshotReader {
                 );
             }
         };
-        Ok(SnapshotHeader { last_contained_log_timestamp: *last_contained, quorum })
+        Ok(SnapshotHeader {
+            last_contained_log_timestamp: *last_contained,
+            quorum,
+            epochs: epochs.clone(),
+        })
     }
 
     fn invalid_batch(&self, error: BatchError) -> SnapshotError {

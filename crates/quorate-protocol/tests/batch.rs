@@ -239,7 +239,8 @@ fn any_control() -> impl Strategy<Value = ControlRecord> {
     prop_oneof![
         voters.prop_map(|voters| ControlRecord::Voters(voters.into_iter().collect())),
         any::<i64>().prop_map(|at| ControlRecord::SnapshotHeader {
-            last_contained_log_timestamp: WallTime(at)
+            last_contained_log_timestamp: WallTime(at),
+            epochs: Vec::new(),
         }),
         (0..9, prop::collection::vec((0..9).prop_map(NodeId), 0..9)).prop_map(
             |(leader, voters)| {

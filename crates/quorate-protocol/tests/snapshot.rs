@@ -96,7 +96,8 @@ fn a_file_without_a_footer_is_incomplete() {
 
 #[test]
 fn misplaced_batches_are_rejected() {
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(1), quorum: None };
+    let header =
+        SnapshotHeader { last_contained_log_timestamp: WallTime(1), ..SnapshotHeader::default() };
     let start = |epoch| SnapshotWriter::new(Epoch(epoch), &header, WallTime(1)).unwrap();
     let value = [Bytes::from_static(b"value")];
     let (mut writer, header_batch) = start(3);
@@ -124,6 +125,7 @@ fn a_quorum_without_recorded_voters_round_trips() {
     let header = SnapshotHeader {
         last_contained_log_timestamp: WallTime(1),
         quorum: Some((KRaftVersion::DYNAMIC, VoterSet::default())),
+        epochs: Vec::new(),
     };
     let (writer, header_batch) = SnapshotWriter::new(Epoch(1), &header, WallTime(1)).unwrap();
     let batch = split_batches(header_batch.clone()).next().unwrap().unwrap();

@@ -225,6 +225,17 @@ impl<P> Raft<P> {
         self.log.end_offset_and_epoch()
     }
 
+    /// The epoch of the record before `end`, if the log contains it or a snapshot ends with it.
+    pub fn epoch_before(&self, end: Offset) -> Option<Epoch> {
+        let snapshot = self.log.earliest_snapshot().filter(|id| id.offset == end);
+        self.log.epoch_before(end).or(snapshot.map(|id| id.epoch))
+    }
+
+    /// The offset to which this log is truncated if a leader responds that it diverges at `theirs`.
+    pub fn truncation_point(&self, theirs: OffsetAndEpoch) -> Offset {
+        self.log.truncation_point(theirs)
+    }
+
     /// The end of the durable part of the log.
     pub fn durable_end(&self) -> Offset {
         self.log.durable_end()

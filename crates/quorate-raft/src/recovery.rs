@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{ControlRecord, Epoch, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet};
+use quorate_types::{
+    ControlRecord, Epoch, EpochHistory, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet,
+};
 
 use crate::Batch;
 
@@ -28,6 +30,9 @@ pub struct LogSummary {
     pub end: Offset,
     /// The epochs in the log with the offsets of their first records, both ascending.
     pub epochs: Vec<(Epoch, Offset)>,
+    /// The checksums of the first batches of the epochs. Raft does not read them, because it does not
+    /// know the bytes of batches. A driver needs them to tell this log from that of a formatted quorum.
+    pub history: EpochHistory,
     /// All `Voters` and `KRaftVersion` records that are in force or later, by offset. Records of a
     /// snapshot have the offset before the end of the snapshot: −1 for the `0-0` checkpoint that
     /// formatting a dynamic quorum creates.

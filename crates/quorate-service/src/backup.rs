@@ -80,7 +80,7 @@ pub(crate) fn write_backup<S: StateMachine>(
     path: &Path,
 ) -> Result<(), BackupError> {
     let now = Clock::new().now().wall;
-    let header = SnapshotHeader { last_contained_log_timestamp: now, quorum: None };
+    let header = SnapshotHeader { last_contained_log_timestamp: now, ..SnapshotHeader::default() };
     let first = LogRecord::Backup { end: end.offset.0, service: S::name().to_owned() };
     let content = SnapshotEncoder::new(Some(first), full, &header, end.epoch, now);
     let mut content = content.map_err(BackupError::Record)?;

@@ -78,7 +78,7 @@ pub fn format(vfs: &dyn Vfs, log_dir: &Path, spec: &FormatSpec) -> Result<(), St
     }
     vfs.create_dir_all(log_dir).context("create", log_dir)?;
 
-    let header = SnapshotHeader { last_contained_log_timestamp: WallTime(0), quorum: None };
+    let header = SnapshotHeader::default();
     let path = log_dir.join(file_names::BOOTSTRAP_CHECKPOINT);
     write_checkpoint(vfs, &path, &header, &spec.bootstrap_records(), spec.at)?;
 
@@ -89,6 +89,7 @@ pub fn format(vfs: &dyn Vfs, log_dir: &Path, spec: &FormatSpec) -> Result<(), St
         let header = SnapshotHeader {
             last_contained_log_timestamp: spec.at,
             quorum: Some((KRaftVersion::DYNAMIC, voters.clone())),
+            epochs: Vec::new(),
         };
         write_checkpoint(vfs, &path, &header, &[], spec.at)?;
         vfs.set_read_only(&path).context("change permissions of", &path)?;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use quorate_protocol::batch::BatchError;
-use quorate_types::{ControlRecord, Epoch, Offset, OffsetAndEpoch};
+use quorate_types::{ControlRecord, Epoch, EpochHistory, Offset, OffsetAndEpoch};
 
 use crate::error::ParseError;
 use crate::quorum_state::QuorumState;
@@ -19,6 +19,8 @@ pub struct RecoveredState {
     pub end: Offset,
     /// Each epoch in the log with the offset of its first batch, in ascending order.
     pub epochs: Vec<(Epoch, Offset)>,
+    /// The first batches of the epochs in the latest snapshot and in the log.
+    pub history: EpochHistory,
     /// The `KRaftVersion` and `Voters` records of the latest snapshot and of the log after it, by offset.
     /// Those of a snapshot have the offset before its end, which is −1 for the initial snapshot `0-0`.
     pub control: Vec<(Offset, ControlRecord)>,

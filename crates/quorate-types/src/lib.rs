@@ -17,6 +17,7 @@
 
 mod address;
 mod control_record;
+mod epoch_history;
 mod error;
 mod id;
 mod offset;
@@ -29,6 +30,7 @@ mod voters;
 
 pub use address::{Address, InvalidAddress};
 pub use control_record::{ControlRecord, KRaftVersion};
+pub use epoch_history::{EpochHistory, EpochStart};
 pub use error::ErrorCode;
 pub use id::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, PartitionEpoch, TopicId,

@@ -30,7 +30,10 @@ impl ControllerNode {
         if authorizer.is_unrestricted() || needs_no_permission {
             return Ok(());
         }
-        let (error, reason) = if self.replica.is_loaded() {
+
+        let is_loaded =
+            self.replica.is_loaded() && self.published_image.features().has_metadata_version();
+        let (error, reason) = if is_loaded {
             let operation = required_cluster_operation(api);
             let Some(operation) = operation.filter(|it| !authorizer.allows_cluster(*it)) else {
                 return Ok(());

@@ -240,6 +240,11 @@ impl ControllerNode {
 
     /// Publishes the stable metadata.
     fn publish_image(&mut self, now: Now, image: MetadataImage, end: Offset) {
+        // A new log has only the records of Raft at first. Kafka publishes nothing then either.
+        if !image.features().has_metadata_version() {
+            return;
+        }
+
         let delta = Delta::new(std::mem::take(&mut self.published_image), image);
         if delta.has_changed(ImageSection::Features) {
             self.last_feature_change = Some(end);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_raft::{RequestId, rpc};
+use quorate_raft::{OutboundId, RequestId, rpc};
 use quorate_types::{Offset, OffsetAndEpoch};
 
 use crate::batch_cache::EncodedBatch;
@@ -64,6 +64,8 @@ pub(super) enum PendingRead {
     Committed { from: Offset },
     /// A chunk of the snapshot that this node loads.
     Load { id: OffsetAndEpoch },
+    /// The batch that a history check compares with that of the leader.
+    HistoryCheck { id: OutboundId },
 }
 
 impl PendingRead {
@@ -73,7 +75,9 @@ impl PendingRead {
             PendingRead::Fetch { request, .. } | PendingRead::Snapshot { request, .. } => {
                 Some(*request)
             }
-            PendingRead::Committed { .. } | PendingRead::Load { .. } => None,
+            PendingRead::Committed { .. }
+            | PendingRead::Load { .. }
+            | PendingRead::HistoryCheck { .. } => None,
         }
     }
 }

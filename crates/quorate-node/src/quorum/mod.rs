@@ -5,9 +5,12 @@
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind.
+//! - No fetch is sent to a leader before its log is known to be of the same history (`history_check.rs`).
 
 mod conversions;
 mod disk_reads;
+mod history_check;
+mod history_conflict;
 mod metrics;
 mod outbound_requests;
 mod peer_connections;
@@ -28,9 +31,12 @@ use quorate_raft::{
     Batch, Config, DiskOp, DiskSeq, FatalError, Input, OutboundId, PersistentState, Raft, ReadId,
     RecoveryError, RequestId, Role, UpgradeError,
 };
-use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng};
+use quorate_types::{
+    Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
+};
 
 use self::disk_reads::{DiskReads, PendingRead, READ_AHEAD_BYTES, ReadAhead};
+use self::history_check::HistoryChecks;
 use self::peer_errors::PeerErrors;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
@@ -123,6 +129,8 @@ pub struct Quorum {
     raft: Raft<Bytes>,
     pool: ConnectionPool,
     batch_cache: BatchCache,
+    epoch_history: EpochHistory,
+    history_checks: HistoryChecks,
     outbound_requests: BTreeMap<OutboundId, outbound_requests::OutboundRequest>,
     /// The ids of nodes by their addresses.
     node_ids: BTreeMap<Address, NodeId>,
@@ -160,6 +168,7 @@ impl Quorum {
     ) -> Result<Quorum, RecoveryError> {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         let end = boot.log.end;
+        let epoch_history = boot.log.history.clone();
         let client_id = format!("raft-client-{}", config.raft.local.id);
         let snapshots =
             SnapshotScheduler::new(config.snapshots.clone(), end, now.mono, &mut rng.clone());
@@ -167,6 +176,8 @@ impl Quorum {
         let mut quorum = Quorum {
             pool: ConnectionPool::new(client_id, config.raft.retry_backoff, conn_ids),
             batch_cache: BatchCache::new(end, config.batch_cache_bytes),
+            epoch_history,
+            history_checks: HistoryChecks::default(),
             counts: QuorumCounts::new(raft.role(), now.mono),
             raft,
             snapshot_scheduler: snapshots,
@@ -185,6 +196,7 @@ impl Quorum {
             events: VecDeque::new(),
             outputs: Vec::new(),
         };
+        quorum.plan_startup_checks(now);
         quorum.process_raft_outputs(now);
         Ok(quorum)
     }
@@ -192,6 +204,7 @@ impl Quorum {
     /// Handles expired timers.
     pub fn tick(&mut self, now: Now) {
         self.clean_snapshots(now);
+        self.continue_startup(now);
         self.pool.tick(now.mono);
         self.process_pool_events(now);
         if self.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
@@ -201,10 +214,13 @@ impl Quorum {
 
     /// When [`tick`](Quorum::tick) is due.
     pub fn deadline(&self) -> Option<MonoTime> {
-        [self.raft.deadline(), self.pool.deadline(), Some(self.snapshot_scheduler.deadline())]
-            .into_iter()
-            .flatten()
-            .min()
+        let deadlines = [
+            self.raft.deadline(),
+            self.pool.deadline(),
+            self.history_checks.deadline(),
+            Some(self.snapshot_scheduler.deadline()),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// The next event.
@@ -234,7 +250,8 @@ impl Quorum {
         self.step_raft(now, Input::Shutdown { within });
     }
 
-    /// Appends records as the leader, each item of `batches` as one batch.
+    /// Appends records as the leader, each item of `batches` as one batch. Call it only after the first
+    /// record of the epoch is committed: followers take data records as the proof of that.
     ///
     /// # Errors
     /// Nothing was appended; see [`AppendError`].
@@ -353,14 +370,15 @@ impl Quorum {
                 self.events.push_back(QuorumEvent::Fatal(error));
                 self.step_raft(now, Input::DiskFailed { seq });
             }
-            DiskDone::Installed { upto, id, size, voters, version } => {
+            DiskDone::Installed { upto, id, size, voters, version, epochs } => {
+                self.epoch_history = epochs.into_iter().collect();
                 self.batch_cache.reset(id.offset);
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);
                 self.step_raft(now, Input::SnapshotInstalled { id, size, voters, version });
                 self.step_raft(now, Input::Durable { upto });
             }
-            DiskDone::Read { token, result } => self.on_batches_read(token, result),
+            DiskDone::Read { token, result } => self.on_batches_read(now, token, result),
             DiskDone::Snapshot { id, result } => self.on_snapshot_progress(now, id, result),
             DiskDone::Cleaned { result } => self.on_snapshots_cleaned(now, result),
             DiskDone::ReadSnapshot { token, result } => {
@@ -376,7 +394,7 @@ impl Quorum {
         }
     }
 
-    fn on_batches_read(&mut self, token: u64, result: Result<Vec<Bytes>, String>) {
+    fn on_batches_read(&mut self, now: Now, token: u64, result: Result<Vec<Bytes>, String>) {
         let read = self.disk_reads.finish_read(token);
         let batches = match result {
             Ok(batches) => batches,
@@ -403,18 +421,23 @@ impl Quorum {
                 self.read_ahead = Some(ReadAhead { from, batches });
                 self.events.push_back(QuorumEvent::ReadReady);
             }
+            Some(PendingRead::HistoryCheck { id }) => {
+                self.on_own_batch_read(now, id, batches.first().map(|batch| &batch.bytes));
+            }
             Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
         }
         self.start_queued_reads();
     }
 
-    /// Whether it is for a fetch in an epoch that this node no longer leads.
+    /// Whether the log may have been truncated during the read, so that an error means nothing.
     fn is_outdated_read(&self, read: &PendingRead) -> bool {
         let leads = self.raft.leader() == Some(self.config.raft.local.id);
         match read {
             PendingRead::Fetch { response, .. } => {
                 !leads || response.leadership.epoch < self.raft.epoch()
             }
+            // A check that is not current any more does not keep the log from being truncated.
+            PendingRead::HistoryCheck { id } => !self.is_check_running_and_current(*id),
             PendingRead::Snapshot { .. }
             | PendingRead::Committed { .. }
             | PendingRead::Load { .. } => false,
@@ -476,7 +499,7 @@ impl Quorum {
                 }
                 Raft::SendResponse { to, body } => self.send_response(now, to, body),
                 Raft::SendRequest { call: request, to, body, timeout } => {
-                    self.send_request(now, request, &to, &body, timeout);
+                    self.send_request(now, request, &to, body, timeout);
                 }
                 Raft::HighWatermark(offset) => {
                     self.counts.record_commit(now.mono, offset);
@@ -544,6 +567,7 @@ impl Quorum {
             }
             DiskOp::Truncate { end } => {
                 self.batch_cache.truncate(end);
+                self.epoch_history.truncate(end);
                 self.snapshot_scheduler.on_log_truncated(end);
                 self.counts.record_truncation(end);
                 disk::DiskWrite::Truncate { end }
@@ -564,6 +588,9 @@ impl Quorum {
     ) -> disk::DiskWrite {
         let append = |batch: EncodedBatch| {
             let bytes = batch.bytes.clone();
+            if let Ok(view) = BatchView::new(bytes.clone()) {
+                view.add_to_history(&mut self.epoch_history);
+            }
             self.snapshot_scheduler.on_batch_appended(batch.end, bytes.len());
             self.batch_cache.push(batch);
             bytes

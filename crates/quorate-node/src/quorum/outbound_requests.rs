@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::batch::valid_prefix;
+use quorate_protocol::batch::{BatchView, valid_prefix};
 use quorate_protocol::messages::{
     self, AddRaftVoterRequest, ApiVersionsRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest,
     FetchRequest, FetchResponse, FetchSnapshotRequest, FetchSnapshotResponse,
@@ -19,6 +19,7 @@ use super::conversions::{
     METADATA_TOPIC, directory_to_wire, endpoints_to_wire, pick_endpoint, port_from_wire,
     single_item,
 };
+use super::history_check::HistoryChecks;
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::RequestError;
 use crate::io::{Address, Now};
@@ -42,7 +43,18 @@ pub(super) struct OutboundRequest {
     /// The receiver, if its address is known.
     to: Option<Address>,
     /// The offset of a fetch.
-    fetch_offset: Offset,
+    fetch_offset: Option<Offset>,
+    /// Whether the request belongs to a history check, and not to Raft.
+    is_check: bool,
+}
+
+/// A request to a peer whose address is known.
+#[derive(Debug)]
+pub(super) struct PeerRequest {
+    pub(super) id: OutboundId,
+    pub(super) to: Address,
+    pub(super) body: rpc::Request,
+    pub(super) timeout: Duration,
 }
 
 impl Quorum {
@@ -52,7 +64,7 @@ impl Quorum {
         now: Now,
         request: OutboundId,
         to: &Destination,
-        body: &rpc::Request,
+        body: rpc::Request,
         timeout: Duration,
     ) {
         let address = match to {
@@ -66,19 +78,27 @@ impl Quorum {
             }
             Destination::Bootstrap(index) => self.config.bootstrap_servers.get(*index).cloned(),
         };
-        let fetch_offset = match body {
-            rpc::Request::Fetch(fetch) => fetch.offset,
-            _ => Offset::ZERO,
+
+        let Some(to) = address else {
+            let sent = OutboundRequest { to: None, fetch_offset: None, is_check: false };
+            self.outbound_requests.insert(request, sent);
+            return self.pool.fail_request(request.0);
         };
-        let to = address.clone();
-        self.outbound_requests.insert(request, OutboundRequest { to, fetch_offset });
-        match address {
-            Some(address) => {
-                let message = self.request_to_wire(body);
-                self.pool.send_request(now.mono, &address, request.0, message, timeout);
-            }
-            None => self.pool.fail_request(request.0),
-        }
+        self.send_after_checks(now, PeerRequest { id: request, to, body, timeout });
+    }
+
+    /// Sends a request at once.
+    pub(super) fn send_to_peer(&mut self, now: Now, request: PeerRequest) {
+        let PeerRequest { id, to, body, timeout } = request;
+        let message = self.request_to_wire(&body);
+        self.pool.send_request(now.mono, &to, id.0, message, timeout);
+
+        let fetch_offset = match body {
+            rpc::Request::Fetch(fetch) => Some(fetch.offset),
+            _ => None,
+        };
+        let is_check = HistoryChecks::is_check_request(id);
+        self.outbound_requests.insert(id, OutboundRequest { to: Some(to), fetch_offset, is_check });
     }
 
     fn request_to_wire(&self, body: &rpc::Request) -> Request {
@@ -146,6 +166,16 @@ impl Quorum {
             && let Some(text) = self.peer_errors.record_error(to, error)
         {
             self.events.push_back(QuorumEvent::Warning(text));
+        }
+        if sent.is_check {
+            return self.on_check_response(now, request, result);
+        }
+
+        if let (Some(leader), Ok(rpc::PeerResponse::Fetch(fetch))) = (&sent.to, &result)
+            && fetch.error.is_none()
+            && self.raft.log_end() == Offset::ZERO
+        {
+            self.on_fetch_of_empty_log(leader, fetch.leadership.epoch);
         }
         let is_from_leader = matches!(
             &result,
@@ -248,7 +278,14 @@ impl Quorum {
             FetchResult::Snapshot(OffsetAndEpoch::new(snapshot.end_offset, snapshot.epoch))
         } else {
             let bytes = partition.records.unwrap_or_default();
-            let (batches, all_valid) = decode_valid_batches(bytes, sent.fetch_offset);
+            let mut from = sent.fetch_offset.unwrap_or_default();
+            // A check requests a single record, and gets the batch around it.
+            if sent.is_check
+                && let Ok(Some(first)) = BatchView::first(&bytes)
+            {
+                from = first.base_offset();
+            }
+            let (batches, all_valid) = decode_valid_batches(bytes, from);
             damaged = !all_valid;
             match batches.is_empty() {
                 true => FetchResult::Nothing,
@@ -287,6 +324,7 @@ impl Quorum {
         let chunk = partition.unaligned_records;
         let mut error = partition.error_code;
         if error.is_none()
+            && !sent.is_check
             && let Err(corrupt) = self.snapshot_verifier.verify_chunk(id, position, size, &chunk)
         {
             if let (Some(peer), false) = (&sent.to, corrupt.is_known) {

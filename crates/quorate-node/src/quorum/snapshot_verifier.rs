@@ -75,7 +75,10 @@ mod tests {
         OffsetAndEpoch { offset: quorate_types::Offset(9), epoch: Epoch(1) };
 
     fn encode_snapshot() -> Vec<u8> {
-        let header = SnapshotHeader { last_contained_log_timestamp: WallTime(1), quorum: None };
+        let header = SnapshotHeader {
+            last_contained_log_timestamp: WallTime(1),
+            ..SnapshotHeader::default()
+        };
         let (mut writer, bytes) = SnapshotWriter::new(Epoch(1), &header, WallTime(1)).unwrap();
         let mut file = bytes.to_vec();
         let records = [Bytes::from(vec![7; 300])];

@@ -57,6 +57,7 @@ impl Quorum {
         let header = SnapshotHeader {
             last_contained_log_timestamp: last_append_time,
             quorum: has_quorum.then(|| (version, voters.clone())),
+            epochs: self.epoch_history.starts_before(id.offset).to_vec(),
         };
         let content = content(state, &header, id);
         let first = self.snapshot_scheduler.begin_snapshot(now.mono, id, content);

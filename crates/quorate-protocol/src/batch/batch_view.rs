@@ -1,7 +1,7 @@
 //! A whole batch as bytes.
 
 use bytes::Bytes;
-use quorate_types::{ControlRecord, Epoch, Offset, WallTime};
+use quorate_types::{ControlRecord, Epoch, EpochHistory, EpochStart, Offset, WallTime};
 
 use super::header::CRC_END;
 use super::{BATCH_HEADER_BYTES, BatchError, BatchHeader, RawRecord, RawRecords, RecordValues};
@@ -110,6 +110,28 @@ impl BatchView {
             .enumerate()
             .map(|(index, record)| self.decode_control_record(index, &record?))
             .collect()
+    }
+
+    /// The start of the batch's epoch, if this is its first batch.
+    pub fn epoch_start(&self) -> Option<EpochStart> {
+        let records = self.control_records().ok()?;
+        if !matches!(records.first(), Some(ControlRecord::LeaderChange { .. })) {
+            return None;
+        }
+        Some(EpochStart {
+            epoch: self.epoch(),
+            offset: self.base_offset(),
+            checksum: self.header.crc,
+        })
+    }
+
+    /// Updates the history of a log to which this batch is appended.
+    pub fn add_to_history(&self, history: &mut EpochHistory) {
+        if !self.is_control() {
+            history.add_data_batch(self.epoch());
+        } else if let Some(start) = self.epoch_start() {
+            history.add_epoch(start);
+        }
     }
 
     /// The raw records of a data or control batch.

@@ -3,6 +3,7 @@
 //! The key of a control record contains its type, the value its body. [`encode_control_record`] and
 //! [`decode_control_record`] convert between these bytes and [`ControlRecord`].
 
+mod epoch_starts;
 mod records;
 
 pub use records::{
@@ -53,9 +54,10 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
         ControlRecord::LeaderChange { leader, voters, granting } => {
             (LEADER_CHANGE, leader_change_message(*leader, voters, granting).to_bytes(VERSION)?)
         }
-        ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained } => {
+        ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained, epochs } => {
             let header = SnapshotHeaderRecord {
                 last_contained_log_timestamp: last_contained.0,
+                unknown_tags: epoch_starts::to_tags(epochs),
                 ..SnapshotHeaderRecord::default()
             };
             (SNAPSHOT_HEADER, header.to_bytes(VERSION)?)
@@ -104,6 +106,7 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
             let body = SnapshotHeaderRecord::decode(VERSION, &mut reader)?;
             ControlRecord::SnapshotHeader {
                 last_contained_log_timestamp: WallTime(body.last_contained_log_timestamp),
+                epochs: epoch_starts::from_tags(&body.unknown_tags),
             }
         }
         SNAPSHOT_FOOTER => {
@@ -205,6 +208,8 @@ fn decode_voter_set(body: VotersRecord, reader: &Reader<'_>) -> Result<VoterSet,
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::{Epoch, EpochStart, Offset};
+
     use super::*;
 
     fn two_voters() -> VoterSet {
@@ -230,6 +235,11 @@ mod tests {
             ControlRecord::Voters(two_voters()),
             ControlRecord::SnapshotHeader {
                 last_contained_log_timestamp: WallTime(1_700_000_000_000),
+                epochs: vec![EpochStart {
+                    epoch: Epoch(3),
+                    offset: Offset(1 << 40),
+                    checksum: u32::MAX,
+                }],
             },
             ControlRecord::SnapshotFooter,
         ];

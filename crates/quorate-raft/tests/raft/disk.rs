@@ -126,6 +126,7 @@ impl Files {
                 epochs,
                 control_records: control,
                 snapshots: sizes.collect(),
+                ..LogSummary::default()
             },
             static_voters,
         }

@@ -101,6 +101,7 @@ impl NodeFiles {
                 epochs: log.epochs,
                 control_records: control,
                 snapshots: BTreeMap::from_iter(snapshots),
+                ..LogSummary::default()
             },
             static_voters,
         }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use quorate_protocol::batch::{BatchError, BatchView};
 use quorate_protocol::snapshot::SnapshotHeader;
-use quorate_types::{ControlRecord, Epoch, Offset, OffsetAndEpoch};
+use quorate_types::{ControlRecord, Epoch, EpochHistory, Offset, OffsetAndEpoch};
 
 use super::leader_epochs::EpochStarts;
 use super::scan::{ScanResult, find_valid_batch, scan_batches};
@@ -67,12 +67,14 @@ pub(crate) fn plan_recovery(vfs: &dyn Vfs, log_dir: &Path) -> Result<RecoveryPla
         snapshot: None,
         segments: Vec::new(),
         epochs: EpochStarts::default(),
+        history: EpochHistory::default(),
         control_records: Vec::new(),
         end: None,
         repair_notes: Vec::new(),
         repair_actions: Vec::new(),
     };
     recovery.find_latest_snapshot()?;
+    recovery.forget_scanned_batches();
     recovery.read_segments()?;
     recovery.clear_log_behind_snapshot();
     recovery.ensure_segment()?;
@@ -134,6 +136,7 @@ struct Recovery<'a> {
     snapshot: Option<(OffsetAndEpoch, SnapshotHeader)>,
     segments: Vec<ScannedSegment>,
     epochs: EpochStarts,
+    history: EpochHistory,
     control_records: Vec<(Offset, ControlRecord)>,
     /// The end of the log so far and its last epoch; `None` before the first segment.
     end: Option<OffsetAndEpoch>,
@@ -163,6 +166,15 @@ impl Recovery<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns to what the latest snapshot alone says about the log.
+    fn forget_scanned_batches(&mut self) {
+        self.epochs = EpochStarts::default();
+        self.control_records.clear();
+
+        let headers = self.snapshot.iter().map(|(_, header)| header);
+        self.history = headers.flat_map(|header| header.epochs.iter().copied()).collect();
     }
 
     fn read_segments(&mut self) -> Result<(), StorageError> {
@@ -230,8 +242,7 @@ impl Recovery<'_> {
             self.repair_actions.push(RepairAction::Remove(path.clone()));
             self.repair_notes.push(RepairNote::CoveredSegment { path, snapshot });
         }
-        self.epochs = EpochStarts::default();
-        self.control_records.clear();
+        self.forget_scanned_batches();
         self.end = Some(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
         true
     }
@@ -242,11 +253,11 @@ impl Recovery<'_> {
         let len = file.len().context("read", &path)?;
         let mut index = SparseIndex::default();
         let start = self.end.unwrap_or(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
-        let (epochs, control) = (&mut self.epochs, &mut self.control_records);
         let scanned = scan_batches(&*file, 0, len, start, |position, batch| {
             index.add_batch(base, batch.header(), position);
-            epochs.add_epoch(batch.epoch(), batch.base_offset());
-            add_control_records(control, batch)
+            self.epochs.add_epoch(batch.epoch(), batch.base_offset());
+            batch.add_to_history(&mut self.history);
+            add_control_records(&mut self.control_records, batch)
                 .map_err(|error| ScanError::Batch { position, error })
         })
         .map_err(|error| error.with_path(&path))?;
@@ -322,8 +333,7 @@ impl Recovery<'_> {
             false => RepairNote::ClearedLog { snapshot, end },
             true => RepairNote::NoSegments { snapshot },
         });
-        self.epochs = EpochStarts::default();
-        self.control_records.clear();
+        self.forget_scanned_batches();
         self.end = Some(snapshot);
     }
 
@@ -396,6 +406,7 @@ impl Recovery<'_> {
             log_start: start,
             end,
             epochs: self.epochs.to_vec(),
+            history: self.history.clone(),
             control: self.current_control_records(),
             snapshots,
             vote: RecoveredVote::NeverVoted,

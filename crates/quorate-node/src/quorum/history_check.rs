@@ -1,0 +1,541 @@
+//! Compares the log of this node with that of a leader before the node follows it.
+//!
+//! Raft matches logs by offsets and epochs alone (Raft, section 5.3). That is wrong once a majority has
+//! lost its disks, because the new quorum uses the same offsets and epochs for other records. A follower
+//! would acknowledge records that it does not have, and continue its log with those of another history.
+//!
+//! So the first fetch of each epoch and of each connection waits for a check. Its requests are fetches
+//! without a replica id, which acknowledge nothing and which Kafka's leaders serve too:
+//!
+//! 1. Fetch the last record of this log from the leader. While the leader does not have it, go back as a
+//!    truncation would, but change nothing. Going back beyond a committed record is a conflict.
+//! 2. Compare the bytes of the last batch that both logs have. Its timestamp and content are unique, and
+//!    its writer had compared its own log in the same way, so all earlier batches are equal too.
+//! 3. If this node has deleted that batch, compare the first batch of its epoch by the checksum in the
+//!    [`EpochHistory`].
+//! 4. If the leader has deleted it, compare the epoch histories. The header of the leader's snapshot
+//!    contains its history, unless Kafka has written the snapshot.
+//!
+//! A node that starts also checks all of its peers at once, and takes no part in elections meanwhile.
+//! Otherwise the larger epoch of an old directory would depose the leader of the new history. The old
+//! directory would win the election, and all other nodes would stop instead of this one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_protocol::batch::BatchView;
+use quorate_protocol::snapshot::{SnapshotEntry, SnapshotReader};
+use quorate_raft::rpc::{self, FetchResult, PeerResponse};
+use quorate_raft::{Input, OutboundId, RequestId, RpcError};
+use quorate_types::{Epoch, EpochHistory, EpochStart, ErrorCode, MonoTime, Offset, OffsetAndEpoch};
+
+use super::conversions::pick_endpoint;
+use super::disk_reads::PendingRead;
+use super::history_conflict::{HistoryConflict, LeaderHistory};
+use super::outbound_requests::PeerRequest;
+use super::{Quorum, QuorumEvent};
+use crate::io::{Address, ConnId, Now};
+
+/// The id of the first check. The requests of a check have its id, so it is above all ids of Raft.
+const FIRST_CHECK_ID: u64 = 1 << 63;
+
+/// The bytes of a snapshot that are requested at a time. They nearly always contain the whole header.
+const HEADER_CHUNK_BYTES: i32 = 64 * 1024;
+
+/// The running checks of a node, and the result of the last one.
+#[derive(Debug, Default)]
+pub(super) struct HistoryChecks {
+    running: BTreeMap<OutboundId, Check>,
+    started_count: u64,
+    /// The connection and epoch of the last leader that has passed. The process behind another
+    /// connection may have another log, also with the same id and epoch.
+    verified_leader: Option<(ConnId, Epoch)>,
+    startup: Option<Startup>,
+    has_found_conflict: bool,
+}
+
+/// The messages that wait for the checks of a node that has just started.
+#[derive(Debug)]
+struct Startup {
+    /// When the node continues although a peer has not responded.
+    deadline: MonoTime,
+    unchecked_peers: BTreeSet<Address>,
+    received: Vec<(RequestId, rpc::Request)>,
+    outbound: Vec<PeerRequest>,
+}
+
+/// The comparison with the log of one peer.
+#[derive(Debug)]
+struct Check {
+    peer: Address,
+    /// The epoch that the peer is assumed to lead.
+    leader_epoch: Epoch,
+    /// Whether the check starts again if the peer is in another epoch.
+    can_change_epoch: bool,
+    /// The end of this log when the check began.
+    log_end: OffsetAndEpoch,
+    /// The connection of the peer's first response. All others must use it too.
+    connection: Option<ConnId>,
+    step: Step,
+    /// The fetch of Raft that is sent when the peer has passed.
+    pending_fetch: Option<PeerRequest>,
+}
+
+/// What a check waits for.
+#[derive(Debug)]
+enum Step {
+    /// The peer's batch with the last record that both logs may have.
+    LastCommonRecord { offset: Offset, epoch: Epoch },
+    /// This node's batch with that record, from the disk.
+    OwnBatch { offset: Offset, theirs: BatchView },
+    /// The peer's first batch of an epoch.
+    EpochStart(EpochStart),
+    /// The first batch of a leader of an older epoch.
+    FirstBatch,
+    /// The header of the peer's snapshot.
+    SnapshotHeader { id: OffsetAndEpoch, reader: SnapshotReader, position: i64 },
+}
+
+/// The result of a step.
+enum Outcome {
+    Continue(Step),
+    /// Nothing shows that the logs are different histories.
+    Passed,
+    /// A log has changed during the check, or the response is not usable.
+    Inconclusive,
+    Conflict(HistoryConflict),
+}
+
+impl From<Result<(), HistoryConflict>> for Outcome {
+    fn from(comparison: Result<(), HistoryConflict>) -> Outcome {
+        comparison.map_or_else(Outcome::Conflict, |()| Outcome::Passed)
+    }
+}
+
+impl HistoryChecks {
+    /// Whether the request with that id belongs to a check.
+    pub(super) fn is_check_request(id: OutboundId) -> bool {
+        id.0 >= FIRST_CHECK_ID
+    }
+
+    /// When [`Quorum::continue_startup`] is due.
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        let startup = self.startup.as_ref().filter(|_| !self.has_found_conflict)?;
+        if startup.unchecked_peers.is_empty() {
+            Some(startup.deadline)
+        } else {
+            Some(MonoTime::ZERO)
+        }
+    }
+}
+
+/// When checks begin and end.
+impl Quorum {
+    /// Lets elections wait until all known peers are checked, but for less than an election timeout.
+    pub(super) fn plan_startup_checks(&mut self, now: Now) {
+        let listener = &self.config.listener;
+        let voters = self.raft.voters().iter();
+        let endpoints = voters.filter_map(|(_, voter)| pick_endpoint(&voter.endpoints, listener));
+        let mut peers: BTreeSet<Address> = endpoints.map(Address::from).collect();
+        peers.extend(self.config.bootstrap_servers.iter().cloned());
+        for own in &self.config.raft.endpoints {
+            peers.remove(&Address::from(own));
+        }
+        if peers.is_empty() || self.raft.log_end() == Offset::ZERO {
+            return;
+        }
+
+        self.history_checks.startup = Some(Startup {
+            deadline: now.mono + self.config.raft.election_timeout / 2,
+            unchecked_peers: peers,
+            received: Vec::new(),
+            outbound: Vec::new(),
+        });
+    }
+
+    /// Begins the checks of a starting node, or ends the wait for them. They do not begin when the
+    /// quorum is created, because its credentials are set afterwards.
+    pub(super) fn continue_startup(&mut self, now: Now) {
+        let Some(startup) = &mut self.history_checks.startup else {
+            return;
+        };
+        for peer in std::mem::take(&mut startup.unchecked_peers) {
+            self.begin_check(now, peer, self.raft.epoch(), None);
+        }
+        self.end_startup_if_due(now);
+    }
+
+    /// Passes the request of a peer to Raft, unless it has to wait for the checks of the start.
+    pub(super) fn handle_raft_request(&mut self, now: Now, from: RequestId, body: rpc::Request) {
+        // Fetches never wait: peers that start at the same time would wait for each other.
+        let is_election = matches!(
+            body,
+            rpc::Request::Vote(_)
+                | rpc::Request::BeginQuorumEpoch(_)
+                | rpc::Request::EndQuorumEpoch(_)
+        );
+        match &mut self.history_checks.startup {
+            Some(startup) if is_election => startup.received.push((from, body)),
+            _ => self.step_raft(now, Input::Request { from, body }),
+        }
+    }
+
+    /// Sends a request of Raft as soon as the checks allow it.
+    pub(super) fn send_after_checks(&mut self, now: Now, request: PeerRequest) {
+        if let Some(startup) = &mut self.history_checks.startup {
+            return startup.outbound.push(request);
+        }
+
+        let epoch = match &request.body {
+            rpc::Request::Fetch(fetch) => fetch.epoch,
+            rpc::Request::FetchSnapshot(fetch) => fetch.epoch,
+            _ => return self.send_to_peer(now, request),
+        };
+        let leader = self.pool.connection(&request.to).map(|connection| (connection, epoch));
+        let is_verified = leader.is_some() && leader == self.history_checks.verified_leader;
+        if is_verified || self.raft.log_end() == Offset::ZERO {
+            return self.send_to_peer(now, request);
+        }
+        self.begin_check(now, request.to.clone(), epoch, Some(request));
+    }
+
+    /// A leader has responded while this log is empty. All records that follow are its own.
+    pub(super) fn on_fetch_of_empty_log(&mut self, leader: &Address, epoch: Epoch) {
+        self.history_checks.verified_leader = self.pool.connection(leader).zip(Some(epoch));
+    }
+
+    /// Releases the messages of a starting node when all checks have ended or the time is up.
+    fn end_startup_if_due(&mut self, now: Now) {
+        let checks = &mut self.history_checks;
+        let is_done = checks.running.is_empty() || checks.verified_leader.is_some();
+        let is_due = |startup: &mut Startup| is_done || startup.deadline <= now.mono;
+        if checks.has_found_conflict {
+            return;
+        }
+        let Some(startup) = checks.startup.take_if(is_due) else {
+            return;
+        };
+
+        for request in startup.outbound {
+            self.send_after_checks(now, request);
+        }
+        for (from, body) in startup.received {
+            self.step_raft(now, Input::Request { from, body });
+        }
+    }
+
+    fn begin_check(
+        &mut self,
+        now: Now,
+        peer: Address,
+        leader_epoch: Epoch,
+        pending_fetch: Option<PeerRequest>,
+    ) {
+        let id = OutboundId(FIRST_CHECK_ID + self.history_checks.started_count);
+        self.history_checks.started_count += 1;
+
+        let check = Check {
+            peer,
+            leader_epoch,
+            can_change_epoch: pending_fetch.is_none(),
+            log_end: self.raft.end_offset_and_epoch(),
+            connection: None,
+            step: self.first_step(leader_epoch),
+            pending_fetch,
+        };
+        self.start_step(now, id, check);
+    }
+
+    /// Handles the response to the request of a check.
+    pub(super) fn on_check_response(
+        &mut self,
+        now: Now,
+        id: OutboundId,
+        result: Result<PeerResponse<Bytes>, RpcError>,
+    ) {
+        let Some(mut check) = self.history_checks.running.remove(&id) else {
+            return;
+        };
+        let (error, leadership) = match &result {
+            Ok(PeerResponse::Fetch(response)) => (response.error, &response.leadership),
+            Ok(PeerResponse::FetchSnapshot(response)) => (response.error, &response.leadership),
+            _ => return self.fail_check(now, check, result),
+        };
+
+        let is_other_epoch =
+            matches!(error, ErrorCode::FencedLeaderEpoch | ErrorCode::UnknownLeaderEpoch);
+        if is_other_epoch && check.can_change_epoch && leadership.leader.is_some() {
+            check.can_change_epoch = false;
+            check.leader_epoch = leadership.epoch;
+            check.step = self.first_step(leadership.epoch);
+            return self.start_step(now, id, check);
+        }
+        if error == ErrorCode::SnapshotNotFound {
+            return self.continue_check(now, id, check, Outcome::Inconclusive);
+        }
+        if !error.is_none() {
+            // Raft's own fetch would have got the same error, and learns of the leader from it.
+            return self.fail_check(now, check, result);
+        }
+
+        check.connection = check.connection.or(self.pool.connection(&check.peer));
+        let outcome = match result {
+            _ if !self.is_check_current(&check) => Outcome::Inconclusive,
+            Ok(PeerResponse::Fetch(response)) => self.on_probe_fetched(&check, &response),
+            Ok(PeerResponse::FetchSnapshot(response)) => {
+                self.on_header_chunk(&mut check.step, response)
+            }
+            _ => Outcome::Inconclusive,
+        };
+        self.continue_check(now, id, check, outcome);
+    }
+
+    /// The disk has read the batch of this node that a check compares.
+    pub(super) fn on_own_batch_read(&mut self, now: Now, id: OutboundId, own: Option<&Bytes>) {
+        let Some(check) = self.history_checks.running.remove(&id) else {
+            return;
+        };
+        let outcome = match (&check.step, own) {
+            (Step::OwnBatch { offset, theirs }, Some(own)) if self.is_check_current(&check) => {
+                compare_batches(*offset, own, theirs)
+            }
+            _ => Outcome::Inconclusive,
+        };
+        self.continue_check(now, id, check, outcome);
+    }
+
+    /// Whether the check with that id can still reach a verdict.
+    pub(super) fn is_check_running_and_current(&self, id: OutboundId) -> bool {
+        self.history_checks.running.get(&id).is_some_and(|check| self.is_check_current(check))
+    }
+
+    /// Whether the log and the peer's process are still those that the check began with.
+    fn is_check_current(&self, check: &Check) -> bool {
+        check.log_end == self.raft.end_offset_and_epoch()
+            && check.connection.is_some()
+            && check.connection == self.pool.connection(&check.peer)
+    }
+
+    fn continue_check(&mut self, now: Now, id: OutboundId, mut check: Check, outcome: Outcome) {
+        match outcome {
+            Outcome::Continue(step) => {
+                check.step = step;
+                self.start_step(now, id, check);
+            }
+            Outcome::Passed if check.leader_epoch >= self.raft.epoch() => {
+                self.history_checks.verified_leader =
+                    check.connection.zip(Some(check.leader_epoch));
+                if let Some(fetch) = check.pending_fetch {
+                    self.send_to_peer(now, fetch);
+                }
+                self.end_startup_if_due(now);
+            }
+            // Raft sends its fetch again after its backoff, which begins a new check.
+            Outcome::Passed | Outcome::Inconclusive => {
+                self.fail_check(now, check, Err(RpcError::Disconnected));
+            }
+            Outcome::Conflict(conflict) => {
+                self.history_checks.has_found_conflict = true;
+                let reason = conflict.stop_reason(&check.peer, check.leader_epoch);
+                self.events.push_back(QuorumEvent::Fatal(reason));
+            }
+        }
+    }
+
+    /// Ends a check without a verdict. `result` ends the fetch that waits for it.
+    fn fail_check(
+        &mut self,
+        now: Now,
+        check: Check,
+        result: Result<PeerResponse<Bytes>, RpcError>,
+    ) {
+        if let Some(fetch) = check.pending_fetch {
+            self.step_raft(now, Input::Response { call: fetch.id, result });
+        }
+        self.end_startup_if_due(now);
+    }
+}
+
+/// The steps of a check.
+impl Quorum {
+    fn first_step(&self, leader_epoch: Epoch) -> Step {
+        // A leader of an older epoch may lack committed records. Only its beginning is comparable.
+        if leader_epoch < self.raft.epoch() {
+            return Step::FirstBatch;
+        }
+        let end = self.raft.end_offset_and_epoch();
+        Step::LastCommonRecord { offset: end.offset - 1, epoch: end.epoch }
+    }
+
+    /// Sends the request or starts the read that the step of a check waits for.
+    fn start_step(&mut self, now: Now, id: OutboundId, check: Check) {
+        let fetch_at = |offset, last_epoch| {
+            rpc::Request::Fetch(rpc::FetchRequest {
+                replica: None,
+                epoch: check.leader_epoch,
+                offset,
+                last_epoch,
+                max_wait_ms: 0,
+                high_watermark: Offset(-1),
+            })
+        };
+        let body = match &check.step {
+            Step::LastCommonRecord { offset, epoch } => fetch_at(*offset, *epoch),
+            Step::EpochStart(start) => fetch_at(start.offset, start.epoch),
+            Step::FirstBatch => fetch_at(Offset::ZERO, Epoch(0)),
+            Step::SnapshotHeader { id, position, .. } => {
+                rpc::Request::FetchSnapshot(rpc::FetchSnapshotRequest {
+                    replica: None,
+                    epoch: check.leader_epoch,
+                    id: *id,
+                    position: *position,
+                    max_bytes: HEADER_CHUNK_BYTES,
+                })
+            }
+            Step::OwnBatch { offset, .. } => {
+                let range = *offset..self.raft.log_end();
+                self.history_checks.running.insert(id, check);
+                return self.read_from_disk(range, 1, PendingRead::HistoryCheck { id });
+            }
+        };
+
+        let (to, timeout) = (check.peer.clone(), self.config.raft.request_timeout);
+        self.history_checks.running.insert(id, check);
+        self.send_to_peer(now, PeerRequest { id, to, body, timeout });
+    }
+
+    /// Evaluates a fetch response without an error.
+    fn on_probe_fetched(&self, check: &Check, response: &rpc::PeerFetchResponse<Bytes>) -> Outcome {
+        if let FetchResult::Snapshot(id) = response.body {
+            let reader = SnapshotReader::new();
+            return Outcome::Continue(Step::SnapshotHeader { id, reader, position: 0 });
+        }
+        let first_batch = match &response.body {
+            FetchResult::Records(batches) => batches.first(),
+            _ => None,
+        };
+        let first_batch = first_batch.and_then(|batch| BatchView::new(batch.payload.clone()).ok());
+
+        match (&check.step, &response.body, first_batch) {
+            (Step::FirstBatch, _, Some(first)) if first.base_offset() == Offset::ZERO => {
+                let is_committed = response.high_watermark > Some(Offset::ZERO);
+                let leader = LeaderHistory {
+                    epochs: first.epoch_start().into_iter().collect(),
+                    committed_end: Offset(is_committed.into()),
+                    last_epoch: first.epoch(),
+                };
+                self.compare_epochs(&leader).into()
+            }
+
+            // From here on the leader must have all records that this node knows to be committed. That
+            // holds only for a leader of the current epoch (Raft, section 5.4.1).
+            _ if check.leader_epoch < self.raft.epoch() => Outcome::Inconclusive,
+
+            (Step::LastCommonRecord { offset, .. }, FetchResult::Diverging(theirs), _) => {
+                self.go_back_to(self.raft.truncation_point(*theirs).min(*offset))
+            }
+            (Step::LastCommonRecord { offset, epoch }, _, Some(theirs)) => {
+                self.on_last_common_batch(*offset, *epoch, theirs)
+            }
+            // The leader's log ends before the record. In other cases a response without a batch comes
+            // from a read that has lost a race with a deletion.
+            (Step::LastCommonRecord { offset, epoch }, FetchResult::Nothing, None)
+                if *epoch == check.leader_epoch
+                    && response.high_watermark <= Some(*offset)
+                    && !response.has_damaged_batch =>
+            {
+                self.go_back_to(*offset)
+            }
+
+            (Step::EpochStart(own), _, Some(theirs)) if theirs.epoch_start() == Some(*own) => {
+                Outcome::Passed
+            }
+            (Step::EpochStart(own), FetchResult::Diverging(_), _)
+            | (Step::EpochStart(own), _, Some(_)) => {
+                let (epoch, offset) = (own.epoch, own.offset);
+                Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset })
+            }
+
+            _ => Outcome::Inconclusive,
+        }
+    }
+
+    /// The logs have at most the records before `end` in common.
+    fn go_back_to(&self, end: Offset) -> Outcome {
+        if end < self.known_committed_end() {
+            let offset = self.known_committed_end() - 1;
+            return Outcome::Conflict(HistoryConflict::MissingCommittedRecord { offset });
+        }
+
+        match self.epoch_before(end) {
+            Some(epoch) => Outcome::Continue(Step::LastCommonRecord { offset: end - 1, epoch }),
+            // This log has only records of first leaders that never reached a majority.
+            None => Outcome::Passed,
+        }
+    }
+
+    /// The leader has sent its batch at `offset`, where this log has a record of `epoch`.
+    fn on_last_common_batch(&self, offset: Offset, epoch: Epoch, theirs: BatchView) -> Outcome {
+        if !(theirs.base_offset()..theirs.end_offset()).contains(&offset) {
+            return Outcome::Inconclusive;
+        }
+
+        // In the leader's log the epoch ends just before the record, or the log begins with another one.
+        if theirs.epoch() > epoch || (theirs.epoch() < epoch && offset == Offset::ZERO) {
+            return self.go_back_to(offset);
+        }
+        if theirs.epoch() < epoch {
+            return Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset });
+        }
+
+        if offset < self.raft.log_start() {
+            return match self.epoch_history.start_of_epoch(epoch) {
+                Some(start) => Outcome::Continue(Step::EpochStart(start)),
+                // This log has only a snapshot that Kafka has written.
+                None => Outcome::Passed,
+            };
+        }
+        let cached = self.batch_cache.read(offset, self.raft.log_end(), 1);
+        match cached.as_ref().and_then(|batches| batches.first()) {
+            Some(own) => compare_batches(offset, &own.bytes, &theirs),
+            None => Outcome::Continue(Step::OwnBatch { offset, theirs }),
+        }
+    }
+
+    /// Reads a chunk of the leader's snapshot, and compares the epochs once its header is complete.
+    fn on_header_chunk(
+        &self,
+        step: &mut Step,
+        response: rpc::PeerFetchSnapshotResponse<Bytes>,
+    ) -> Outcome {
+        let Step::SnapshotHeader { id, reader, position } = step else {
+            return Outcome::Inconclusive;
+        };
+        if (response.id, response.position) != (*id, *position) || response.payload.is_empty() {
+            return Outcome::Inconclusive;
+        }
+
+        let (id, position) = (*id, *position + response.payload.len() as i64);
+        reader.feed(response.payload);
+        let epochs = match reader.next_entry() {
+            Ok(Some(SnapshotEntry::Header(header))) => header.epochs.into_iter().collect(),
+            Ok(None) if position < response.size => {
+                let reader = std::mem::take(reader);
+                return Outcome::Continue(Step::SnapshotHeader { id, reader, position });
+            }
+            // A damaged snapshot is reported when Raft fetches it, and is never installed.
+            _ => EpochHistory::default(),
+        };
+
+        let leader = LeaderHistory { epochs, committed_end: id.offset, last_epoch: id.epoch };
+        self.compare_epochs(&leader).into()
+    }
+}
+
+/// Compares the batches that contain `offset` in both logs.
+fn compare_batches(offset: Offset, own: &Bytes, theirs: &BatchView) -> Outcome {
+    if own == theirs.bytes() {
+        return Outcome::Passed;
+    }
+    Outcome::Conflict(HistoryConflict::DifferentRecords { epoch: theirs.epoch(), offset })
+}

@@ -1,0 +1,103 @@
+//! Evidence that the log of this node and that of a leader are two different histories.
+
+use std::fmt;
+
+use quorate_types::{Epoch, EpochHistory, Offset};
+
+use super::Quorum;
+use crate::io::Address;
+
+/// A difference between two logs that crashes and network faults cannot cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HistoryConflict {
+    /// Both logs have records of an epoch, but they are not the same.
+    DifferentRecords { epoch: Epoch, offset: Offset },
+    /// The leader lacks a record that this node knows to be committed.
+    MissingCommittedRecord { offset: Offset },
+}
+
+/// A part of a leader's log whose records may be deleted.
+#[derive(Debug)]
+pub(super) struct LeaderHistory {
+    /// The known starts of its epochs.
+    pub(super) epochs: EpochHistory,
+    /// The end of its committed records.
+    pub(super) committed_end: Offset,
+    /// The epoch of the last committed record.
+    pub(super) last_epoch: Epoch,
+}
+
+impl Quorum {
+    /// All records of this log before that offset are known to be committed.
+    pub(super) fn known_committed_end(&self) -> Offset {
+        let high_watermark = self.raft.high_watermark().unwrap_or_default();
+        high_watermark.max(self.epoch_history.committed_end())
+    }
+
+    /// The epoch of the record before `end`, also if the record is deleted.
+    pub(super) fn epoch_before(&self, end: Offset) -> Option<Epoch> {
+        let remembered = || Some(self.epoch_history.start_of_epoch_at(end - 1)?.epoch);
+        self.raft.epoch_before(end).or_else(remembered)
+    }
+
+    /// Compares the epochs of both logs. The rules hold also for a leader that has been replaced.
+    pub(super) fn compare_epochs(&self, leader: &LeaderHistory) -> Result<(), HistoryConflict> {
+        // An epoch has one leader, so it begins with the same batch in every log that has it.
+        for theirs in leader.epochs.starts_before(Offset(i64::MAX)) {
+            if let Some(own) = self.epoch_history.start_of_epoch(theirs.epoch)
+                && own != *theirs
+            {
+                let (epoch, offset) = (own.epoch, own.offset);
+                return Err(HistoryConflict::DifferentRecords { epoch, offset });
+            }
+        }
+
+        // Committed records are the same in every log (Raft, section 5.4.3). It is enough to compare
+        // the last one that both know, because the start of its epoch determines all earlier ones.
+        let end = self.known_committed_end().min(leader.committed_end);
+        let Some(own_epoch) = self.epoch_before(end) else {
+            return Ok(());
+        };
+        let their_epoch = if end == leader.committed_end {
+            Some(leader.last_epoch)
+        } else {
+            leader.epochs.start_of_epoch_at(end - 1).map(|start| start.epoch)
+        };
+        let differs = match their_epoch {
+            Some(their_epoch) => their_epoch != own_epoch,
+            // Epochs never decrease along a log.
+            None => leader.last_epoch < own_epoch,
+        };
+        if differs {
+            return Err(HistoryConflict::MissingCommittedRecord { offset: end - 1 });
+        }
+        Ok(())
+    }
+}
+
+impl HistoryConflict {
+    /// The reason why the node stops, for its operator.
+    pub(super) fn stop_reason(self, leader: &Address, leader_epoch: Epoch) -> String {
+        format!(
+            "the log of the leader at {leader} (epoch {leader_epoch}) is another history than the log \
+             of this node: {self}; a majority of the voters was formatted again, emptied or started \
+             from old copies, or this directory is from before that; this node stops and has not \
+             changed its log; copy its directory to a safe place, because it may have the only copy \
+             of acknowledged changes; to give them up and follow that leader, start this node with \
+             a new directory"
+        )
+    }
+}
+
+impl fmt::Display for HistoryConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HistoryConflict::DifferentRecords { epoch, offset } => {
+                write!(f, "its records of epoch {epoch} differ from those here at offset {offset}")
+            }
+            HistoryConflict::MissingCommittedRecord { offset } => {
+                write!(f, "it lacks the record at offset {offset}, which was committed")
+            }
+        }
+    }
+}
