@@ -25,4 +25,6 @@ pub struct EventCounts {
     pub fetched_snapshots: u64,
     /// Jumps of the wall clock.
     pub clock_jumps: u64,
+    /// Nodes that stopped because their leader's log was another history.
+    pub history_conflicts: u64,
 }

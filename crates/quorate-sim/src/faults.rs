@@ -8,6 +8,7 @@ use quorate_types::NodeId;
 use crate::cluster::Cluster;
 use crate::disk::DiskHealth;
 use crate::machine::{MachineRole, PowerState};
+use crate::net::ConnectionSide;
 use crate::queue::QueuedEvent;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
@@ -115,6 +116,34 @@ impl<C: Cluster> Simulation<C> {
         if self.net.has_blocked_directions() {
             self.net.heal(self.now, &mut self.rng, &mut self.queue);
             self.note(None, || "the network is healed");
+        }
+    }
+
+    /// Lets the host names of two machines lead to each other. Corrects an earlier swap.
+    pub fn swap_addresses(&mut self, one: NodeId, other: NodeId) {
+        self.note(None, || format!("{one} and {other} get each other's address"));
+        self.set_swapped_hosts(Some((one, other)));
+    }
+
+    /// Lets every host name lead to its own machine again.
+    pub fn correct_addresses(&mut self) {
+        if self.swapped_hosts.is_some() {
+            self.note(None, || "the addresses are corrected");
+            self.set_swapped_hosts(None);
+        }
+    }
+
+    /// A machine that changes its address loses its connections.
+    fn set_swapped_hosts(&mut self, swapped: Option<(NodeId, NodeId)>) {
+        let before = std::mem::replace(&mut self.swapped_hosts, swapped);
+        let moved: Vec<NodeId> =
+            before.into_iter().chain(swapped).flat_map(<[_; 2]>::from).collect();
+
+        for connection in self.net.connections() {
+            let acceptor = self.net.machine(connection, ConnectionSide::Acceptor);
+            if acceptor.is_some_and(|id| moved.contains(&id)) {
+                self.net.reset(self.now, &mut self.rng, &mut self.queue, connection);
+            }
         }
     }
 

@@ -73,6 +73,8 @@ pub struct Simulation<C: Cluster> {
     /// Statistics of the events.
     pub counts: EventCounts,
     pub(crate) queue: EventQueue,
+    /// Two machines that are reached by each other's host name.
+    pub(crate) swapped_hosts: Option<(NodeId, NodeId)>,
     /// When the outputs of the node that is being driven are sent: after its work.
     pub(crate) sends_at: MonoTime,
     output_buffer: Vec<Output>,
@@ -91,6 +93,7 @@ impl<C: Cluster> Simulation<C> {
             interruption: None,
             counts: EventCounts::default(),
             queue: EventQueue::default(),
+            swapped_hosts: None,
             sends_at: MonoTime::ZERO,
             output_buffer: Vec::new(),
             cluster,
@@ -261,7 +264,11 @@ impl<C: Cluster> Simulation<C> {
 
     /// A connection request arrives at its destination.
     fn on_connect_request(&mut self, initiator: Socket, to: &Address) -> CheckResult {
-        let target = machine_of_host(&to.host);
+        let target = machine_of_host(&to.host).map(|named| match self.swapped_hosts {
+            Some((one, other)) if named == one => other,
+            Some((one, other)) if named == other => one,
+            _ => named,
+        });
         let Some(there) = target.and_then(|target| self.machines.get(&target)) else {
             return Ok(());
         };
@@ -563,6 +570,13 @@ impl<C: Cluster> Simulation<C> {
                 Ok(())
             }
             Some(fault) if has_fault => {
+                self.note(Some(id), || format!("stops: {fault}"));
+                Ok(())
+            }
+            Some(fault)
+                if self.invariants.is_raft_exceeded() && fault.contains("is another history") =>
+            {
+                self.counts.history_conflicts += 1;
                 self.note(Some(id), || format!("stops: {fault}"));
                 Ok(())
             }

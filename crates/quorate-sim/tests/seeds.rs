@@ -50,3 +50,21 @@ fn the_third_quarter_of_the_seeds_violates_no_invariant() {
 fn the_last_quarter_of_the_seeds_violates_no_invariant() {
     run_part(3);
 }
+
+#[test]
+fn mistakes_of_operators_violate_no_invariant() {
+    let seeds = env_number("QUORATE_SIM_SEEDS", 51);
+    let first = env_number("QUORATE_SIM_FIRST", 1);
+    let options = RunOptions { has_mistakes: true, ..RunOptions::default() };
+
+    let (mut tolerated, mut conflicts) = (0, 0);
+    for seed in first..first + seeds {
+        let report = run(seed, options);
+        if report.violation.is_some() {
+            panic!("{report}\n  replay: {}", report.replay_command(options));
+        }
+        tolerated += u64::from(report.mistakes > 0 && report.recovered_after.is_some());
+        conflicts += report.counts.history_conflicts;
+    }
+    assert!(tolerated > 0 && conflicts > 0, "{tolerated} {conflicts}");
+}

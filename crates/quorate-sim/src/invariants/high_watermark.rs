@@ -20,6 +20,11 @@ impl HighWatermarks {
         self.current.remove(&id);
     }
 
+    /// A node has got another disk.
+    pub(super) fn on_disk_replaced(&mut self, id: NodeId) {
+        self.highest.remove(&id);
+    }
+
     /// The highest high watermark that any process of the node had.
     pub(super) fn highest(&self, id: NodeId) -> Offset {
         self.highest.get(&id).copied().unwrap_or_default()

@@ -2,12 +2,15 @@
 //!
 //! They check the outputs of the nodes: disk jobs and frames. Of the nodes' own state they use only the
 //! role and the high watermark.
+//!
+//! After a mistake that [exceeds Raft](Invariants::exceed_raft) only those of `one_history.rs` hold.
 
 mod committed_log;
 mod epoch_growth;
 mod high_watermark;
 mod majority_contact;
 mod node_logs;
+mod one_history;
 mod one_leader;
 mod one_vote_per_epoch;
 mod sent_votes;
@@ -27,6 +30,7 @@ use self::epoch_growth::EpochGrowth;
 use self::high_watermark::HighWatermarks;
 use self::majority_contact::MajorityContact;
 use self::node_logs::NodeLogs;
+use self::one_history::OneHistory;
 use self::one_leader::OneLeader;
 use self::one_vote_per_epoch::OneVote;
 use self::sent_votes::SentVotes;
@@ -51,6 +55,8 @@ pub struct Invariants {
     sent_votes: SentVotes,
     committed: CommittedLog,
     watermarks: HighWatermarks,
+    one_history: OneHistory,
+    is_raft_exceeded: bool,
 }
 
 impl Invariants {
@@ -68,6 +74,8 @@ impl Invariants {
             sent_votes: SentVotes::default(),
             committed: CommittedLog::default(),
             watermarks: HighWatermarks::default(),
+            one_history: OneHistory::default(),
+            is_raft_exceeded: false,
         }
     }
 
@@ -76,8 +84,36 @@ impl Invariants {
         self.logs.add_controller(id);
     }
 
+    /// A voter has lost its state and kept its identity. Raft assumes that this never happens, so
+    /// committed records may be lost from now on, and an epoch may have two leaders.
+    pub fn exceed_raft(&mut self) {
+        self.is_raft_exceeded = true;
+    }
+
+    /// Whether [`exceed_raft`](Self::exceed_raft) was called.
+    pub fn is_raft_exceeded(&self) -> bool {
+        self.is_raft_exceeded
+    }
+
+    /// A node has got another disk, which does not have to contain what the old one has synced.
+    pub fn on_disk_replaced(&mut self, id: NodeId) {
+        self.logs.on_disk_replaced(id);
+        self.votes.on_disk_replaced(id);
+        self.watermarks.on_disk_replaced(id);
+    }
+
+    /// Whether the log of `leader` has all records that `follower` knows to be committed.
+    pub fn has_committed_records_of(&self, leader: NodeId, follower: NodeId) -> bool {
+        self.one_history.has_committed_records_of(leader, follower)
+    }
+
     /// A node started and found that log on its disk.
     pub fn on_start(&mut self, id: NodeId, found: &StateOnDisk) -> CheckResult {
+        self.one_history.on_start(id, found)?;
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         self.watermarks.on_start(id);
         self.votes.on_start(id);
         self.led_epochs.remove(&id);
@@ -86,6 +122,11 @@ impl Invariants {
 
     /// A node submitted a disk job.
     pub fn on_disk_job(&mut self, id: NodeId, job: &DiskJob) -> CheckResult {
+        self.one_history.on_disk_job(id, job)?;
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         if let DiskJob::Write { seq, op: DiskWrite::SaveElection { state, .. } } = job {
             self.votes.on_save(id, *seq, state);
             self.epoch_growth.on_save(id, state)?;
@@ -98,6 +139,11 @@ impl Invariants {
 
     /// A node's disk reported the end of a job.
     pub fn on_disk_done(&mut self, id: NodeId, done: &DiskDone) -> CheckResult {
+        self.one_history.on_disk_done(id, done)?;
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         self.logs.on_disk_done(id, done, &self.committed);
         match done {
             DiskDone::Durable { upto } => self.votes.on_durable(id, *upto),
@@ -113,6 +159,10 @@ impl Invariants {
         is_request: bool,
         frame: &Bytes,
     ) -> CheckResult {
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         if is_request {
             self.sent_votes.on_request_sent(connection, frame);
             return Ok(());
@@ -142,6 +192,11 @@ impl Invariants {
 
     fn check_node(&mut self, id: NodeId, quorum: &Quorum, now: MonoTime) -> CheckResult {
         let raft = quorum.raft();
+        self.one_history.on_commit_known(id, raft.high_watermark().unwrap_or_default());
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         self.majority.check_node(id, raft, now)?;
         let Some(log) = self.logs.get(id) else {
             return Ok(());
@@ -170,6 +225,10 @@ impl Invariants {
 
     /// A controller reported that it is active.
     pub fn on_active_controller(&mut self, id: NodeId, epoch: Epoch) -> CheckResult {
+        if self.is_raft_exceeded {
+            return Ok(());
+        }
+
         self.active_controllers.record_leader(epoch, id).map(|_| ())
     }
 

@@ -29,12 +29,19 @@ pub(super) struct NodeLog {
 pub(super) struct NodeLogs {
     controllers: Vec<NodeId>,
     nodes: BTreeMap<NodeId, NodeLog>,
+    /// The logs on replaced disks. A leader may still count what they have acknowledged.
+    replaced: BTreeMap<NodeId, NodeLog>,
 }
 
 impl NodeLogs {
     /// A node that syncs before it reports records as durable. Others do not.
     pub(super) fn add_controller(&mut self, id: NodeId) {
         self.controllers.push(id);
+    }
+
+    /// A node has got another disk.
+    pub(super) fn on_disk_replaced(&mut self, id: NodeId) {
+        self.replaced.extend(self.nodes.remove_entry(&id));
     }
 
     /// A node started, and found this log on its disk.
@@ -136,7 +143,7 @@ impl NodeLogs {
     /// How many of these nodes have the log up to `end` on their disks.
     pub(super) fn holder_count(&self, ids: &[NodeId], end: Offset, prefix_hash: u64) -> usize {
         let holds = |id: &&NodeId| {
-            self.nodes.get(id).is_some_and(|node| {
+            self.nodes.get(id).into_iter().chain(self.replaced.get(id)).any(|node| {
                 let same = node.log.prefix_hash_at(end) == Some(prefix_hash);
                 node.log.start() > end || (node.durable_end >= end && same)
             })

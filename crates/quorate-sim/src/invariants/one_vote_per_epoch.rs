@@ -23,6 +23,12 @@ impl OneVote {
         self.pending.remove(&id);
     }
 
+    /// A node has got another disk, and is thus another voter.
+    pub(super) fn on_disk_replaced(&mut self, id: NodeId) {
+        self.epochs.remove(&id);
+        self.votes.retain(|(voter, _), _| *voter != id);
+    }
+
     /// A node saves its election state.
     pub(super) fn on_save(&mut self, id: NodeId, seq: DiskSeq, state: &ElectionState) {
         self.pending.entry(id).or_default().push_back((seq, *state));

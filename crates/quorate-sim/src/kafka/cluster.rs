@@ -20,11 +20,12 @@ use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::controller_registration::Listener;
 use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
-use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState};
-use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng};
+use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState, format};
+use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
 
 use super::client::{ChangeOutcome, Client, ClientEvent, ClusterInfo};
 use super::invariants::KafkaInvariants;
+use super::mistakes::Mistakes;
 use super::process::KafkaProcess;
 use super::spec::{BROKER_LISTENER, CONTROLLER_LISTENER, ClusterSpec, PORT};
 use crate::cluster::Cluster;
@@ -32,7 +33,7 @@ use crate::history::RunHistory;
 use crate::machine::{DIRECTORY, MachineRole, host_name};
 use crate::reference_log::ReferenceBatch;
 use crate::simulation::Simulation;
-use crate::violation::CheckResult;
+use crate::violation::{CheckResult, Violation};
 
 /// A simulated Kafka cluster.
 #[derive(Debug)]
@@ -45,6 +46,8 @@ pub struct KafkaCluster {
     pub requests: RequestCounts,
     /// The incarnation id of each broker's current or last process.
     pub incarnations: BTreeMap<NodeId, IncarnationId>,
+    /// The mistakes of the operator.
+    pub mistakes: Mistakes,
 }
 
 /// Statistics of the requests in a run.
@@ -73,6 +76,7 @@ impl Simulation<KafkaCluster> {
             invariants: KafkaInvariants::default(),
             requests: RequestCounts::default(),
             incarnations: BTreeMap::new(),
+            mistakes: Mistakes::default(),
         };
         Simulation::new(cluster, timing, rng.fork(), history)
     }
@@ -83,28 +87,46 @@ impl Simulation<KafkaCluster> {
     /// If a process does not start.
     pub fn start_cluster(&mut self) -> CheckResult {
         let spec = self.cluster.spec.clone();
-        let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
-        let features: Vec<(String, i16)> =
-            levels.map(|(name, level)| (name.to_owned(), level)).collect();
-        let directory = |node, directory, initial_voters, simulation: &Self| FormatSpec {
-            cluster_id: spec.cluster_id.clone(),
-            node,
-            directory,
-            features: features.clone(),
-            records: Vec::new(),
-            initial_voters,
-            at: simulation.clock(node).wall,
-        };
-        for (id, dir) in &spec.controllers {
-            let is_voter = spec.dynamic && spec.initial_voters().contains_id(*id);
-            let directory = directory(*id, *dir, is_voter.then(|| spec.initial_voters()), self);
+        for (id, directory) in &spec.controllers {
+            let directory = self.format_spec(*id, *directory, spec.voters_to_format(*id));
             self.add_replica(MachineRole::Controller, &directory)?;
         }
-        for (id, dir) in &spec.brokers {
-            let directory = directory(*id, *dir, None, self);
+        for (id, directory) in &spec.brokers {
+            let directory = self.format_spec(*id, *directory, None);
             self.add_replica(MachineRole::Observer, &directory)?;
         }
         spec.clients.iter().try_for_each(|id| self.add_client(*id))
+    }
+
+    /// Formats the empty disk of a machine.
+    pub(super) fn format_disk(
+        &self,
+        id: NodeId,
+        directory: DirectoryId,
+        initial_voters: Option<VoterSet>,
+    ) -> CheckResult {
+        let spec = self.format_spec(id, directory, initial_voters);
+        format(self.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec)
+            .map_err(|error| Violation::new("a directory can be formatted", error.to_string()))?;
+        Ok(())
+    }
+
+    fn format_spec(
+        &self,
+        node: NodeId,
+        directory: DirectoryId,
+        initial_voters: Option<VoterSet>,
+    ) -> FormatSpec {
+        let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
+        FormatSpec {
+            cluster_id: self.cluster.spec.cluster_id.clone(),
+            node,
+            directory,
+            features: levels.map(|(name, level)| (name.to_owned(), level)).collect(),
+            records: Vec::new(),
+            initial_voters,
+            at: self.clock(node).wall,
+        }
     }
 
     fn on_client_event(&mut self, id: NodeId, event: &ClientEvent) -> CheckResult {
@@ -121,6 +143,10 @@ impl Simulation<KafkaCluster> {
                 self.note(Some(id), || outcome);
             }
             ClientEvent::ChangeSent(_) | ClientEvent::MetadataRequested(_) => {}
+        }
+
+        if self.invariants.is_raft_exceeded() {
+            return Ok(());
         }
         self.cluster.invariants.on_client_event(id, event)
     }
@@ -158,8 +184,9 @@ impl Cluster for KafkaCluster {
         let is_controller = controllers.any(|(controller, _)| *controller == id);
         let state = initial_raft_state(recovered, static_voters, is_controller)
             .map_err(|error| error.to_string())?;
-        let local = ReplicaKey::new(id, Some(spec.directory(id)));
-        let quorum = quorum_config(spec, local, is_controller);
+        let local = ReplicaKey::new(id, properties.directory);
+        let mut quorum = quorum_config(spec, local, is_controller);
+        quorum.raft.auto_join = properties.directory != Some(spec.directory(id));
         if is_controller {
             let config = controller_config(id, spec, vfs, quorum, rng)?;
             let node = ControllerNode::new(config, state, rng.fork(), now);
@@ -179,7 +206,7 @@ impl Cluster for KafkaCluster {
         simulation.note(Some(id), || &event);
         match event {
             KafkaEvent::Node(event) => simulation.check_node_event(id, &event),
-            KafkaEvent::Published(published) => {
+            KafkaEvent::Published(published) if !simulation.invariants.is_raft_exceeded() => {
                 simulation.history.add_to_hash(published.end.0 as u64);
                 simulation.cluster.invariants.on_publish(id, *published)
             }
@@ -289,9 +316,10 @@ fn new_client(id: NodeId, spec: &ClusterSpec, rng: Rng) -> Client {
             let ids = spec.brokers.iter().map(|(id, _)| *id);
             ids.zip(bootstrap_addresses(&spec.brokers)).collect()
         },
-        changeable_voters: match spec.has_standby_controller() {
-            true => spec.controllers.clone(),
-            false => Vec::new(),
+        changeable_voters: if spec.has_standby_controller() || (spec.dynamic && spec.has_mistakes) {
+            spec.controllers.clone()
+        } else {
+            Vec::new()
         },
         cluster_id: spec.cluster_id.clone(),
         partitions_max: usize::try_from(spec.partitions_max).unwrap_or(1),

@@ -54,10 +54,16 @@ impl Simulation<KafkaCluster> {
         self.note(None, || "all faults are healed");
         self.net.set_latency_factor(1);
         self.heal_network();
+        self.correct_addresses();
         for id in self.replicas() {
             self.repair_disk(id);
         }
         self.start_all()?;
+        self.end_faults_for_clients()
+    }
+
+    /// Lets each client create a topic, which shows that the cluster works.
+    pub(super) fn end_faults_for_clients(&mut self) -> CheckResult {
         for id in self.cluster.spec.clients.clone() {
             if let Some(machine) = self.machines.get_mut(&id)
                 && let Some(KafkaProcess::Client(client)) = &mut machine.process

@@ -7,6 +7,7 @@ pub mod cluster;
 mod faults;
 mod forged_requests;
 pub mod invariants;
+pub mod mistakes;
 pub mod process;
 mod report;
 mod run;

@@ -11,9 +11,10 @@ impl RunReport {
     pub fn replay_command(&self, options: RunOptions) -> String {
         let brokers = options.broker_count.map(|brokers| format!(" --brokers {brokers}"));
         let interruption = options.interruption.map(|one| format!(" --interrupt {one}"));
+        let mistakes = if options.has_mistakes { " --mistakes" } else { "" };
         let (seed, steps) = (self.seed, options.steps);
         format!(
-            "cargo run -p quorate-sim -- run --seed {seed} --steps {steps}{}{} --trace",
+            "cargo run -p quorate-sim -- run --seed {seed} --steps {steps}{mistakes}{}{} --trace",
             brokers.unwrap_or_default(),
             interruption.unwrap_or_default()
         )
@@ -49,6 +50,9 @@ impl RunReport {
             "slow_disks": counts.slow_disks,
             "clock_jumps": counts.clock_jumps,
             "forged": self.requests.forged,
+            "mistakes": self.mistakes,
+            "raft_exceeded": self.is_raft_exceeded,
+            "history_conflicts": counts.history_conflicts,
         })
         .to_string()
     }

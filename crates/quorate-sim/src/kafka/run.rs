@@ -25,6 +25,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the cluster then runs with forged vote requests as the only fault.
 const FORGED_VOTES_TIME: Duration = Duration::from_millis(300);
 
+/// The name of the invariant that bounds the recovery.
+const RECOVERS: &str = "the cluster recovers after the faults";
+
 /// How often recovery is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -39,11 +42,19 @@ pub struct RunOptions {
     pub broker_count: Option<usize>,
     /// One more fault, at one of the events before the faults end.
     pub interruption: Option<Interruption>,
+    /// Whether some of the faults are [mistakes](super::mistakes) of an operator.
+    pub has_mistakes: bool,
 }
 
 impl Default for RunOptions {
     fn default() -> RunOptions {
-        RunOptions { steps: 8, trace: false, broker_count: None, interruption: None }
+        RunOptions {
+            steps: 8,
+            trace: false,
+            broker_count: None,
+            interruption: None,
+            has_mistakes: false,
+        }
     }
 }
 
@@ -70,6 +81,10 @@ pub struct RunReport {
     pub counts: EventCounts,
     /// The requests, counted.
     pub requests: RequestCounts,
+    /// The number of mistakes.
+    pub mistakes: u64,
+    /// Whether a mistake has exceeded Raft, so that acknowledged changes may be lost.
+    pub is_raft_exceeded: bool,
     /// The trace, if it was kept.
     pub lines: Vec<String>,
 }
@@ -77,7 +92,8 @@ pub struct RunReport {
 /// Runs one seed.
 pub fn run(seed: u64, options: RunOptions) -> RunReport {
     let mut rng = Rng::new(seed);
-    let spec = ClusterSpec::random(&mut rng, options.broker_count);
+    let mut spec = ClusterSpec::random(&mut rng, options.broker_count);
+    spec.has_mistakes = options.has_mistakes;
     let mut simulation = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     simulation.interruption = options.interruption;
     let mut recovered_after = None;
@@ -98,6 +114,8 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
         acknowledged: simulation.cluster.invariants.acknowledged(),
         counts: simulation.counts,
         requests: simulation.cluster.requests,
+        mistakes: simulation.cluster.mistakes.count,
+        is_raft_exceeded: simulation.invariants.is_raft_exceeded(),
         lines: simulation.history.into_lines(),
     }
 }
@@ -113,23 +131,75 @@ fn inject_faults_and_recover(
     if !simulation.rng.one_in(3) {
         wait_until_recovered(simulation, START_TIMEOUT)?;
     }
+
+    simulation.cluster.mistakes.can_exceed_raft = options.has_mistakes && simulation.rng.one_in(2);
     for _ in 0..options.steps {
-        simulation.inject_random_fault()?;
+        inject_fault_or_mistake(simulation)?;
         let pause = fault_interval(&mut simulation.rng);
         simulation.run_with_forged_requests(pause)?;
     }
     simulation.interruption = None;
     simulation.counts.events_before_recovery = simulation.counts.events;
     simulation.heal_all()?;
-    *recovered_after = Some(wait_until_recovered(simulation, RECOVERY_TIMEOUT)?);
+
+    if simulation.invariants.is_raft_exceeded() {
+        let time = simulation.cluster.spec.fetch_timeout * 8;
+        return simulation.check_no_node_follows_another_history(time);
+    }
+    match wait_until_recovered(simulation, RECOVERY_TIMEOUT) {
+        Ok(time) => *recovered_after = Some(time),
+        Err(violation)
+            if violation.invariant == RECOVERS
+                && simulation.has_emptied_disk_cost_the_majority() =>
+        {
+            return simulation.cluster.invariants.check_acknowledged();
+        }
+        Err(violation) => return Err(violation),
+    }
+
     if simulation.cluster.spec.has_forged_requests {
         simulation.wait_until_leader_is_stable(RECOVERY_TIMEOUT)?;
         simulation.check_forged_votes(FORGED_VOTES_TIME)?;
     }
-    if simulation.rng.one_in(4) {
+    if options.has_mistakes {
+        check_voter_changes_keep_the_quorum(simulation)?;
+    } else if simulation.rng.one_in(4) {
         check_fencing(simulation)?;
     }
     simulation.cluster.invariants.check_acknowledged()
+}
+
+/// In a run with mistakes, every third fault is one.
+fn inject_fault_or_mistake(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
+    if !simulation.cluster.spec.has_mistakes {
+        return simulation.inject_random_fault();
+    }
+
+    if simulation.rng.one_in(3) {
+        simulation.make_random_mistake()?;
+    } else {
+        simulation.inject_random_fault()?;
+    }
+    simulation.copy_random_directories();
+    Ok(())
+}
+
+/// While a voter is dead, clients request any voter changes. The others must still acknowledge a create.
+fn check_voter_changes_keep_the_quorum(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
+    if !simulation.change_voters_while_one_is_dead()? {
+        return Ok(());
+    }
+
+    let creates = simulation.cluster.invariants.acknowledged_create_count();
+    let until = simulation.now + RECOVERY_TIMEOUT;
+    while simulation.now < until {
+        simulation.run_for(POLL_INTERVAL)?;
+        if simulation.cluster.invariants.acknowledged_create_count() > creates {
+            return Ok(());
+        }
+    }
+    let detail = "no create is acknowledged while one voter is dead".to_owned();
+    Err(Violation::new("a voter change does not cost the quorum", detail))
 }
 
 /// Kills a broker, which must be fenced after its session timeout.
@@ -165,7 +235,7 @@ fn wait_until_recovered(
         };
         if simulation.now.since(start) >= within {
             let detail = format!("after {} s: {missing}", within.as_secs());
-            return Err(Violation::new("the cluster recovers after the faults", detail));
+            return Err(Violation::new(RECOVERS, detail));
         }
         simulation.run_for(POLL_INTERVAL)?;
         restart_stopped(simulation)?;

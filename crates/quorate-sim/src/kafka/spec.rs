@@ -71,6 +71,8 @@ pub struct ClusterSpec {
     pub client_timeout: Duration,
     /// Whether controllers get forged requests.
     pub has_forged_requests: bool,
+    /// Whether some of the faults are [mistakes](super::mistakes) of an operator.
+    pub has_mistakes: bool,
 }
 
 impl ClusterSpec {
@@ -124,6 +126,7 @@ impl ClusterSpec {
             client_pause: (ms(1), ms(10 + rng.below(100))),
             client_timeout: ms([500, 1500][rng.index(2)]),
             has_forged_requests: rng.one_in(2),
+            has_mistakes: false,
         }
     }
 
@@ -156,6 +159,11 @@ impl ClusterSpec {
             (*id, voter)
         };
         self.controllers.iter().take(self.initial_voter_count).map(voter).collect()
+    }
+
+    /// The voters that the directory of a node is formatted with. Only initial dynamic voters have any.
+    pub fn voters_to_format(&self, id: NodeId) -> Option<VoterSet> {
+        Some(self.initial_voters()).filter(|voters| self.dynamic && voters.contains_id(id))
     }
 
     /// The endpoint of a controller.

@@ -31,6 +31,10 @@ pub struct RunArgs {
     /// The number of brokers; by default the seed decides.
     #[arg(long)]
     brokers: Option<usize>,
+    /// Let every third fault be a mistake of an operator: an emptied disk, an old copy of a directory, or
+    /// swapped addresses. Voters are removed at any time.
+    #[arg(long)]
+    mistakes: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -64,6 +68,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
         trace: args.trace,
         broker_count: args.brokers,
         interruption: args.interrupt,
+        has_mistakes: args.mistakes,
     };
     let start = Instant::now();
     let (end, until) = match args.seconds {

@@ -167,6 +167,15 @@ impl Client {
         }
     }
 
+    /// Lets the client add and remove these controllers again, after the faults have ended.
+    pub fn resume_voter_changes(&mut self, now: MonoTime, controllers: Vec<(NodeId, DirectoryId)>) {
+        self.cluster.changeable_voters = controllers;
+        self.pause = self.retry_pause;
+        if self.pending.is_none() && self.side_request.is_none() {
+            self.next_at = now;
+        }
+    }
+
     /// Plans the next request.
     fn schedule_next_request(&mut self, now: Now) {
         let (from, to) = match self.must_create || self.pending.is_some() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_engine::AppliedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_batch};
 use quorate_protocol::batch::BatchView;
-use quorate_types::Offset;
+use quorate_types::{ControlRecord, Offset, VoterSet};
 
 use crate::reference_log::ReferenceBatch;
 use crate::violation::{CheckResult, Violation};
@@ -16,6 +16,8 @@ pub(super) struct CommittedMetadata {
     replica: AppliedState<MetadataStateMachine>,
     /// The metadata at each offset at which it can be published.
     images: BTreeMap<Offset, MetadataImage>,
+    /// The last voter set in the log.
+    pub(super) voters: Option<VoterSet>,
 }
 
 /// Without the images.
@@ -30,6 +32,7 @@ impl Default for CommittedMetadata {
         CommittedMetadata {
             replica: AppliedState::new(),
             images: [(Offset::ZERO, MetadataImage::default())].into(),
+            voters: None,
         }
     }
 }
@@ -63,6 +66,12 @@ impl CommittedMetadata {
         };
         let view =
             BatchView::new(committed.bytes.clone()).map_err(|error| failed(error.to_string()))?;
+        for record in view.control_records().unwrap_or_default() {
+            if let ControlRecord::Voters(voters) = record {
+                self.voters = Some(voters);
+            }
+        }
+
         let batch = decode_batch(&view).map_err(|error| failed(error.to_string()))?;
         self.replica.apply_batch(&batch).map_err(|error| failed(error.to_string()))?;
         let (image, end) = self.replica.stable_state();

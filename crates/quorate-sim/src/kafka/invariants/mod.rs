@@ -10,7 +10,7 @@ mod recovery;
 
 use quorate_kafka_node::events::PublishedMetadata;
 use quorate_metadata::MetadataImage;
-use quorate_types::{NodeId, Offset};
+use quorate_types::{NodeId, Offset, VoterSet};
 
 use self::acknowledged_changes::AcknowledgedChanges;
 use self::committed_metadata::CommittedMetadata;
@@ -74,6 +74,11 @@ impl KafkaInvariants {
     /// The committed metadata.
     pub fn committed_image(&self) -> &MetadataImage {
         self.committed.image()
+    }
+
+    /// The committed voter set of a dynamic quorum.
+    pub fn committed_voters(&self) -> Option<&VoterSet> {
+        self.committed.voters.as_ref()
     }
 
     /// The last image that a node published.
