@@ -1,4 +1,4 @@
-//! Logs the events of a node. A separate thread writes the lines, since the node must not wait for it. The
+//! Logs the events of a node. A separate thread formats the lines, since the node must not wait for that. The
 //! rate of events that clients can cause is limited.
 
 use std::sync::mpsc::{self, RecvTimeoutError};

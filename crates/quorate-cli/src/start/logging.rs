@@ -1,12 +1,18 @@
-//! Writes log lines to stderr, one for each event, as text or JSON.
+//! Writes log lines to stderr, one for each event, as text or JSON. All lines pass a [`LogQueue`], so no
+//! thread of the controller waits for stderr.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
+use std::panic::{self, PanicHookInfo};
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
+use anyhow::Context;
 use clap::ValueEnum;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
@@ -16,9 +22,16 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate::controller::configs::Loggers;
 
+use super::log_queue::LogQueue;
 use super::loggers::LogLevels;
 use crate::json;
 use crate::output::escape_invisible;
+
+/// The memory for lines that stderr has not taken yet. It holds about 30,000 lines.
+const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// How long the end of the process waits for stderr to take all lines, and then the last one.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -30,17 +43,93 @@ pub enum LogFormat {
     Json,
 }
 
-/// Starts logging to stderr. `RUST_LOG` sets the initial levels (default: `info`), which the returned loggers
-/// can change. Lines that cannot be written, for example because the disk is full, are dropped.
-pub fn start_logging(format: LogFormat) -> Arc<dyn Loggers> {
+/// The log of this process. Dropping it writes the remaining lines.
+pub struct Log {
+    /// The loggers, whose levels can be changed.
+    pub loggers: Arc<dyn Loggers>,
+    /// The lines that are not written yet.
+    queue: Arc<LogQueue>,
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        self.queue.drain(DRAIN_TIMEOUT);
+    }
+}
+
+/// Starts logging to stderr. `RUST_LOG` sets the initial levels (default: `info`).
+pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
+    let report = move |count| format.line(Level::WARN, dropped_lines_event(count));
+    let queue = LogQueue::start(QUEUED_BYTES_MAX, std::io::stderr(), report)
+        .context("cannot start a thread")?;
+
     let (levels, filter) = LogLevels::new(&std::env::var("RUST_LOG").unwrap_or_default());
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        // The subscriber would report them on stderr, and panic if that cannot be written.
+        .with_writer(queue.clone())
+        // The subscriber would report them on stderr itself, which can block.
         .log_internal_errors(false)
         .event_format(LogLineFormat { format });
     tracing_subscriber::registry().with(filter).with(lines).init();
-    Arc::new(levels)
+
+    // Rust's own hook writes to stderr. A thread that blocks there never ends, and the node never stops.
+    let panics = queue.clone();
+    panic::set_hook(Box::new(move |info| {
+        panics.push_line(format.line(Level::ERROR, panic_event(info)).into());
+        // The process aborts if the thread panics again while it unwinds.
+        panics.drain(DRAIN_TIMEOUT);
+    }));
+
+    Ok(Log { loggers: Arc::new(levels), queue })
+}
+
+fn dropped_lines_event(count: u64) -> EventFields {
+    EventFields {
+        message: format!("{count} log lines were dropped here, because stderr did not take them"),
+        name: Some("log_lines_dropped".to_owned()),
+        others: vec![("count", count.into())],
+    }
+}
+
+/// The thread, the place and the message of a panic, and the backtrace if `RUST_BACKTRACE` is set.
+fn panic_event(info: &PanicHookInfo<'_>) -> EventFields {
+    let mut message = format!("thread '{}' {info}", thread::current().name().unwrap_or("?"));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        message = format!("{message}\n{backtrace}");
+    }
+    EventFields { message: message.replace('\n', " | "), ..EventFields::default() }
+}
+
+impl LogFormat {
+    /// The line of an event that happens now, with its line break.
+    fn line(self, level: Level, fields: EventFields) -> String {
+        // Writing into a string does not fail.
+        let mut time = String::new();
+        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+
+        match self {
+            LogFormat::Text => {
+                let mut line = format!("{time} {level:<5} {}", fields.message);
+                // The message of a node event already contains its fields.
+                if fields.name.is_none() {
+                    for (key, value) in &fields.others {
+                        let _ = match value {
+                            Value::String(text) => write!(line, " {key}={text}"),
+                            value => write!(line, " {key}={value}"),
+                        };
+                    }
+                }
+                format!("{}\n", escape_invisible(&line))
+            }
+            LogFormat::Json => {
+                let mut line = vec![("time", time.into()), ("level", level.as_str().into())];
+                line.extend(fields.name.map(|name| ("event", name.into())));
+                line.push(("message", fields.message.into()));
+                line.extend(fields.others);
+                format!("{}\n", json::json_object(&line))
+            }
+        }
+    }
 }
 
 struct LogLineFormat {
@@ -60,31 +149,7 @@ where
     ) -> fmt::Result {
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        let level = event.metadata().level();
-        let mut time = String::new();
-        SystemTime.format_time(&mut Writer::new(&mut time))?;
-        match self.format {
-            LogFormat::Text => {
-                let mut line = format!("{time} {level:<5} {}", fields.message);
-                // The message of a node event already contains its fields.
-                if fields.name.is_none() {
-                    for (key, value) in &fields.others {
-                        match value {
-                            Value::String(text) => write!(line, " {key}={text}")?,
-                            value => write!(line, " {key}={value}")?,
-                        }
-                    }
-                }
-                writeln!(writer, "{}", escape_invisible(&line))
-            }
-            LogFormat::Json => {
-                let mut line = vec![("time", time.into()), ("level", level.as_str().into())];
-                line.extend(fields.name.map(|name| ("event", name.into())));
-                line.push(("message", fields.message.into()));
-                line.extend(fields.others);
-                writeln!(writer, "{}", json::json_object(&line))
-            }
-        }
+        writer.write_str(&self.format.line(*event.metadata().level(), fields))
     }
 }
 

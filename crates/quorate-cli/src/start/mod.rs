@@ -14,6 +14,7 @@ mod dynamic_quotas;
 mod event_log;
 mod file_descriptors;
 mod log_directories;
+mod log_queue;
 mod log_rate_limit;
 mod loggers;
 mod logging;
@@ -22,14 +23,12 @@ mod process_metrics;
 mod sockets;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::{ArgAction, Args};
 use quorate::RunningNode;
 use quorate::controller::Plugins;
-use quorate::controller::configs::Loggers;
 use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -37,7 +36,7 @@ use tracing::{error, info, warn};
 
 use self::certificates::ReloadableCertificates;
 use self::dynamic_quotas::DynamicQuotas;
-use self::logging::LogFormat;
+use self::logging::{Log, LogFormat};
 use self::metrics_exporter::MetricsExporter;
 use crate::output::error_with_causes;
 use crate::settings::{ControllerSettings, SecuritySettings, Settings};
@@ -66,9 +65,9 @@ pub struct Start {
 impl Start {
     /// Runs the controller until it is stopped. Returns whether there was no error.
     pub fn run(&self, plugins: Plugins) -> anyhow::Result<bool> {
-        let loggers = logging::start_logging(self.log_format);
+        let log = logging::start_logging(self.log_format)?;
         quorate::types::silence_caught_panics();
-        match self.run_controller(loggers, plugins) {
+        match self.run_controller(&log, plugins) {
             Err(error) => {
                 error!("cannot start: {}", error_with_causes(&error));
                 Ok(false)
@@ -77,7 +76,7 @@ impl Start {
         }
     }
 
-    fn run_controller(&self, loggers: Arc<dyn Loggers>, plugins: Plugins) -> anyhow::Result<bool> {
+    fn run_controller(&self, log: &Log, plugins: Plugins) -> anyhow::Result<bool> {
         let settings = Settings::load_file(&self.config, &self.overrides)?;
         for warning in settings.warnings() {
             warn!("{warning}");
@@ -109,7 +108,7 @@ impl Start {
             controller.metrics_address.as_ref().map(MetricsExporter::open).transpose()?;
         let mut spec =
             apply_settings::controller_spec(&settings, controller, security, &cluster_id);
-        spec.settings.loggers = Some(loggers);
+        spec.settings.loggers = Some(log.loggers.clone());
         spec.settings.plugins = plugins;
         let quotas = DynamicQuotas::new(settings, spec.node, names);
         info!(
@@ -129,7 +128,7 @@ impl Start {
             runtime.spawn(exporter.serve(node.metrics().clone()));
         }
         let result = self.run_until_shutdown(node, hangup, &certificates, quotas, &runtime);
-        // Writes the remaining events. A panic was printed already.
+        // Logs the remaining events. A panic was logged already.
         let _ = writer.join();
         runtime.shutdown_timeout(Duration::from_millis(50));
         match &result {

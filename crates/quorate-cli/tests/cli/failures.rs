@@ -206,3 +206,32 @@ fn a_controller_of_another_cluster_is_rejected_and_reports_it() {
         assert_eq!(before["leaderEpoch"], after["leaderEpoch"]);
     }
 }
+
+/// A script that makes stderr a pipe that is full and that nobody reads.
+#[cfg(target_os = "linux")]
+fn block_stderr(id: usize) -> String {
+    let pipe = format!("pipe-{id}");
+    let fill = format!("dd if=/dev/zero of={pipe} bs=4096 oflag=nonblock 2>/dev/null");
+    format!("mkfifo {pipe}; exec 2<>{pipe}; {fill}")
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_leader_whose_stderr_is_blocked_works_and_stops_at_sigterm() {
+    let mut cluster = ProcessCluster::new(false);
+    (1..=3).for_each(|id| cluster.start_in_shell(id, &block_stderr(id)));
+    change_config(&cluster, &[1, 2, 3], "1");
+
+    let first = leader(&cluster);
+    cluster.stop(first);
+    change_config(&cluster, &all_but(first), "2");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_controller_that_cannot_start_exits_although_stderr_is_blocked() {
+    let mut cluster = ProcessCluster::new(false);
+    fs::remove_dir_all(cluster.path().join("data-1")).unwrap();
+    cluster.start_in_shell(1, &block_stderr(1));
+    assert_eq!(cluster.process_mut(1).wait().code(), Some(1));
+}
