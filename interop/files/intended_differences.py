@@ -1,15 +1,13 @@
-"""The intended differences of properties files, read from the table in docs/compatibility.md."""
+"""The intended differences of properties files, read from the tables in docs/compatibility.md."""
 
 import re
 
-from verdicts.intended_differences import found, rows
-
-MARK = "<!-- files that are judged differently on purpose -->"
+from verdicts.intended_differences import found, rows_of_release
 
 
-def explanation(stock, ours):
-    """The reason of an intended difference; `None` if no row of the table describes it."""
-    for line in rows(MARK):
+def explanation(release, stock, ours):
+    """The reason of an intended difference from a release of Kafka; `None` if no row describes it."""
+    for line in rows_of_release("files", release):
         kafka, quorate, why = (cell.strip() for cell in line.strip().strip("|").split("|"))
         if _any_found(kafka, stock) and _any_found(quorate, ours):
             return why

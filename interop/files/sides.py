@@ -11,7 +11,9 @@ from harness.certs import Authority
 from harness.steps import Failed
 
 PROGRAM = pathlib.Path(__file__).resolve().parent.parent / "scripts" / "FileVerdicts.java"
+DEFAULT_RELEASE = (4, 2)  # of `quorate format`
 CLUSTER_ID = "AAAAAAAAAAAAAAAAAAAAAQ"
+KRAFT_VERSION_KEY, VOTERS_KEY = bytes([0, 0, 0, 5]), bytes([0, 0, 0, 6])  # of control records
 ENVIRONMENT = {**os.environ, "FILES_NUMBER": "3", "RUST_LOG": "off", "LC_ALL": "C.UTF-8"}
 
 
@@ -40,7 +42,8 @@ class Outcome:
 class Side:
     """One side, with its own output directory and working directory."""
 
-    def __init__(self, home, stores):
+    def __init__(self, home, stores, kafka):
+        self.kafka = kafka
         self.home = home
         self.stores = stores
         self.working_dir = home.with_name(f"{home.name}-relative")
@@ -56,15 +59,19 @@ class Side:
         path.write_bytes(text.encode())
         formatted = self.run_command("format", "--config", path, "--cluster-id", CLUSTER_ID, *case.flags)
         started = None if formatted else self.run_command("start", path)
-        return Outcome(formatted, started, {} if formatted else written(self.home, path))
+        files = {} if formatted else written(self.home, path)
+        return Outcome(formatted, started, by_records(files) if self.kafka.release >= (4, 4) else files)
 
 
 class StockKafka(Side):
     """Kafka's classes, all in one JVM."""
 
     def __init__(self, home, stores, kafka):
-        super().__init__(home, stores)
-        command = kafka.java(str(PROGRAM), "ERROR", 300, "-XX:TieredStopAtLevel=1")
+        super().__init__(home, stores, kafka)
+        program = home.with_name(PROGRAM.name)
+        moved = "internals.LogContext;" if kafka.release >= (4, 4) else "LogContext;"
+        program.write_text(PROGRAM.read_text().replace("utils.LogContext;", f"utils.{moved}"))
+        command = kafka.java(str(program), "ERROR", 300, "-XX:TieredStopAtLevel=1")
         self.process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=ENVIRONMENT, cwd=self.working_dir, text=True, encoding="utf-8",
         )  # fmt: skip
@@ -86,12 +93,14 @@ class StockKafka(Side):
 class Quorate(Side):
     """The binary `quorate`. `info` reports what would prevent a controller from starting."""
 
-    def __init__(self, home, stores, binary):
-        super().__init__(home, stores)
+    def __init__(self, home, stores, kafka, binary):
+        super().__init__(home, stores, kafka)
         self.binary = binary
 
     def run_command(self, command, *words):
         words = words if command == "format" else ("--config", *words)
+        if command == "format" and "--release-version" not in words and self.kafka.release != DEFAULT_RELEASE:
+            words = (*words, "--release-version", self.kafka.metadata_release)
         name = command if command == "format" else "info"
         code, out = procs.run([self.binary, name, *map(str, words)], seconds=120, env=ENVIRONMENT, cwd=self.working_dir)
         if code not in (0, 1, 2):
@@ -102,6 +111,48 @@ class Quorate(Side):
 def written(home, properties):
     """The written files without random values and times."""
     return {str(path.relative_to(home)): _contents(path) for path in sorted(home.rglob("*")) if path.is_file() and path != properties}
+
+
+def by_records(files):
+    """The files with the records of the checkpoints in place of their bytes. Kafka 4.4 writes the bootstrap records
+    into the first snapshot, also if there are no voters, and quorate into `bootstrap.checkpoint`."""
+    result = {name: contents for name, contents in files.items() if not name.endswith(".checkpoint")}
+    for name in files.keys() - result.keys():
+        records = list(_records(files[name]))
+        if bootstrap := tuple(value for key, value in records if key is None):
+            result.setdefault("bootstrap records", set()).add(bootstrap)
+        if any(key == VOTERS_KEY for key, _ in records):
+            result[name] = [(key, value) for key, value in records if key in (KRAFT_VERSION_KEY, VOTERS_KEY)]
+    return result
+
+
+def _records(data):
+    """The keys and values of the records in batches."""
+    at = 0
+
+    def varint():
+        nonlocal at
+        number = shift = 0
+        while True:
+            number, shift, at = number | (data[at] & 0x7F) << shift, shift + 7, at + 1
+            if data[at - 1] < 0x80:
+                return (number >> 1) ^ -(number & 1)
+
+    def sized():
+        nonlocal at
+        size = varint()
+        at += max(size, 0)
+        return None if size < 0 else data[at - size : at]
+
+    while at < len(data):
+        count = int.from_bytes(data[at + 57 : at + 61], "big")
+        at += 61
+        for _ in range(count):
+            varint()  # the length
+            at += 1  # the attributes
+            varint(), varint()  # the time and the offset
+            yield sized(), sized()
+            varint()  # no headers
 
 
 def _contents(path):

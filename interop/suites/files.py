@@ -37,21 +37,22 @@ class FilesSuite:
     def start(self):
         stores = make_stores(self.context.directory("stores"))
         stock = StockKafka(self.context.workspace / "stock", stores, self.context.kafka)
-        self.sides = [stock, Quorate(self.context.workspace / "ours", stores, self.context.quorate)]
+        self.sides = [stock, Quorate(self.context.workspace / "ours", stores, self.context.kafka, self.context.quorate)]
         outcomes = self._outcomes(Files(self.context.kafka).good())
         check(all(outcome.verdict == "accepts" for outcome in outcomes), " / ".join(map(str, outcomes)))
+        check(not differ(*outcomes), " / ".join(str(outcome.files) for outcome in outcomes))
         return "both accept it"
 
     @step("both sides accept the same files and write the same data", needs=["start"])
     def generated(self):
         seed = self.context.seed or random.SystemRandom().randrange(1 << 32)
-        print(f"     interop/run --only files --seed {seed} --files {self.context.files} repeats this run", flush=True)
+        print(f"     interop/run {self.context.kafka.version} --only files --seed {seed} --files {self.context.files} repeats this run", flush=True)
         lines, verdicts, intended_differences = {}, Counter(), Counter()
         for case, stock, ours in self._judged(seed):
             verdicts[stock.verdict] += 1
             if not differ(stock, ours):
                 continue
-            if reason := explanation(stock, ours):
+            if reason := explanation(self.context.kafka, stock, ours):
                 intended_differences[reason] += 1
                 continue
             if not differ(*self._outcomes(case)):
@@ -96,7 +97,7 @@ class FilesSuite:
             keys = {line.partition("=")[0] for line in changed}
             smaller = Case([line for line in good if line.partition("=")[0] not in keys] + changed, case.flags)
             outcomes = self._outcomes(smaller)
-            if (outcomes[0].verdict, outcomes[1].verdict) != wanted or not differ(*outcomes) or explanation(*outcomes):
+            if (outcomes[0].verdict, outcomes[1].verdict) != wanted or not differ(*outcomes) or explanation(self.context.kafka, *outcomes):
                 return False
             best = (Case(changed, case.flags), *outcomes)
             return True

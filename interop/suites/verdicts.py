@@ -43,17 +43,17 @@ class VerdictsSuite:
             controller.lift_quotas()
         stock.log_warnings_only()
         check(stock.feature_levels() == ours.feature_levels(), f"{stock.feature_levels()} {ours.feature_levels()}")
-        self.pair = Pair(stock, ours, error_names(self.context.kafka))
+        self.pair = Pair(stock, ours, error_names(self.context.kafka), self.context.kafka)
         return f"features {stock.feature_levels()}"
 
     @step("both return the same error codes and write the same records", needs=["start"])
     def requests(self):
         seed = self.context.seed or random.SystemRandom().randrange(1 << 32)
         count = "" if self.context.requests == 5000 else f" --requests {self.context.requests}"
-        print(f"     to repeat the requests: interop/run --only verdicts --seed {seed}{count}", flush=True)
+        print(f"     to repeat the requests: interop/run {self.context.kafka.version} --only verdicts --seed {seed}{count}", flush=True)
         levels = self.pair.stock.feature_levels()
         generators = [make(self.context.kafka, levels) for make in GENERATORS]
-        findings = Findings(self.pair, generators)
+        findings = Findings(self.pair, generators, self.context.kafka)
         sent = findings.search(seed, self.context.requests)
         if sent >= ROWS_SEEN_FROM:
             for row in findings.unseen():

@@ -14,6 +14,7 @@ CONTROLLER_ID = 3000
 SESSION_MS = 86_400_000  # no broker has to send a second heartbeat
 BROKERS = {1: "a", 2: "b", 3: "c", 4: "a"}  # broker: rack
 FENCED = 4
+CORDONED = 5  # registered only if the release can cordon directories
 SOFTWARE = {"clientSoftwareName": "verdicts", "clientSoftwareVersion": "1"}
 BROKER_LOGGER = 8
 NOT_CONTROLLER = 41
@@ -79,6 +80,8 @@ class SingleController(Quorum):
         """Registers the brokers, with these supported features."""
         for broker, rack in BROKERS.items():
             self._register(broker, rack, features)
+        if self.context.kafka.release >= (4, 3):
+            self._register(CORDONED, "b", features)
         self.log.read()
 
     def supported_features(self):
@@ -163,7 +166,9 @@ class SingleController(Quorum):
             "currentMetadataOffset": response["brokerEpoch"] + 1000,
             "wantFence": broker == FENCED,
         }
-        response = self.call("BrokerHeartbeat", 1, heartbeat)
+        if broker == CORDONED:
+            heartbeat["cordonedLogDirs"] = [_uuid(broker, 1), _uuid(broker, 2)]
+        response = self.call("BrokerHeartbeat", 2 if broker == CORDONED else 1, heartbeat)
         if response["errorCode"] or response["isFenced"] != (broker == FENCED):
             raise Failed(f"{self.node.server.name} responds to the heartbeat of broker {broker} with {response}")
 

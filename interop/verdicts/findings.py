@@ -9,15 +9,16 @@ from .shrink import found_in, repeats, shrink
 
 LINES_MAX = 40  # differences to report
 KIND_MAX = 4  # of one kind, such as a certain pair of error codes
+TRIMMED = re.compile(r" |\\[tnr]|\\u00[01][0-9a-f]")  # in JSON, the characters that Java trims
 
 
 class Findings:
     """The differences found so far, each with the smallest requests that cause it."""
 
-    def __init__(self, pair, generators):
+    def __init__(self, pair, generators, kafka):
         self.pair = pair
         self.generators = generators
-        self.intended_differences = intended_differences()
+        self.intended_differences = intended_differences(kafka)
         self.lines = {}
 
     def search(self, seed, requests):
@@ -52,8 +53,21 @@ class Findings:
 
     def _is_intended(self, difference):
         api, _, body = difference.case[difference.index]
-        shown = _compact(_relevant_part(body, difference.about)), difference.place, _compact(difference.stock), _compact(difference.ours)
+        request = TRIMMED.sub("␣", _compact(_relevant_part(body, difference.about)))
+        if _replaces_a_target(difference.case[: difference.index + 1]):
+            request += " second target"
+        shown = request, difference.place, _compact(difference.stock), _compact(difference.ours)
         return any([row.explains(api, *shown) for row in self.intended_differences])
+
+
+def _replaces_a_target(requests):
+    """Whether the last request reassigns a partition that an earlier one has reassigned."""
+
+    def reassigned(api, _, body):
+        topics = body.get("topics", []) if api == "AlterPartitionReassignments" else []
+        return {(topic.get("name"), it.get("partitionIndex", 0)) for topic in topics for it in topic.get("partitions", []) if it.get("replicas")}
+
+    return any(reassigned(*earlier) & reassigned(*requests[-1]) for earlier in requests[:-1])
 
 
 def _relevant_part(body, name):

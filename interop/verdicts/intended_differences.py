@@ -1,11 +1,11 @@
-"""The intended differences, read from the table in docs/compatibility.md."""
+"""The intended differences, read from the tables in docs/compatibility.md."""
 
 import pathlib
 import re
 from fnmatch import fnmatchcase
 
 COMPATIBILITY = pathlib.Path(__file__).resolve().parent.parent.parent / "docs" / "compatibility.md"
-MARK = "<!-- verdicts that differ on purpose -->"
+NEWEST = (4, 4)  # the release that quorate follows
 
 
 class IntendedDifference:
@@ -43,12 +43,18 @@ def found(pattern, text):
     return _is(f"*{pattern}*", text)
 
 
-def intended_differences():
-    """The rows of the table."""
-    return [IntendedDifference(line) for line in rows(MARK)]
+def intended_differences(kafka):
+    """The rows that apply to a release."""
+    return [IntendedDifference(line) for line in rows_of_release("verdicts", kafka)]
 
 
-def rows(mark):
-    """The rows of the table after a marker in the document."""
+def rows_of_release(subject, kafka):
+    """The rows of the table for all releases, and of the table for the newest release or for older ones."""
+    release = "4.4" if kafka.release >= NEWEST else "4.2"
+    return _rows(f"<!-- {subject} that differ on purpose -->") + _rows(f"<!-- {subject} that differ from {release} -->")
+
+
+def _rows(mark):
+    """The rows of the table after a marker in the document; none if there is no such table."""
     table = COMPATIBILITY.read_text().partition(mark)[2].strip().partition("\n\n")[0]
     return table.splitlines()[2:]

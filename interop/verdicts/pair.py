@@ -10,7 +10,9 @@ import time
 
 from harness.schema import ZERO_UUID
 
-from .controller import Closed, is_not_controller
+from .controller import CONTROLLER_ID, Closed, is_not_controller
+from .intended_differences import NEWEST
+from .older_releases import without_newer_parts
 
 UNIQUE = "§"
 KEPT = 0.1  # of the cases keep their topics and ACLs, for a broker to load them
@@ -26,6 +28,7 @@ IDENTITY = {  # fields that identify the entries of a response or log, whose ord
 NAMES = "resourceName", "name", "topic", "user"  # fields that identify an item in requests, too
 READS = "Describe", "ApiVersions"  # prefixes of the APIs that only read
 READ_AGAIN_S = 0.02, 0.1, 0.5  # a stock controller may return the state before the last change for a moment
+DYNAMIC_BROKER_SOURCE = 2
 PLACED = ("replicas", "isr", "directories", "leader")  # random when the controller places the replicas
 MOVED = (*PLACED, "addingReplicas", "removingReplicas")  # random when such replicas are reassigned
 
@@ -45,10 +48,10 @@ class Case(list):
 class Pair:
     """A stock controller and ours, which have the same metadata."""
 
-    def __init__(self, stock, ours, errors):
+    def __init__(self, stock, ours, errors, kafka):
         self.stock = stock
         self.ours = ours
-        self.sides = [Side(stock, errors), Side(ours, errors)]
+        self.sides = [Side(controller, errors, kafka.release < NEWEST) for controller in (stock, ours)]
         self.runs = 0
 
     def run(self, case):
@@ -74,14 +77,18 @@ class Pair:
         """The outcomes of one request on both sides."""
         for side in self.sides:
             side.send(*request, unique)
-        return [side.outcome(unique) for side in self.sides]
+        stock, ours = (side.outcome(unique) for side in self.sides)
+        if request[0] == "DescribeConfigs":
+            _mark_unapplied_values(stock["response"], ours["response"])
+        return stock, ours
 
 
 class Side:
     """One of the two controllers, the ids of its topics, and the topics whose replicas it placed."""
 
-    def __init__(self, controller, errors):
+    def __init__(self, controller, errors, is_older_release):
         self.controller = controller
+        self.is_older_release = is_older_release
         self.errors = errors
         self.ids = {}  # id: name
         self.topics = {}  # name: id
@@ -113,6 +120,8 @@ class Side:
         records = [record for record in records if record["record"] != "NoOpRecord"]
         if isinstance(response, Closed):
             return {"response": repr(response), "records": self._normalize(records, unique)}
+        if self.is_older_release:
+            response = without_newer_parts(self.controller.pending[0], response)
         return {"response": self._normalize(response, unique), "records": self._normalize(records, unique)}
 
     def _substitute(self, value, unique):
@@ -158,6 +167,27 @@ class Side:
                 value = value.replace(own, shared)
             return value
         return value
+
+
+def _mark_unapplied_values(stock, ours):
+    """Marks the values that differ because the stock controller lists a dynamic value of its own and does not use it."""
+    for theirs, own in zip(_results_of_controller(stock), _results_of_controller(ours)):
+        only_ours = {config["name"]: config for config in own["configs"]}
+        is_applied = True
+        for config in theirs["configs"]:
+            differs = config["value"] != only_ours.pop(config["name"], config)["value"]
+            layers = [synonym for synonym in config["synonyms"] if synonym["name"] == config["name"]]
+            if differs and layers and layers[0]["source"] == DYNAMIC_BROKER_SOURCE:
+                if config["value"] == (layers[1]["value"] if layers[1:] else None):
+                    config["value"], is_applied = f"not applied: {config['value']}", False
+        if not is_applied:  # it then omits quotas and internal keys, which it describes only if they are in use
+            omitted = [{**config, "value": "not applied"} for config in only_ours.values()]
+            theirs["configs"] = sorted(theirs["configs"] + omitted, key=_identity)
+
+
+def _results_of_controller(response):
+    results = response["results"] if isinstance(response, dict) else []
+    return [result for result in results if result["resourceName"] == str(CONTROLLER_ID)]
 
 
 def _identity(item):

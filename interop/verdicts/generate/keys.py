@@ -19,12 +19,20 @@ CLIENT_METRICS_KEYS = [  # no class prints them
 
 
 INTERNAL = Key("internal.segment.bytes", "int", "", "", None)  # not printed by a class, either
+INTERNAL_OF_GROUPS = [  # from 4.4 on
+    *(Key(f"{kind}.assignor.offload.enable", "boolean", "", "true", None) for kind in ("consumer", "share", "streams")),
+    Key("streams.acceptable.recovery.lag", "long", "[0,...]", "10000", None),
+    Key("streams.num.warmup.replicas", "int", "[0,...,20]", "2", None),
+    Key("streams.task.offset.interval.ms", "int", "[15000,...]", "60000", None),
+]
 
 
 def config_keys(kafka):
     """The keys of each resource type."""
     keys = {resource: list(_read(kafka.printed_by(main))) for resource, main in PRINTED_BY.items()}
     keys[TOPIC].append(INTERNAL)
+    if kafka.release >= (4, 4):
+        keys[GROUP] += INTERNAL_OF_GROUPS
     return {**keys, CLIENT_METRICS: CLIENT_METRICS_KEYS}
 
 

@@ -6,7 +6,7 @@ from .values import Values
 
 ODD_NAMES = ["", ".", "..", "...§", "a b§", "é§", "a/§", "__cluster_metadata", "__consumer_offsets§", "a\0§", "§" + "n" * 241, "§" + "n" * 242, "-§", "_§", "a.§", "\xa0§"]
 BROKER_LISTS = [[1], [2], [3], [1, 2], [2, 1], [3, 1, 2], [1, 2, 3], [4, 1], [1, 4], [4, 1, 2], [1, 2, 3, 4], [2, 3]]
-ODD_BROKER_LISTS = [[4], [], [1, 1], [77], [1, 77], [-1], [1, 2, 1]]
+ODD_BROKER_LISTS = [[4], [], [1, 1], [77], [1, 77], [-1], [1, 2, 1], [5], [1, 5], [5, 2, 3]]
 TIMEOUT_MS = 60_000  # with 0, the default of some requests, they time out at once
 ZERO_ID = "00000000-0000-0000-0000-000000000000"
 

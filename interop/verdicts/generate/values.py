@@ -109,6 +109,12 @@ class Values:
         word = self.rng.choice(["earliest", "latest", "by_duration", "by_duration:", "BY_DURATION:", "none", "Earliest"])
         return word + self.rng.choice(DURATIONS) if ":" in word or self.rng.random() < 0.05 else word
 
+    def _streams_assignor_name(self):
+        return self._misspell(self.rng.choice(["sticky", "sticky", "range", ""]))
+
+    def _errors_deadletterqueue_topic_name(self):
+        return self.rng.choice(["dlq.a", "a", "_a", "__a", "__", "", "a b"])
+
     def _match(self):
         names = ["client_id", "client_instance_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"]
         parts = []

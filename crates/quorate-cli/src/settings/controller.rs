@@ -47,8 +47,9 @@ impl ControllerSettings {
     pub fn new(settings: &Settings) -> anyhow::Result<ControllerSettings> {
         check_role(settings)?;
         let node = read_node_id(settings)?;
-        let listeners = read_listeners(settings)?;
+        let mut listeners = read_listeners(settings)?;
         let quorum = read_quorum(settings, node, &listeners[0].endpoint.name)?;
+        advertise_voter_address(&mut listeners[0], &quorum, node);
         let (metadata_log_dir, log_dirs) = read_directories(settings);
         related_settings::check_related_settings(settings)?;
         check_failed_authentication_delay(settings)?;
@@ -140,6 +141,19 @@ fn read_quorum(settings: &Settings, node: NodeId, listener: &str) -> anyhow::Res
         set = set.with_voter(id, voter_at(address, listener, None));
     }
     Ok(QuorumServers { static_voters: Some(set), bootstrap_servers: bootstrap })
+}
+
+/// Without a configured address, a static voter advertises its address in `controller.quorum.voters`. Other
+/// nodes are known to reach that one, and may not be able to resolve the name of this machine (KAFKA-20380).
+fn advertise_voter_address(listener: &mut ListenerConfig, quorum: &QuorumServers, node: NodeId) {
+    if listener.is_advertised || listener.has_configured_host {
+        return;
+    }
+    let voter = quorum.static_voters.as_ref().and_then(|voters| voters.get(node));
+    if let Some(endpoint) = voter.and_then(|voter| voter.endpoints.first()) {
+        listener.endpoint = endpoint.clone();
+        listener.has_configured_host = true;
+    }
 }
 
 fn read_metrics_address(settings: &Settings) -> anyhow::Result<Option<Address>> {
@@ -238,6 +252,29 @@ mod tests {
         let read = controller(&text).unwrap();
         assert_eq!(read.listeners[0].bind, Address::new("", 9093));
         assert_eq!(read.endpoint().to_string(), "CONTROLLER://public:1");
+    }
+
+    /// Kafka 4.4 advertises the same addresses.
+    #[test]
+    fn a_static_voter_on_all_interfaces_advertises_its_address_in_the_voters() {
+        let endpoints = |settings: &str| {
+            let text = format!(
+                "process.roles=controller\nnode.id=2\ncontroller.listener.names=A,B\n\
+                 controller.quorum.voters=1@one:1,2@two:2\n{settings}"
+            );
+            let listeners = controller(&text).unwrap().listeners;
+            assert_eq!(listeners[0].bind.port, 9093);
+            assert_eq!(listeners[1].endpoint.port, 9094, "only the first listener is a voter's");
+            listeners[0].endpoint.to_string()
+        };
+        for host in ["", "0.0.0.0", "[::]"] {
+            assert_eq!(endpoints(&format!("listeners=A://{host}:9093,B://:9094")), "A://two:2");
+        }
+        assert_eq!(endpoints("listeners=A://here:9093,B://:9094"), "A://here:9093");
+
+        let advertised = "listeners=A://:9093,B://:9094\nadvertised.listeners=A://";
+        assert_eq!(endpoints(&format!("{advertised}public:3")), "A://public:3");
+        assert!(endpoints(&format!("{advertised}:3")).ends_with(":3"));
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub struct ListenerConfig {
     pub bind: Address,
     /// The name and the advertised address. The port is 0 if the system chooses it.
     pub endpoint: Endpoint,
+    /// Whether it is in `advertised.listeners`.
+    pub is_advertised: bool,
     /// Whether the advertised host is configured; otherwise it is the name of this machine.
     pub has_configured_host: bool,
     /// The security protocol.
@@ -115,6 +117,7 @@ pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerConfig>
             let advertised = advertised.iter().find(|it| it.name == listener.name);
             let host = configured_host(&listener, advertised);
             Ok(ListenerConfig {
+                is_advertised: advertised.is_some(),
                 has_configured_host: host.is_some(),
                 endpoint: Endpoint {
                     name: listener.name.clone(),

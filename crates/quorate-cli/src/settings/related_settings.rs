@@ -2,18 +2,25 @@
 //! brokers, so a controller does too.
 
 use anyhow::bail;
+use quorate::controller::configs::java;
 
 use super::Settings;
 
-/// The types of groups with limits for heartbeats and sessions.
+/// The types of groups with limits for assignments, heartbeats and sessions.
 const GROUP_KEY_PREFIXES: [&str; 3] = ["group.consumer", "group.share", "group.streams"];
 
 /// Pairs of keys. The first value must not be greater than the second.
-const ORDERED_KEYS: [(&str, &str); 6] = [
+const ORDERED_KEYS: [(&str, &str); 12] = [
+    ("group.share.min.delivery.count.limit", "group.share.delivery.count.limit"),
+    ("group.share.delivery.count.limit", "group.share.max.delivery.count.limit"),
+    ("group.share.min.partition.max.record.locks", "group.share.partition.max.record.locks"),
+    ("group.share.partition.max.record.locks", "group.share.max.partition.max.record.locks"),
     ("group.share.min.record.lock.duration.ms", "group.share.record.lock.duration.ms"),
     ("group.share.record.lock.duration.ms", "group.share.max.record.lock.duration.ms"),
     ("group.share.max.size", "group.share.max.share.sessions"),
     ("group.streams.num.standby.replicas", "group.streams.max.standby.replicas"),
+    ("group.streams.num.warmup.replicas", "group.streams.max.warmup.replicas"),
+    ("group.streams.min.task.offset.interval.ms", "group.streams.task.offset.interval.ms"),
     ("replica.fetch.wait.max.ms", "replica.socket.timeout.ms"),
     ("replica.fetch.wait.max.ms", "replica.lag.time.max.ms"),
 ];
@@ -32,7 +39,7 @@ pub fn check_related_settings(settings: &Settings) -> anyhow::Result<()> {
     }
     for group in GROUP_KEY_PREFIXES {
         let key = |end: &str| format!("{group}.{end}");
-        for end in ["heartbeat.interval.ms", "session.timeout.ms"] {
+        for end in ["assignment.interval.ms", "heartbeat.interval.ms", "session.timeout.ms"] {
             check_at_most(settings, &key(&format!("min.{end}")), &key(end))?;
             check_at_most(settings, &key(end), &key(&format!("max.{end}")))?;
         }
@@ -49,6 +56,11 @@ pub fn check_related_settings(settings: &Settings) -> anyhow::Result<()> {
     }
     if settings.list_value("group.share.assignors").len() != 1 {
         bail!(settings.setting_error("group.share.assignors", "must contain exactly one"));
+    }
+    let tags = "group.streams.rack.aware.assignment.tags";
+    let listed = java::split_list(settings.text_value(tags).unwrap_or_default());
+    if listed.len() != settings.list_value(tags).len() {
+        bail!(settings.setting_error(tags, "must not contain a tag twice"));
     }
     let retention = ["log.retention.ms", "log.retention.minutes", "log.retention.hours"];
     let in_force = retention.into_iter().find(|key| number(key).is_some());
@@ -95,6 +107,20 @@ mod tests {
             ("", "group.consumer.heartbeat.interval.ms=4999"),
             ("group.share.session.timeout.ms=60000", "group.share.session.timeout.ms=60001"),
             ("group.streams.num.standby.replicas=2", "group.streams.num.standby.replicas=3"),
+            (
+                "group.share.assignment.interval.ms=15000",
+                "group.share.assignment.interval.ms=15001",
+            ),
+            ("group.share.min.delivery.count.limit=5", "group.share.min.delivery.count.limit=6"),
+            ("group.streams.max.warmup.replicas=2", "group.streams.max.warmup.replicas=1"),
+            (
+                "group.share.partition.max.record.locks=4000",
+                "group.share.partition.max.record.locks=4001",
+            ),
+            (
+                "group.streams.rack.aware.assignment.tags=a,b",
+                "group.streams.rack.aware.assignment.tags=a, a",
+            ),
             ("replica.socket.timeout.ms=500", "replica.socket.timeout.ms=499"),
             ("log.retention.ms=-7", "log.retention.ms=0"),
             ("log.retention.hours=0\nlog.retention.ms=1", "log.retention.hours=0"),

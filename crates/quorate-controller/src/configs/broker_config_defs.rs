@@ -1,11 +1,12 @@
-//! The configurations that a broker or a controller can have, as Kafka 4.2 defines them.
+//! The configurations that a broker or a controller can have, as Kafka 4.4 defines them.
 //!
 //! `broker-configs.txt` has one configuration a line, with tabs between the fields: name, type,
-//! update mode, accepted values, and the default if there is one.
+//! update mode (and `internal`), accepted values, and the default if there is one.
 
 use std::sync::LazyLock;
 
 use super::config_value::{ConfigType, Validator};
+use super::java;
 use super::topic_config_defs::{ConfigKey, topic_config_keys};
 
 static BROKER_CONFIGS: LazyLock<Vec<BrokerConfigKey>> = LazyLock::new(|| {
@@ -61,7 +62,8 @@ impl BrokerConfigKey {
         let mut fields = line.split('\t');
         let name = fields.next()?;
         let config_type = ConfigType::from_name(fields.next()?)?;
-        let update_mode = match fields.next()? {
+        let mode = fields.next()?;
+        let update_mode = match mode.trim_end_matches(" internal") {
             "cluster" => UpdateMode::ClusterWide,
             "broker" => UpdateMode::PerBroker,
             "listener" => UpdateMode::PerListener,
@@ -77,7 +79,7 @@ impl BrokerConfigKey {
             config_type,
             default: fields.next(),
             validator,
-            is_internal: false,
+            is_internal: mode.ends_with(" internal"),
             synonyms: &[],
         };
         Some(BrokerConfigKey { key, update_mode })
@@ -90,7 +92,7 @@ impl BrokerConfigKey {
 
     /// Whether it can be changed while nodes run.
     pub(crate) fn is_dynamic(&self) -> bool {
-        !matches!(self.update_mode, UpdateMode::ReadOnly | UpdateMode::Quota)
+        self.update_mode != UpdateMode::ReadOnly
     }
 }
 
@@ -144,9 +146,7 @@ pub(crate) fn broker_config_synonyms(name: &str) -> Vec<&str> {
 /// broker that forwards a change checks it.
 pub(crate) fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) -> bool {
     let is_valid = |config: &BrokerConfigKey| {
-        let key = &config.key;
-        let is_checked = config.is_dynamic() || config.is_quota();
-        !is_checked || key.parse(value).is_ok()
+        !config.is_dynamic() || is_valid_dynamic_value(&config.key, value)
     };
     if let Some(config) = broker_config_key(name) {
         return match config.update_mode {
@@ -160,6 +160,15 @@ pub(crate) fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide:
     };
     let is_allowed = !cluster_wide || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
     is_allowed && broker_config_key(base).is_none_or(is_valid)
+}
+
+/// A node ignores a dynamic list with duplicates, although it drops the duplicates of other lists.
+fn is_valid_dynamic_value(key: &ConfigKey, value: &str) -> bool {
+    let Ok(parsed) = key.parse(value) else {
+        return false;
+    };
+    key.config_type != ConfigType::List
+        || java::split_list(&parsed).len() == java::split_list(value).len()
 }
 
 #[cfg(test)]
@@ -182,7 +191,10 @@ mod tests {
     fn only_valid_dynamic_values_take_effect() {
         for (name, value, cluster_wide, for_one) in [
             ("log.cleanup.policy", "delete,compact", true, true),
-            ("log.cleanup.policy", "delete,delete", true, true),
+            ("log.cleanup.policy", "delete,delete", false, false),
+            ("listeners", "", false, false),
+            ("ssl.client.auth", "none", false, true),
+            ("ssl.client.auth", "never", false, false),
             ("log.cleanup.policy", "delete,", false, false),
             ("config.providers", ",", true, true),
             ("metric.reporters", "", true, true),

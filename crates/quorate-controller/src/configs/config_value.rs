@@ -43,6 +43,8 @@ pub enum Validator {
     /// A list of these texts, or of any texts if there are none here. The list may be empty.
     /// Duplicates are dropped.
     Members(&'static [&'static str]),
+    /// A list of any texts, which must not be empty. Duplicates are dropped.
+    NonEmpty,
     /// `*`, or a list of `partition:broker`. Kafka's brokers load fewer lists than its validator accepts;
     /// new values that they cannot load are rejected too.
     ThrottledReplicas,
@@ -147,7 +149,7 @@ fn invalid_config_value(name: &str, (value, reason): ValueAndReason) -> InvalidC
 }
 
 impl Validator {
-    /// Parses `any`, `throttled-replicas`, `one-of a,b`, `members a,b`, `members` (without empty
+    /// Parses `any`, `non-empty`, `throttled-replicas`, `one-of a,b`, `members a,b`, `members` (without empty
     /// ones), `1..`, `1..9` or `1..9|-1`.
     pub(crate) fn parse(text: &'static str) -> Validator {
         let (kind, list) = text.split_once(' ').unwrap_or((text, ""));
@@ -157,6 +159,7 @@ impl Validator {
         match (kind, low.parse(), high.parse(), other.parse()) {
             ("one-of", ..) => Validator::OneOf(names.leak()),
             ("members", ..) => Validator::Members(names.leak()),
+            ("non-empty", ..) => Validator::NonEmpty,
             ("throttled-replicas", ..) => Validator::ThrottledReplicas,
             (_, Ok(low), Ok(high), Ok(other)) => Validator::BetweenOr(low, high, other),
             (_, Ok(low), Ok(high), _) => Validator::Between(low, high),
@@ -209,6 +212,11 @@ impl Validator {
 
     fn check_list(&self, name: &str, mut members: Vec<&str>) -> Result<String, InvalidConfigValue> {
         match self {
+            Validator::NonEmpty if members.is_empty() => {
+                let reason = "The list must not be empty".to_owned();
+                return Err(invalid_config_value(name, (String::new(), reason)));
+            }
+            Validator::NonEmpty => return Validator::Members(&[]).check_list(name, members),
             Validator::Members(texts) => {
                 let mut known = BTreeSet::new();
                 members.retain(|member| known.insert(*member));

@@ -16,13 +16,13 @@ use quorate_types::{ErrorCode, NodeId};
 use super::client_metrics::CLIENT_METRICS_CONFIGS;
 use super::describe_node_configs::{self, NodeSetting};
 use super::effective_config::{ConfigSource, TopicConfigResolver};
-use super::group_configs::GROUP_CONFIGS;
+use super::group_configs::{GROUP_CONFIGS, STREAMS_ASSIGNOR_NAME, default_setting};
 use super::loggers::{Loggers, describe_log_levels};
 use super::topic_config_defs::{ConfigKey, topic_config_keys};
 use crate::authorizer::{ClientAuthorizer, authorization_error};
 use crate::error::ApiError;
 
-/// The most configurations in one response, which is built on Raft's thread. About 3,000 topics
+/// The most configurations in one response, which is built on Raft's thread. About 2,700 topics
 /// have as many.
 const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 
@@ -112,14 +112,8 @@ fn describe_resource(
     let mut configs = match ConfigKind(resource.resource_type) {
         ConfigKind::TOPIC => describe_topic_configs(context, name)?,
         ConfigKind::BROKER => describe_node_configs::describe_node_configs(context, name)?,
-        ConfigKind::GROUP => {
-            let source = ConfigSource::Group;
-            describe_group_or_client_metrics(context, resource, GROUP_CONFIGS, source)?
-        }
-        ConfigKind::CLIENT_METRICS => {
-            let source = ConfigSource::ClientMetrics;
-            describe_group_or_client_metrics(context, resource, CLIENT_METRICS_CONFIGS, source)?
-        }
+        ConfigKind::GROUP => describe_group_configs(context, name)?,
+        ConfigKind::CLIENT_METRICS => describe_client_metrics_configs(context, name)?,
         ConfigKind::BROKER_LOGGER => describe_log_levels(context.loggers, context.node_id, name)?,
         _ => {
             let message = format!("Resources of type {} are unknown.", resource.resource_type);
@@ -165,35 +159,67 @@ fn describe_topic_configs(
         .collect())
 }
 
-fn describe_group_or_client_metrics(
+fn describe_group_configs(
     context: &DescribeConfigsContext<'_>,
-    resource: &DescribeConfigsResource,
-    table: &'static [ConfigKey],
-    source: ConfigSource,
+    name: &str,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
-    let name = resource.resource_name.as_str();
-    let kind = ConfigKind(resource.resource_type);
     if name.is_empty() {
-        let message = match kind {
-            ConfigKind::GROUP => "Group name must not be empty",
-            _ => "Client metrics subscription name must not be empty",
-        };
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "Group name must not be empty"));
+    }
+    let group = ConfigResource::new(ConfigKind::GROUP, name);
+    let own: BTreeMap<&str, &str> = context.image.configs().entries(&group).collect();
+
+    let known = GROUP_CONFIGS.iter().filter_map(|key| {
+        let set = own.get(key.name).map(|value| (*value).to_owned());
+        let (default, defaults) = group_config_default(context, key);
+        let is_set_on_node = defaults.iter().any(|it| it.source != ConfigSource::Default.to_wire());
+        if key.is_internal && set.is_none() && !is_set_on_node {
+            return None;
+        }
+        let source = set.as_ref().map(|_| ConfigSource::Group);
+        Some(described_config(key, set.or(default), source, defaults))
+    });
+    Ok(known.chain(describe_unknown_configs(&own, GROUP_CONFIGS, ConfigSource::Group)).collect())
+}
+
+/// The value for a group that does not set the configuration, and the synonyms that it comes from.
+fn group_config_default(
+    context: &DescribeConfigsContext<'_>,
+    key: &ConfigKey,
+) -> (Option<String>, Vec<DescribeConfigsSynonym>) {
+    let Some(setting) = default_setting(key.name) else {
+        let default = key.default.map(str::to_owned);
+        return (
+            default.clone(),
+            vec![described_synonym(key.name, default, ConfigSource::Default)],
+        );
+    };
+    let synonyms = describe_node_configs::config_synonyms(context, setting);
+    let mut value = describe_node_configs::effective_node_value(context, setting, &synonyms);
+    if key.name == STREAMS_ASSIGNOR_NAME {
+        value = value.and_then(|assignors| assignors.split(',').next().map(str::to_owned));
+    }
+    (value, synonyms)
+}
+
+fn describe_client_metrics_configs(
+    context: &DescribeConfigsContext<'_>,
+    name: &str,
+) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
+    if name.is_empty() {
+        let message = "Client metrics subscription name must not be empty";
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
-    let target = ConfigResource::new(kind, name);
-    let own: BTreeMap<&str, &str> = context.image.configs().entries(&target).collect();
-    let known = table.iter().map(|key| {
-        let set = own.get(key.name).map(|value| (*value).to_string());
-        let set_source = match kind {
-            // The defaults of groups come from the node, and Kafka lists them as synonyms.
-            ConfigKind::GROUP => Some(if set.is_some() { source } else { ConfigSource::Default }),
-            _ => set.as_ref().map(|_| source),
-        };
-        let of_node = || context.static_configs.get(&format!("group.{}", key.name)).cloned();
-        let value = set.or_else(of_node).or_else(|| key.default.map(str::to_string));
-        described_config(key, value, set_source, Vec::new())
+    let subscription = ConfigResource::new(ConfigKind::CLIENT_METRICS, name);
+    let own: BTreeMap<&str, &str> = context.image.configs().entries(&subscription).collect();
+
+    let source = ConfigSource::ClientMetrics;
+    let known = CLIENT_METRICS_CONFIGS.iter().map(|key| {
+        let set = own.get(key.name).copied();
+        let value = set.or(key.default).map(str::to_owned);
+        described_config(key, value, set.map(|_| source), Vec::new())
     });
-    Ok(known.chain(describe_unknown_configs(&own, table, source)).collect())
+    Ok(known.chain(describe_unknown_configs(&own, CLIENT_METRICS_CONFIGS, source)).collect())
 }
 
 /// Stored configurations that this release does not know. Their values might be secrets.

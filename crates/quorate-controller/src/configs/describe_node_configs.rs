@@ -16,6 +16,8 @@ use super::broker_config_defs::{
 use super::config_value::ConfigType;
 use super::describe_configs::DescribeConfigsContext;
 use super::effective_config::ConfigSource;
+use super::group_configs::clamp_to_limits;
+use super::java;
 use crate::error::ApiError;
 
 /// A setting of the node that responds. Secret values are not stored.
@@ -96,6 +98,8 @@ fn config_value_in_source(
             }
         }
         _ => match broker_config_key(name) {
+            // Kafka describes no default of a quota.
+            Some(config) if config.is_quota() => None,
             Some(config) => config.key.default.map(str::to_string),
             None => context.described_settings.iter().find(|own| own.name == name)?.value.clone(),
         },
@@ -162,7 +166,8 @@ pub(super) fn describe_node_configs(
     let own: BTreeMap<&str, &NodeSetting> =
         context.described_settings.iter().map(|own| (own.name.as_str(), own)).collect();
     let mut keys: BTreeSet<&str> = own.keys().copied().collect();
-    keys.extend(broker_config_keys().iter().filter(|it| !it.is_quota()).map(|it| it.key.name));
+    let listed = broker_config_keys().iter().filter(|it| !it.is_quota() && !it.key.is_internal);
+    keys.extend(listed.map(|it| it.key.name));
     for cluster_wide in [false, true] {
         keys.extend(
             effective_dynamic_configs(context, cluster_wide).into_iter().map(|(key, _)| key),
@@ -172,15 +177,33 @@ pub(super) fn describe_node_configs(
         let synonyms = config_synonyms(context, key);
         let own_type = || own.get(key).and_then(|own| own.config_type);
         let config_type = broker_config_type(key).or_else(own_type);
-        let set = synonyms.iter().find(|synonym| synonym.name == key);
-        let value = set.and_then(|synonym| synonym.value.clone());
-        let value = value.map(|value| match broker_config_key(key) {
-            Some(config) => config.key.parse(&value).unwrap_or(value),
-            None => value,
-        });
+        let value = effective_node_value(context, key, &synonyms);
         described_node_config(key, config_type, value, synonyms)
     });
     Ok(described.collect())
+}
+
+/// The value that the node uses, given the [`config_synonyms`] of `name`.
+pub(super) fn effective_node_value(
+    context: &DescribeConfigsContext<'_>,
+    name: &str,
+    synonyms: &[DescribeConfigsSynonym],
+) -> Option<String> {
+    let value = synonyms.iter().find(|synonym| synonym.name == name)?.value.clone()?;
+    // Kafka returns internal configurations and quotas unparsed.
+    let Some(config) = broker_config_key(name).filter(|it| !it.key.is_internal && !it.is_quota())
+    else {
+        return Some(value);
+    };
+
+    // A dynamic default of groups is not checked against the node's limits, so they apply here.
+    if let Some(of_group) = name.strip_prefix("group.")
+        && config.is_dynamic()
+        && let Some(number) = java::parse_long(&value)
+    {
+        return Some(clamp_to_limits(of_group, number, context.static_configs).to_string());
+    }
+    Some(config.key.parse(&value).unwrap_or(value))
 }
 
 fn described_node_config(

@@ -1,49 +1,60 @@
-//! The configurations that a group can have, as Kafka 4.2 defines them.
+//! The configurations that a group can have, as Kafka 4.4 defines them.
+//!
+//! Settings of the node are their defaults (`group.consumer.session.timeout.ms`) and their limits
+//! (`group.consumer.min.session.timeout.ms`).
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::ErrorCode;
 
+use super::broker_config_defs::broker_config_key;
 use super::config_value::{ConfigType, Validator};
 use super::java;
 use super::topic_config_defs::ConfigKey;
 use crate::error::ApiError;
 
-const fn int_config_key(name: &'static str, default: &'static str, least: i64) -> ConfigKey {
-    ConfigKey::new(name, ConfigType::Int, default, Validator::AtLeast(least))
+/// The task assignor of a streams group, one of those in [`STREAMS_ASSIGNORS`].
+pub(super) const STREAMS_ASSIGNOR_NAME: &str = "streams.assignor.name";
+const STREAMS_ASSIGNORS: &str = "group.streams.assignors";
+const BUILT_IN_STREAMS_ASSIGNOR: &str = "sticky";
+const STREAMS_RACK_AWARE_TAGS: &str = "streams.rack.aware.assignment.tags";
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+
+const fn internal(key: ConfigKey) -> ConfigKey {
+    ConfigKey { is_internal: true, ..key }
 }
 
 /// Every configuration of a group, sorted by name.
+#[rustfmt::skip]
 pub(crate) const GROUP_CONFIGS: &[ConfigKey] = &[
-    int_config_key("consumer.heartbeat.interval.ms", "5000", 1),
-    int_config_key("consumer.session.timeout.ms", "45000", 1),
+    ConfigKey::new("consumer.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
+    internal(ConfigKey::new("consumer.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
+    ConfigKey::new("consumer.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
+    ConfigKey::new("consumer.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
+    ConfigKey::new("errors.deadletterqueue.copy.record.enable", ConfigType::Boolean, "false", Validator::Any),
+    ConfigKey::new("errors.deadletterqueue.topic.name", ConfigType::String, "", Validator::Any),
+    ConfigKey::new("share.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
+    internal(ConfigKey::new("share.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
     ConfigKey::new("share.auto.offset.reset", ConfigType::String, "latest", Validator::OffsetReset),
-    int_config_key("share.heartbeat.interval.ms", "5000", 1),
-    ConfigKey::new(
-        "share.isolation.level",
-        ConfigType::String,
-        "read_uncommitted",
-        Validator::OneOf(&["read_committed", "read_uncommitted"]),
-    ),
-    int_config_key("share.record.lock.duration.ms", "30000", 1000),
-    int_config_key("share.session.timeout.ms", "45000", 1),
-    int_config_key("streams.heartbeat.interval.ms", "5000", 1),
-    int_config_key("streams.initial.rebalance.delay.ms", "3000", 0),
-    int_config_key("streams.num.standby.replicas", "0", 0),
-    int_config_key("streams.session.timeout.ms", "45000", 1),
-];
-
-/// The default limits of nodes: configuration, minimum, maximum. Settings such as
-/// `group.consumer.min.session.timeout.ms` replace them.
-const GROUP_CONFIG_LIMITS: &[(&str, i64, i64)] = &[
-    ("consumer.heartbeat.interval.ms", 5000, 15_000),
-    ("consumer.session.timeout.ms", 45_000, 60_000),
-    ("share.heartbeat.interval.ms", 5000, 15_000),
-    ("share.record.lock.duration.ms", 15_000, 60_000),
-    ("share.session.timeout.ms", 45_000, 60_000),
-    ("streams.heartbeat.interval.ms", 5000, 15_000),
-    ("streams.num.standby.replicas", 0, 2),
-    ("streams.session.timeout.ms", 45_000, 60_000),
+    ConfigKey::new("share.delivery.count.limit", ConfigType::Int, "5", Validator::AtLeast(2)),
+    ConfigKey::new("share.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
+    ConfigKey::new("share.isolation.level", ConfigType::String, "read_uncommitted", Validator::OneOf(&["read_committed", "read_uncommitted"])),
+    ConfigKey::new("share.partition.max.record.locks", ConfigType::Int, "2000", Validator::AtLeast(100)),
+    ConfigKey::new("share.record.lock.duration.ms", ConfigType::Int, "30000", Validator::AtLeast(1000)),
+    ConfigKey::new("share.renew.acknowledge.enable", ConfigType::Boolean, "true", Validator::Any),
+    ConfigKey::new("share.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
+    internal(ConfigKey::new("streams.acceptable.recovery.lag", ConfigType::Long, "10000", Validator::AtLeast(0))),
+    ConfigKey::new("streams.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
+    ConfigKey { default: None, ..ConfigKey::new("streams.assignor.name", ConfigType::String, "", Validator::Any) },
+    internal(ConfigKey::new("streams.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
+    ConfigKey::new("streams.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
+    ConfigKey::new("streams.initial.rebalance.delay.ms", ConfigType::Int, "3000", Validator::AtLeast(0)),
+    ConfigKey::new("streams.num.standby.replicas", ConfigType::Int, "0", Validator::AtLeast(0)),
+    internal(ConfigKey::new("streams.num.warmup.replicas", ConfigType::Int, "2", Validator::AtLeast(0))),
+    ConfigKey::new("streams.rack.aware.assignment.tags", ConfigType::List, "", Validator::Members(&[])),
+    ConfigKey::new("streams.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
+    internal(ConfigKey::new("streams.task.offset.interval.ms", ConfigType::Int, "60000", Validator::AtLeast(1))),
 ];
 
 /// The configuration of that name.
@@ -52,13 +63,46 @@ pub(crate) fn group_config_key(name: &str) -> Option<&'static ConfigKey> {
     GROUP_CONFIGS.get(at)
 }
 
-/// Checks the complete configuration of a group, on a node with these settings. As in Kafka,
-/// defaults are checked as well.
+/// The node setting that is the default of a configuration, if there is one.
+pub(super) fn default_setting(name: &str) -> Option<&'static str> {
+    if name == STREAMS_ASSIGNOR_NAME {
+        return Some(STREAMS_ASSIGNORS);
+    }
+    broker_config_key(&format!("group.{name}")).map(|config| config.key.name)
+}
+
+/// The node setting that limits a configuration, if there is one. `bound` is `min` or `max`.
+fn limit_setting(name: &str, bound: &str) -> Option<&'static str> {
+    let (kind, what) = name.split_once('.')?;
+    let what = what.strip_prefix("num.").unwrap_or(what);
+    broker_config_key(&format!("group.{kind}.{bound}.{what}")).map(|config| config.key.name)
+}
+
+/// Whether node settings limit the configuration.
+pub(super) fn has_limits(name: &str) -> bool {
+    limit_setting(name, "min").or_else(|| limit_setting(name, "max")).is_some()
+}
+
+/// The number that is closest to `number` within the limits of the configuration.
+pub(super) fn clamp_to_limits(name: &str, number: i64, settings: &BTreeMap<String, String>) -> i64 {
+    let limit = |bound| setting_number(settings, limit_setting(name, bound)?);
+    number.min(limit("max").unwrap_or(i64::MAX)).max(limit("min").unwrap_or(i64::MIN))
+}
+
+/// The value of a node setting, or its default.
+fn setting_value<'a>(settings: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    settings.get(name).map(String::as_str).or_else(|| broker_config_key(name)?.key.default)
+}
+
+fn setting_number(settings: &BTreeMap<String, String>, name: &str) -> Option<i64> {
+    java::parse_long(setting_value(settings, name)?)
+}
+
+/// Checks the complete configuration of a group, on a node with these settings.
 pub(crate) fn check_group_configs(
     all: &BTreeMap<&str, &str>,
     settings: &BTreeMap<String, String>,
 ) -> Result<(), ApiError> {
-    let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidConfig, message));
     for (name, value) in all {
         let Some(key) = group_config_key(name) else {
             return reject(format!("Unknown group config name: {name}"));
@@ -66,30 +110,13 @@ pub(crate) fn check_group_configs(
         if let Err(error) = key.parse(value) {
             return reject(error.to_string());
         }
+        check_group_value(name, java::trim(value), settings)?;
     }
-    let in_force = |name: &str| {
-        let value = all.get(name).copied().or(group_config_key(name)?.default)?;
-        java::parse_long(value)
+
+    let in_force = |name: &str| match all.get(name) {
+        Some(value) => java::parse_long(value),
+        None => setting_number(settings, default_setting(name)?),
     };
-    let allowed = |setting: &str, default: i64| {
-        let set = settings.get(setting);
-        set.and_then(|value| java::parse_long(value)).unwrap_or(default)
-    };
-    for (name, least, most) in GROUP_CONFIG_LIMITS {
-        let Some(number) = in_force(name) else {
-            continue;
-        };
-        let (least_setting, most_setting) =
-            (limit_setting_name(name, "min"), limit_setting_name(name, "max"));
-        let (relation, setting) = if number < allowed(&least_setting, *least) {
-            ("greater", least_setting)
-        } else if number > allowed(&most_setting, *most) {
-            ("less", most_setting)
-        } else {
-            continue;
-        };
-        return reject(format!("{name} must be {relation} than or equal to {setting}"));
-    }
     for kind in ["consumer", "share", "streams"] {
         let session = format!("{kind}.session.timeout.ms");
         let heartbeat = format!("{kind}.heartbeat.interval.ms");
@@ -100,11 +127,57 @@ pub(crate) fn check_group_configs(
     Ok(())
 }
 
-/// The node setting that limits a configuration.
-fn limit_setting_name(name: &str, bound: &str) -> String {
-    let (kind, what) = name.split_once('.').unwrap_or_default();
-    let what = what.strip_prefix("num.").unwrap_or(what);
-    format!("group.{kind}.{bound}.{what}")
+/// Checks a trimmed value that has the type of its configuration.
+fn check_group_value(
+    name: &str,
+    value: &str,
+    settings: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    match name {
+        DEAD_LETTER_TOPIC if value.starts_with("__") => {
+            reject(format!("{name}: DLQ topic name must not start with '__'"))
+        }
+        STREAMS_RACK_AWARE_TAGS => {
+            let tags = java::split_list(value);
+            if tags.iter().collect::<BTreeSet<_>>().len() < tags.len() {
+                return reject(format!("{name} must not contain duplicate tag keys."));
+            }
+            Ok(())
+        }
+        STREAMS_ASSIGNOR_NAME => {
+            // Other assignors are classes, whose names only a JVM can find out.
+            let assignors = setting_value(settings, STREAMS_ASSIGNORS).unwrap_or_default();
+            if assignors == BUILT_IN_STREAMS_ASSIGNOR && value != BUILT_IN_STREAMS_ASSIGNOR {
+                return reject(format!(
+                    "{name} '{value}' is not a registered task assignor. Registered assignors \
+                     are: [{assignors}]."
+                ));
+            }
+            Ok(())
+        }
+        _ => check_limits(name, value, settings),
+    }
+}
+
+fn check_limits(
+    name: &str,
+    value: &str,
+    settings: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let Some(number) = java::parse_long(value) else {
+        return Ok(());
+    };
+    let (relation, bound) = match number.cmp(&clamp_to_limits(name, number, settings)) {
+        Ordering::Less => ("greater", "min"),
+        Ordering::Greater => ("less", "max"),
+        Ordering::Equal => return Ok(()),
+    };
+    let setting = limit_setting(name, bound).unwrap_or_default();
+    reject(format!("{name} must be {relation} than or equal to {setting}"))
+}
+
+fn reject(message: String) -> Result<(), ApiError> {
+    Err(ApiError::new(ErrorCode::InvalidConfig, message))
 }
 
 #[cfg(test)]
@@ -114,7 +187,7 @@ mod tests {
     #[test]
     fn group_configs_are_sorted_and_have_valid_defaults() {
         assert!(GROUP_CONFIGS.windows(2).all(|pair| pair[0].name < pair[1].name));
-        let defaults = GROUP_CONFIGS.iter().map(|key| (key.name, key.default.unwrap()));
+        let defaults = GROUP_CONFIGS.iter().filter_map(|key| Some((key.name, key.default?)));
         assert_eq!(check_group_configs(&defaults.collect(), &BTreeMap::new()), Ok(()));
     }
 
@@ -165,6 +238,35 @@ mod tests {
              group.streams.max.standby.replicas"
         );
         assert!(set("consumer.no.such", "1").is_err());
+    }
+
+    /// The expected results are those of Kafka 4.4.
+    #[test]
+    fn configurations_of_kafka_4_4_are_validated() {
+        for (name, good, bad) in [
+            ("consumer.assignment.interval.ms", "15000", "15001"),
+            ("errors.deadletterqueue.topic.name", "_dlq", "__dlq"),
+            ("share.delivery.count.limit", "10", "11"),
+            ("share.partition.max.record.locks", "4000", "4001"),
+            ("share.renew.acknowledge.enable", "false", "no"),
+            ("streams.assignor.name", "sticky", "range"),
+            ("streams.num.warmup.replicas", "20", "21"),
+            ("streams.rack.aware.assignment.tags", "a,b", "a, a"),
+            ("streams.task.offset.interval.ms", "15000", "14999"),
+        ] {
+            let set =
+                |value| check_group_configs(&BTreeMap::from([(name, value)]), &BTreeMap::new());
+            assert_eq!(set(good), Ok(()), "{name}={good}");
+            assert!(set(bad).is_err(), "{name}={bad}");
+        }
+    }
+
+    #[test]
+    fn limits_do_not_apply_to_configurations_that_the_group_does_not_set() {
+        let settings = ["group.share.session.timeout.ms", "group.share.min.session.timeout.ms"];
+        let settings = settings.map(|name| (name.to_owned(), "50000".to_owned())).into();
+        let all = BTreeMap::from([("share.isolation.level", "read_committed")]);
+        assert_eq!(check_group_configs(&all, &settings), Ok(()));
     }
 
     #[test]

@@ -47,6 +47,7 @@ pub(super) fn check_tiered_topic(
     let copies = !is_set("remote.log.copy.disable");
     for unit in ["bytes", "ms"] {
         check_local_retention(&value, unit, copies)?;
+        check_copy_lag(&value, unit)?;
     }
     Ok(())
 }
@@ -82,6 +83,25 @@ fn check_local_retention(
         ));
     }
     Ok(())
+}
+
+/// A segment must be copied before the local retention deletes it.
+fn check_copy_lag(value: impl Fn(&str) -> Option<String>, unit: &str) -> Result<(), String> {
+    let number = |name: &str| value(name).and_then(|value| java::parse_long(&value));
+    let (lag_name, local_name) =
+        (format!("remote.copy.lag.{unit}"), format!("local.retention.{unit}"));
+    let local = match number(&local_name) {
+        Some(LOCAL_RETENTION_EQUALS_TOTAL) => number(&format!("retention.{unit}")),
+        local => local,
+    };
+
+    match (number(&lag_name), local) {
+        (Some(lag), Some(local @ 0..)) if lag > local => Err(format!(
+            "Invalid value {lag} for configuration {lag_name}: Value must not exceed {local_name} \
+             (effective value: {local})"
+        )),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -127,6 +147,11 @@ mod tests {
             ("local.retention.bytes=5", true),
             ("retention.bytes=4 local.retention.bytes=5", false),
             ("retention.bytes=4 local.retention.bytes=-1", false),
+            ("remote.copy.lag.ms=1000", true),
+            ("remote.copy.lag.ms=1001", false),
+            ("local.retention.ms=5 remote.copy.lag.ms=6", false),
+            ("remote.copy.lag.bytes=6", true),
+            ("local.retention.bytes=5 remote.copy.lag.bytes=6", false),
             ("remote.log.copy.disable=true", true),
             ("remote.log.copy.disable=true local.retention.ms=1000", true),
             ("remote.log.copy.disable=true local.retention.ms=999", false),

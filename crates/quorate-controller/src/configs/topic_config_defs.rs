@@ -1,4 +1,4 @@
-//! The configurations that a topic can have, as Kafka 4.2 defines them.
+//! The configurations that a topic can have, as Kafka 4.4 defines them.
 //!
 //! `topic-configs.txt` has one configuration a line, with tabs between the fields: name, type,
 //! accepted values, synonyms, and the default if there is one. All code that validates, resolves or

@@ -8,8 +8,8 @@ use quorate_metadata::{ConfigKind, ConfigResource};
 use quorate_types::ErrorCode;
 
 use super::config_change::NewConfigValues;
-use super::java;
 use super::topic_config_defs::MIN_INSYNC_REPLICAS;
+use super::{group_configs, java};
 use crate::error::ApiError;
 
 /// The size of one entry of a time index. An index file must have room for one.
@@ -44,6 +44,13 @@ fn config_load_error(kind: ConfigKind, name: &str, value: &str) -> Option<&'stat
             let is_number = java::trim(value) == value && java::parse_int(value).is_some();
             (!is_number).then_some("blanks beside the number")
         }
+        // From 4.4 on, nodes parse these untrimmed when they apply the limits.
+        (ConfigKind::GROUP, _) if group_configs::has_limits(name) => {
+            (java::trim(value) != value).then_some("blanks beside the number")
+        }
+        (ConfigKind::BROKER, _) if name.ends_with(".assignment.interval.ms") => {
+            (java::trim(value) != value).then_some("blanks beside the number")
+        }
         // With `preallocate` a broker creates a file of that size. If that fails, its log directory
         // goes offline.
         (ConfigKind::TOPIC, "internal.segment.bytes") => java::parse_int(value)
@@ -75,7 +82,7 @@ fn can_load_throttled_replicas(value: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// The expected results are those of Kafka 4.2, whose nodes throw an exception for the rejected
+    /// The expected results are those of Kafka 4.4, whose nodes throw an exception for the rejected
     /// values.
     #[test]
     fn kafka_nodes_can_load_accepted_values() {
@@ -89,6 +96,10 @@ mod tests {
             (ConfigKind::BROKER, MIN_INSYNC_REPLICAS, "two", false),
             (ConfigKind::TOPIC, "internal.segment.bytes", "0", true),
             (ConfigKind::TOPIC, "internal.segment.bytes", "-1", false),
+            (ConfigKind::GROUP, "share.session.timeout.ms", "45000", true),
+            (ConfigKind::GROUP, "share.session.timeout.ms", " 45000", false),
+            (ConfigKind::GROUP, "streams.initial.rebalance.delay.ms", " 1", true),
+            (ConfigKind::BROKER, "group.share.assignment.interval.ms", "1 ", false),
             (ConfigKind::TOPIC, replicas, "*", true),
             (ConfigKind::TOPIC, replicas, " 0:1,1:2,, ", true),
             (ConfigKind::TOPIC, replicas, "", true),

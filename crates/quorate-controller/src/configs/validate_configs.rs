@@ -66,6 +66,9 @@ pub(crate) fn check_config_values(
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
         }
     }
+    if let ResourceExistence::MustExist(context) = existence {
+        check_cordoned_log_dirs(image, resource, values, context.is_forwarded)?;
+    }
     check_resource_name(resource)?;
     let mut all: BTreeMap<&str, &str> = image.configs().entries(resource).collect();
     for (name, value) in values {
@@ -85,7 +88,6 @@ pub(crate) fn check_config_values(
     }
     reject_unloadable_values(resource, values)?;
     if let ResourceExistence::MustExist(context) = existence {
-        check_cordoned_log_dirs(image, resource, values, context.is_forwarded)?;
         check_resource_exists(controller, image, &context.voters, resource)?;
     }
     match &controller.config().plugins.alter_config_policy {
@@ -146,7 +148,7 @@ fn check_cordoned_log_dirs(
     }
     let current = image.configs().get(resource, CORDONED_LOG_DIRS);
     let current = java::split_list(current.unwrap_or_default());
-    let is_known = |dir: &&str| dir.is_empty() || current.contains(dir);
+    let is_known = |dir: &&str| current.contains(dir);
     if !forwarded && !java::split_list(value).iter().all(is_known) {
         return reject(format!(
             "When updating {CORDONED_LOG_DIRS} via controllers, the new value must be a subset of \

@@ -3,7 +3,8 @@
 //! The caller sets the changes in a [`PartitionChangeBuilder`]. [`PartitionChangeBuilder::build`]
 //! completes them:
 //!
-//! 1. A reassignment completes if all its targets are in sync.
+//! 1. A reassignment completes if the added replicas are in sync. If it removes more replicas than it
+//!    adds, all its targets must be in sync.
 //! 2. With ELR on, members that leave an ISR below the minimum size join the ELR.
 //! 3. A leader is elected. A leader from the ELR becomes the only member of the ISR, which may
 //!    complete a reassignment. An uncleanly elected leader also becomes the only member, and must
@@ -156,7 +157,12 @@ impl<'a> PartitionChangeBuilder<'a> {
         if isr.is_empty() || replicas.is_empty() {
             return;
         }
-        if replicas.iter().all(|node| isr.contains(node)) {
+
+        // A replica that stays and is down does not hold up the move of another one, as in Kafka 4.4.
+        // But if more replicas leave than come, the ISR would lose members without a replacement.
+        let is_shrinking = self.target_adding.len() < self.target_removing.len();
+        let awaited = if is_shrinking { &replicas } else { &self.target_adding };
+        if awaited.iter().all(|node| isr.contains(node)) {
             self.target_isr = isr;
             self.target_replicas = replicas;
             self.target_removing.clear();

@@ -1,7 +1,8 @@
 //! AlterPartitionReassignments and ListPartitionReassignments (KIP-455).
 //!
 //! During a reassignment, a partition has the target replicas and those that are being removed. It
-//! completes when all targets are in the ISR, which may be at once.
+//! completes when the added replicas are in the ISR, which may be at once. If it lowers the replication
+//! factor, all targets must be in the ISR.
 
 use std::collections::BTreeMap;
 
@@ -158,7 +159,7 @@ fn change_reassignment<'a>(
     target: &[NodeId],
     may_resize: bool,
 ) -> Result<PartitionChangeBuilder<'a>, ApiError> {
-    check_replica_assignment(image, target, None)?;
+    check_replica_assignment(image, target, &before.replicas, None)?;
     if !may_resize {
         let stays = before.replicas.iter().filter(|node| !before.removing.contains(node));
         let size = stays.count();

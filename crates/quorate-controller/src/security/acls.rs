@@ -166,7 +166,7 @@ fn validate_new_acl(creation: &AclCreation, version: MetadataVersion) -> Result<
             acl.principal
         ));
     }
-    if acl.host.is_empty() && version.has_network_acls() {
+    if acl.host.is_empty() {
         return reject("Host pattern cannot be null or empty".to_owned());
     }
     if acl.host.contains('/') {

@@ -175,8 +175,8 @@ fn check_quota_value(op: &OpData, keys: QuotaKeys) -> Result<(), ApiError> {
     let Some((_, limit)) = keys.iter().find(|(key, _)| *key == op.key) else {
         return Err(invalid_quota_request(format!("Invalid configuration key {}", op.key)));
     };
-    if op.value.is_nan() {
-        return Err(invalid_quota_request(format!("Quota {} must be a number", op.key)));
+    if !op.value.is_finite() {
+        return Err(invalid_quota_request(format!("Quota {} must be a finite number", op.key)));
     }
     if op.value <= 0.0 {
         return Err(invalid_quota_request(format!("Quota {} must be greater than 0", op.key)));

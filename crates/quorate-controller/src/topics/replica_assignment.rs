@@ -15,11 +15,12 @@ use crate::partitions::{
 };
 use crate::record_builders::NewPartition;
 
-/// Checks the replicas that a request lists: at least one, all registered, no duplicates, and as
-/// many as `factor`.
+/// Checks the replicas that a request lists: at least one, all registered, no new one on a cordoned
+/// broker, no duplicates, and as many as `factor`. `current` are the replicas that the partition has.
 pub(crate) fn check_replica_assignment(
     image: &MetadataImage,
     replicas: &[NodeId],
+    current: &[NodeId],
     factor: Option<usize>,
 ) -> Result<(), ApiError> {
     let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
@@ -31,10 +32,18 @@ pub(crate) fn check_replica_assignment(
     let mut sorted = replicas.to_vec();
     sorted.sort_unstable();
     for (at, node) in sorted.iter().enumerate() {
-        if image.broker(*node).is_none() {
+        let Some(broker) = image.broker(*node) else {
             return reject(format!(
                 "The manual partition assignment includes broker {node}, but no such broker is \
                  registered."
+            ));
+        };
+        // The broker has no directory for a new replica (KAFKA-20832). It may keep one that it has:
+        // otherwise no other replica of that partition could be moved on its own.
+        if !broker.is_placeable() && !current.contains(node) {
+            return reject(format!(
+                "The manual partition assignment includes broker {node}, but all its log \
+                 directories are cordoned."
             ));
         }
         if at > 0 && sorted[at - 1] == *node {
@@ -192,7 +201,7 @@ impl<'a> InitialReplicaStates<'a> {
         factor: Option<usize>,
     ) -> Result<NewPartition, ApiError> {
         let replicas = node_ids_from_wire(replicas);
-        check_replica_assignment(self.image, &replicas, factor)?;
+        check_replica_assignment(self.image, &replicas, &[], factor)?;
         self.new_partition(&replicas).ok_or_else(|| {
             let message = format!(
                 "All brokers specified in the manual partition assignment for partition {index} \

@@ -328,8 +328,8 @@ fn the_size_of_a_describe_response_is_limited() {
     let response = describe_configs(&context, &request);
     let refused = |result: &DescribeConfigsResult| result.error_code == ErrorCode::PolicyViolation;
     assert_eq!(response.results.len(), 4000);
-    assert_eq!(response.results.iter().position(refused), Some(3031));
-    assert!(response.results[3031..].iter().all(refused));
+    assert_eq!(response.results.iter().position(refused), Some(2703));
+    assert!(response.results[2703..].iter().all(refused));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn a_topic_is_described_with_values_and_sources() {
     assert_eq!(cluster.alter_configs((BROKER, "1"), &changes), NoError);
     assert_eq!(cluster.alter_configs((BROKER, ""), &changes), NoError);
     let all = describe_resource(&cluster, TOPIC, "t", None);
-    assert_eq!((all.error_code, all.configs.len()), (NoError, 33));
+    assert_eq!((all.error_code, all.configs.len()), (NoError, 37));
     let find = |name: &str| all.configs.iter().find(|config| config.name == name).expect(name);
     let segment = find("segment.ms");
     assert_eq!((segment.value.as_deref(), segment.config_source), (Some("10"), 1));
@@ -376,11 +376,41 @@ fn a_topic_is_described_with_values_and_sources() {
     );
 }
 
+/// The expected values are those of Kafka 4.4.
+#[test]
+fn the_default_of_a_group_is_the_setting_of_the_node_within_its_limits() {
+    let mut cluster = cluster_with_topic();
+    let changes = [(0, "group.share.assignment.interval.ms", Some("99999"))];
+    assert_eq!(cluster.alter_configs((BROKER, ""), &changes), NoError);
+
+    let group = describe_resource(&cluster, GROUP, "g", None);
+    let described = |name| {
+        let config = group.configs.iter().find(|config| config.name == name)?;
+        Some((config.value.as_deref()?, config.config_source))
+    };
+    assert_eq!(described("share.assignment.interval.ms"), Some(("15000", 3)));
+    assert_eq!(described("streams.assignor.name"), Some(("sticky", 5)));
+    assert_eq!(described("streams.num.warmup.replicas"), None, "it is internal");
+}
+
+/// The expected values are those of Kafka 4.4.
+#[test]
+fn a_throttled_rate_is_described_as_it_was_set_and_without_a_default() {
+    let mut cluster = cluster_with_topic();
+    let name = "leader.replication.throttled.rate";
+    assert_eq!(cluster.alter_configs((BROKER, "1"), &[(0, name, Some("+7"))]), NoError);
+
+    let node = describe_resource(&cluster, BROKER, "1", None);
+    let rate = node.configs.iter().find(|config| config.name == name).unwrap();
+    assert_eq!((rate.value.as_deref(), rate.read_only), (Some("+7"), false));
+    assert!(rate.synonyms.iter().all(|synonym| synonym.source == 2), "{rate:?}");
+}
+
 #[test]
 fn groups_metrics_and_nodes_are_described() {
     let mut cluster = cluster_with_topic();
     let group = describe_resource(&cluster, GROUP, "g", None);
-    assert_eq!(group.configs.len(), 11);
+    assert_eq!(group.configs.len(), 21);
     let metrics = describe_resource(&cluster, METRICS, "m", None);
     assert_eq!(metrics.configs.len(), 3);
     let changes = [

@@ -10,7 +10,9 @@ use quorate_types::ErrorCode::None as NoError;
 use quorate_types::{ErrorCode, NodeId, Uuid};
 
 use crate::acls::{cluster_with_authorizer_at, create_acls, topic_read_acl};
-use crate::cluster::{Cluster, broker_directory, placed_topic};
+use crate::cluster::{Cluster, assigned_topic, broker_directory, placed_topic};
+use crate::reassignment::reassign_partition;
+use crate::topics::partitions_error;
 
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 
@@ -47,8 +49,6 @@ fn no_replica_is_placed_on_a_broker_with_only_cordoned_directories() {
     let message = refused.error_message.unwrap();
     let why = "1 broker(s) have all their log directories cordoned";
     assert!(message.contains(why), "{message}");
-    // A manual assignment can still use the broker.
-    cluster.create_assigned_topic("c", &[&[2, 1]]);
 
     assert_eq!(cordon_directories(&mut cluster, 2, Some(Vec::new())), change);
     assert_eq!(cluster.create_topic(placed_topic("b", 6, 3)).error_code, NoError);
@@ -58,6 +58,35 @@ fn no_replica_is_placed_on_a_broker_with_only_cordoned_directories() {
     cluster.register_broker(2);
     let broker = cluster.broker(2);
     assert_eq!(broker.cordoned_directories, None);
+}
+
+/// KAFKA-20832.
+#[test]
+fn no_replica_is_assigned_to_a_broker_with_only_cordoned_directories() {
+    let mut cluster = Cluster::at_metadata_version(30);
+    cluster.start_brokers(3);
+    cluster.create_assigned_topic("without", &[&[1, 3]]);
+    cluster.create_assigned_topic("with", &[&[1, 2]]);
+    cordon_directories(&mut cluster, 2, Some(vec![broker_directory(2)]));
+
+    let refused = ErrorCode::InvalidReplicaAssignment;
+    let written = cluster.record_names_written_by(|cluster| {
+        let created = cluster.create_topic(assigned_topic("new", &[&[2, 1]], &[]));
+        assert_eq!(created.error_code, refused);
+        let why = "The manual partition assignment includes broker 2, but all its log \
+                   directories are cordoned.";
+        assert_eq!(created.error_message.unwrap(), why);
+        assert_eq!(partitions_error(cluster, "with", 2, Some(&[&[1, 2]])), refused);
+        assert_eq!(reassign_partition(cluster, "without", Some(&[1, 2])), refused);
+    });
+    assert_eq!(written, [""; 0]);
+
+    // The broker keeps the replica that it has, and the replica can leave it.
+    assert_eq!(reassign_partition(&mut cluster, "with", Some(&[3, 2])), NoError);
+    assert_eq!(reassign_partition(&mut cluster, "with", Some(&[1, 3])), NoError);
+
+    cordon_directories(&mut cluster, 2, Some(Vec::new()));
+    assert_eq!(reassign_partition(&mut cluster, "without", Some(&[1, 2])), NoError);
 }
 
 #[test]
@@ -80,6 +109,7 @@ fn clients_of_a_controller_can_only_remove_cordoned_directories() {
         cluster.alter_configs((4, "1"), &[(operation, CORDONED_LOG_DIRS, Some(value))])
     };
     assert_eq!(change(false, set, "/a"), ErrorCode::InvalidConfig);
+    assert_eq!(change(false, set, ","), ErrorCode::InvalidConfig);
     assert_eq!(change(true, set, "/a,/b,/c"), NoError);
     assert_eq!(change(false, set, "/a,/d"), ErrorCode::InvalidConfig);
     assert_eq!(change(false, set, "/a, /b"), NoError);
@@ -121,5 +151,6 @@ fn an_acl_can_have_a_network_as_host() {
     assert_eq!(outcome(32, "10.0.0.0/33"), ErrorCode::InvalidRequest);
     assert_eq!(outcome(32, ""), ErrorCode::InvalidRequest);
     assert_eq!(outcome(31, "10.0.0.0/8"), ErrorCode::UnsupportedVersion);
+    assert_eq!(outcome(31, ""), ErrorCode::InvalidRequest);
     assert_eq!(outcome(31, "10.0.0.1"), NoError);
 }

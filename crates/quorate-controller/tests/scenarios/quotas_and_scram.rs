@@ -66,7 +66,7 @@ fn quotas_are_set_changed_and_removed() {
     let ops = [("controller_mutation_rate", Some(0.5))];
     assert_eq!(alter_quotas(&mut cluster, vec![quota_entry(all, &ops)]), [ErrorCode::None]);
     assert_eq!(quota_value(&cluster, all, "controller_mutation_rate"), Some(0.5));
-    let ops = [("request_percentage", Some(f64::INFINITY))];
+    let ops = [("request_percentage", Some(f64::MAX))];
     assert_eq!(alter_quotas(&mut cluster, vec![quota_entry(all, &ops)]), [ErrorCode::None]);
 }
 
@@ -104,6 +104,7 @@ fn invalid_quotas_do_not_affect_other_entities() {
         quota_entry(user, &[("producer_byte_rate", Some(0.0))]),
         quota_entry(user, &[("producer_byte_rate", Some(1.5))]),
         quota_entry(user, &[("producer_byte_rate", Some(f64::NAN))]),
+        quota_entry(user, &[("request_percentage", Some(f64::INFINITY))]),
         quota_entry(ip, &[("connection_creation_rate", Some(2_147_483_648.0))]),
         quota_entry(user, &[("producer_byte_rate", Some(1.0)), ("producer_byte_rate", None)]),
     ];

@@ -191,3 +191,20 @@ fn ongoing_reassignments_are_listed() {
     assert_eq!(list(&cluster, Some(&["u", "t", "v"])), [("t".to_string(), vec![3])]);
     assert_eq!(list(&cluster, Some(&["u"])), []);
 }
+
+/// Kafka 4.2 waits for the replica in both cases, and 4.4 only in the second.
+#[test]
+fn a_staying_replica_that_is_out_of_sync_delays_only_a_smaller_replication_factor() {
+    let mut cluster = Cluster::with_brokers(4);
+    cluster.create_assigned_topic("t", &[&[1, 2, 3]]);
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 3]), NoError);
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[1, 2, 4])), NoError);
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 3, 4]), NoError);
+    assert_eq!(replica_lists(&cluster), expected_replicas(&[1, 2, 4], &[], &[]));
+    assert_eq!(cluster.partition_state("t"), "1 [1,4]");
+
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[1, 2])), NoError);
+    assert_eq!(replica_lists(&cluster), expected_replicas(&[1, 2, 4], &[], &[4]));
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 2, 4]), NoError);
+    assert_eq!(replica_lists(&cluster), expected_replicas(&[1, 2], &[], &[]));
+}

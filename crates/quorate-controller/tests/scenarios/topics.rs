@@ -41,7 +41,8 @@ fn creation_errors(cluster: &mut Cluster, topics: Vec<CreatableTopic>) -> Vec<(S
 }
 
 /// The error of a request to create partitions.
-fn partitions_error(
+/// The error of a request that grows a topic to `count` partitions.
+pub fn partitions_error(
     cluster: &mut Cluster,
     name: &str,
     count: i32,
@@ -99,7 +100,7 @@ fn the_response_describes_the_new_topic() {
     let result = cluster.create_topic(topic);
     assert_eq!((result.num_partitions, result.replication_factor), (4, 2));
     let configs = result.configs.expect("configs");
-    assert_eq!(configs.len(), 33);
+    assert_eq!(configs.len(), 37);
     assert!(configs.windows(2).all(|pair| pair[0].name < pair[1].name));
     let find = |name: &str| {
         let config = configs.iter().find(|config| config.name == name).expect(name);

@@ -1,7 +1,33 @@
-//! Adds the API versions and features of Kafka 4.3 and 4.4 to recorded messages of 4.2.
+//! Adds the API versions, features and topic configurations of Kafka 4.3 and 4.4 to recorded messages of 4.2.
 
 use quorate_protocol::messages::api_versions::ApiVersion;
+use quorate_protocol::messages::create_topics::{CreatableTopicConfigs, CreatableTopicResult};
 use quorate_protocol::messages::{ApiKey, ApiVersionsResponse, ControllerRegistrationRequest};
+
+/// The new configurations of topics, with their defaults.
+const NEW_TOPIC_CONFIGS: [(&str, &str); 4] = [
+    ("errors.deadletterqueue.group.enable", "false"),
+    ("max.decompressed.message.bytes", "2147483639"),
+    ("remote.copy.lag.bytes", "-1"),
+    ("remote.copy.lag.ms", "0"),
+];
+
+/// The source of a default value.
+const DEFAULT_CONFIG: i8 = 5;
+
+/// Updates the configurations of a created topic, if the response has any.
+pub fn update_created_topic(topic: &mut CreatableTopicResult) {
+    let Some(configs) = topic.configs.as_mut().filter(|configs| !configs.is_empty()) else {
+        return;
+    };
+    configs.extend(NEW_TOPIC_CONFIGS.map(|(name, default)| CreatableTopicConfigs {
+        name: name.to_owned(),
+        value: Some(default.to_owned()),
+        config_source: DEFAULT_CONFIG,
+        ..Default::default()
+    }));
+    configs.sort_by(|one, other| one.name.cmp(&other.name));
+}
 
 /// Updates the ApiVersions response of a controller. Responses of brokers stay as they are.
 pub fn update_api_versions(response: &mut ApiVersionsResponse) {

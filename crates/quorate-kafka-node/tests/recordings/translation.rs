@@ -3,7 +3,8 @@
 //! - **broker epochs**, which are offsets of the log;
 //! - **offsets of the log and epochs of the quorum**: the stock log contains a NoOp record every half second, and
 //!   elections without a winner;
-//! - **features and API versions that Kafka 4.3 and 4.4 added**, in ApiVersions;
+//! - **features and API versions that Kafka 4.3 and 4.4 added**, in ApiVersions, and their **topic
+//!   configurations**, in CreateTopics;
 //! - **times** in DescribeQuorum and of delegation tokens;
 //! - **ids and HMACs** of delegation tokens;
 //! - **the order** of partitions in ElectLeaders, and of replicas in DescribeQuorum, which is that of Java hash
@@ -122,6 +123,7 @@ impl Translation {
             }
             (Response::CreateTopics(recorded), Response::CreateTopics(ours)) => {
                 for (recorded, ours) in recorded.topics.iter_mut().zip(&ours.topics) {
+                    kafka_4_4::update_created_topic(recorded);
                     if recorded.name == ours.name && !recorded.topic_id.is_zero() {
                         self.topics.insert(recorded.topic_id, ours.topic_id);
                         recorded.topic_id = ours.topic_id;
