@@ -24,9 +24,14 @@ pub struct Connection {
 impl Connection {
     /// Connects to a controller. The timeout also applies to responses.
     pub fn open(address: &str, timeout: Duration) -> anyhow::Result<Connection> {
-        let first = address.to_socket_addrs()?.next();
-        let first = first.with_context(|| format!("{address} is not an address"))?;
-        let stream = TcpStream::connect_timeout(&first, timeout.min(CONNECT_TIMEOUT_MAX))?;
+        let mut connected = Err(std::io::ErrorKind::NotFound.into());
+        for candidate in address.to_socket_addrs()? {
+            connected = TcpStream::connect_timeout(&candidate, timeout.min(CONNECT_TIMEOUT_MAX));
+            if connected.is_ok() {
+                break;
+            }
+        }
+        let stream = connected?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
         Ok(Connection { stream, correlation: 0 })

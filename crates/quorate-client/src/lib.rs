@@ -104,7 +104,9 @@ pub use metadata::{
 pub use metadata_errors::invalidates_metadata;
 pub use quorate_types::Address;
 #[cfg(feature = "transport")]
-pub use transport::{Client, ClientError, Connection, ConnectionConfig, PartitionLeader, blocking};
+pub use transport::{
+    Client, ClientError, Connection, ConnectionConfig, PartitionLeader, blocking, connect_tcp,
+};
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

@@ -5,9 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_client::connect_tcp;
 use quorate_node::io::{Address, ConnId, Input};
 use quorate_sasl::Credentials;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::lookup_host;
 use tokio::sync::Semaphore;
 
 use crate::connection::{ConnectionContext, ConnectionStream, set_nodelay};
@@ -67,7 +68,7 @@ impl Connector {
     }
 
     async fn connect_stream(&self, to: &Address) -> io::Result<ConnectionStream> {
-        let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
+        let stream = connect_tcp(to).await?;
         set_nodelay(&stream);
         Ok(match &self.tls {
             Some(tls) => ConnectionStream::Encrypted(tls.connect(&to.host, stream).await?),

@@ -88,6 +88,7 @@
 #![forbid(unsafe_code)]
 
 mod acceptor;
+mod bind;
 mod clock;
 mod connection;
 mod connection_quotas;
@@ -107,6 +108,7 @@ pub mod tls;
 #[path = "no_tls.rs"]
 pub mod tls;
 
+pub use bind::{SocketOptions, bind_listener};
 pub use clock::Clock;
 pub use connector::ClientSecurity;
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};

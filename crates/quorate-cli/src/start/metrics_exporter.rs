@@ -20,7 +20,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate::kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate::node::io::Address;
-use quorate::runtime::MetricsReader;
+use quorate::runtime::{MetricsReader, SocketOptions, bind_listener};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -54,7 +54,7 @@ impl MetricsExporter {
     /// Opens the socket.
     pub fn open(bind: &Address) -> anyhow::Result<MetricsExporter> {
         let open = || {
-            let socket = TcpListener::bind((bind.host.as_str(), bind.port))?;
+            let socket = bind_listener(bind, SocketOptions::default())?;
             socket.set_nonblocking(true)?;
             io::Result::Ok(socket)
         };

@@ -103,7 +103,7 @@ impl Start {
             let _entered = runtime.enter();
             signal(SignalKind::hangup())?
         };
-        let listeners = sockets::open_listeners(&mut controller, &settings, &runtime)?;
+        let listeners = sockets::open_listeners(&mut controller, &settings)?;
         let exporter =
             controller.metrics_address.as_ref().map(MetricsExporter::open).transpose()?;
         let mut spec =

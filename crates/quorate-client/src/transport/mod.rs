@@ -5,7 +5,9 @@ mod client;
 mod connection;
 mod error;
 mod stream;
+mod tcp;
 
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use quorate_sasl::Credentials;
 pub use self::client::{Client, PartitionLeader};
 pub use self::connection::Connection;
 pub use self::error::ClientError;
+pub use self::tcp::connect_tcp;
 
 /// How to connect to servers. By default, connections are neither encrypted nor authenticated.
 #[derive(Debug, Clone)]
@@ -25,6 +28,9 @@ pub struct ConnectionConfig {
     pub tls: Option<std::sync::Arc<rustls::ClientConfig>>,
     /// The credentials, if the servers require SASL.
     pub credentials: Option<Credentials>,
+    /// Where to connect instead of the address of the server, whose host name TLS still verifies. This suits a single
+    /// server in the same process, or behind a tunnel.
+    pub socket_address: Option<SocketAddr>,
     /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL.
     pub connect_timeout: Duration,
     /// `request.timeout.ms`: how long to wait for a response.
@@ -49,6 +55,7 @@ impl Default for ConnectionConfig {
             #[cfg(feature = "tls")]
             tls: None,
             credentials: None,
+            socket_address: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
         }

@@ -7,7 +7,7 @@ use quorate_types::Address;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::ConnectionConfig;
+use super::{ConnectionConfig, connect_tcp};
 
 /// Larger responses are rejected.
 const RESPONSE_BYTES_MAX: u32 = 256 * 1024 * 1024;
@@ -22,7 +22,10 @@ pub(super) async fn connect(
     server: &Address,
     config: &ConnectionConfig,
 ) -> io::Result<Box<dyn AsyncReadWrite>> {
-    let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
+    let stream = match config.socket_address {
+        Some(address) => TcpStream::connect(address).await?,
+        None => connect_tcp(server).await?,
+    };
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {

@@ -1,0 +1,116 @@
+//! Connects to a host that may have several addresses, of which some do not work.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_types::Address;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// The head start of an attempt before the next one begins (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Opens a TCP connection to the first address of a host that accepts it, with IPv4 or IPv6.
+///
+/// An address that does not respond delays the next one by 250 ms, so it does not use up the caller's timeout. This
+/// function has no timeout of its own.
+///
+/// # Errors
+/// If the host has no address, or all have failed. The error is `ConnectionRefused` if any address has refused.
+pub async fn connect_tcp(server: &Address) -> io::Result<TcpStream> {
+    let addresses = lookup_host((server.host.as_str(), server.port)).await?;
+    connect_any(alternate_families(addresses.collect()), TcpStream::connect).await
+}
+
+/// Keeps the order within IPv4 and IPv6, but takes turns: often all addresses of one family fail together.
+fn alternate_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts = [0, 0];
+    let mut ranked = Vec::new();
+    for address in addresses {
+        let count = &mut counts[usize::from(address.is_ipv6())];
+        *count += 1;
+        ranked.push((*count, address));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, address)| address).collect()
+}
+
+/// Returns the first connection that is established. The other attempts are cancelled.
+async fn connect_any<T, F>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
+    let mut addresses = addresses.into_iter();
+    let mut attempts = JoinSet::new();
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    loop {
+        if let Some(address) = addresses.next() {
+            attempts.spawn(connect(address));
+        }
+        let Ok(ended) = timeout(ATTEMPT_DELAY, attempts.join_next()).await else {
+            continue;
+        };
+        let Some(result) = ended else {
+            return Err(error);
+        };
+
+        match result.map_err(io::Error::other)? {
+            Ok(connection) => return Ok(connection),
+            // A refusal shows that no process listens. That says more than a missing route to another address.
+            Err(_) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            Err(failure) => error = failure,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SILENT: u16 = 1;
+    const REFUSES: u16 = 2;
+    const UNREACHABLE: u16 = 3;
+    const ACCEPTS: u16 = 4;
+
+    /// Connects to addresses whose ports say how they behave.
+    async fn connect_to(ports: &[u16]) -> Result<u16, io::ErrorKind> {
+        let addresses = ports.iter().map(|port| SocketAddr::from(([192, 0, 2, 1], *port)));
+        let connect = |address: SocketAddr| async move {
+            match address.port() {
+                SILENT => std::future::pending().await,
+                REFUSES => Err(io::ErrorKind::ConnectionRefused.into()),
+                UNREACHABLE => Err(io::ErrorKind::NetworkUnreachable.into()),
+                port => Ok(port),
+            }
+        };
+        let result = timeout(Duration::from_secs(30), connect_any(addresses.collect(), connect));
+        result.await.expect("no address blocks the others").map_err(|error| error.kind())
+    }
+
+    #[tokio::test]
+    async fn addresses_that_fail_or_are_silent_do_not_hide_one_that_works() {
+        assert_eq!(connect_to(&[SILENT, REFUSES, UNREACHABLE, ACCEPTS]).await, Ok(ACCEPTS));
+    }
+
+    #[tokio::test]
+    async fn a_refusal_is_reported_before_other_errors() {
+        let refused = Err(io::ErrorKind::ConnectionRefused);
+        assert_eq!(connect_to(&[REFUSES, UNREACHABLE]).await, refused);
+        assert_eq!(connect_to(&[UNREACHABLE, REFUSES]).await, refused);
+        assert_eq!(connect_to(&[]).await, Err(io::ErrorKind::NotFound));
+    }
+
+    #[test]
+    fn the_families_take_turns() {
+        let parse = |texts: [&str; 4]| texts.map(|text| text.parse().unwrap()).to_vec();
+        let resolved = parse(["[::1]:1", "[::2]:1", "[::3]:1", "10.0.0.1:1"]);
+        let expected = parse(["[::1]:1", "10.0.0.1:1", "[::2]:1", "[::3]:1"]);
+        assert_eq!(alternate_families(resolved), expected);
+    }
+}
