@@ -1,5 +1,8 @@
 //! A lock service on three replicas: `lock_service serve 1 data/1`, and 2 and 3 in other terminals, then
 //! `lock_service acquire job alice 60000`. A lock ends when it is released or its time is over.
+//!
+//! The service is founded when all three run with empty directories. Later two are enough, and a replica whose
+//! directory was emptied joins again.
 
 use std::process::ExitCode;
 

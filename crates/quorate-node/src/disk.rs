@@ -14,9 +14,12 @@ use bytes::Bytes;
 use quorate_raft::{DiskSeq, ElectionState};
 use quorate_storage::vfs::replace_file;
 use quorate_storage::{MetadataLog, PartialSnapshot, QuorumState, Retention, StorageError};
-use quorate_types::{EpochStart, KRaftVersion, NodeId, Offset, OffsetAndEpoch, VoterSet, WallTime};
+use quorate_types::{
+    EpochStart, KRaftVersion, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet, WallTime,
+};
 
 use crate::background::BackgroundWorker;
+use crate::founding::Founding;
 use crate::snapshots::{SnapshotProgress, SnapshotStep};
 
 /// A request to the disk.
@@ -104,6 +107,15 @@ pub enum DiskWrite {
         version: KRaftVersion,
         /// The voters, which version 0 of the file contains.
         voters: Vec<NodeId>,
+    },
+    /// Make the directory a member of a cluster; see [`Founding::save`].
+    SaveFounding {
+        /// The cluster.
+        founding: Founding,
+        /// The node and its directory.
+        owner: ReplicaKey,
+        /// The timestamp in `meta.properties`.
+        at: WallTime,
     },
     /// Append encoded batches.
     Append {
@@ -375,6 +387,10 @@ impl DiskWorker {
             DiskWrite::SaveElection { state, version, voters } => {
                 let ElectionState { epoch, leader, voted } = state;
                 self.log.save_election(&QuorumState { epoch, leader, voted, voters }, version)?;
+            }
+            DiskWrite::SaveFounding { founding, owner, at } => {
+                let (vfs, directory) = self.log.vfs_and_log_dir();
+                founding.save(&*vfs, &directory, owner, at)?;
             }
             DiskWrite::Append { batches } => {
                 self.log.append(&batches)?;

@@ -16,6 +16,7 @@
 //! - [`connection_pool::ConnectionPool`] has the connections to other nodes,
 //!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
 //! - [`events`] and [`metrics`] are those that all nodes have.
+//! - [`founding`] decides whether a node with an empty directory founds a cluster, joins one, or waits.
 //! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
 //!
 //! # Example
@@ -67,6 +68,7 @@ pub mod batch_cache;
 pub mod connection_pool;
 pub mod disk;
 pub mod events;
+pub mod founding;
 pub mod io;
 pub mod metrics;
 pub mod quorum;

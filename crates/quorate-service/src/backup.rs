@@ -1,8 +1,9 @@
 //! Backups: the whole state of a service in one file.
 //!
 //! A backup is a snapshot in the format of the log's own snapshots. Its first record contains the name of the service
-//! and the offset at which the log continues, so offsets never repeat. It contains no voters: the replicas that are
-//! restored from it start with those in their configuration.
+//! and the offset at which the log continues, so offsets never repeat. It contains neither voters nor the id of
+//! a deployment. The replicas that are restored from it found a new deployment, so no directory of an earlier one can
+//! mix with them, not even one that was restored from the same file.
 
 use std::fs;
 use std::io;
@@ -19,8 +20,12 @@ use quorate_storage::{
 use quorate_types::{DirectoryId, KRaftVersion, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
+use crate::directory::{is_of_service, restored_cluster_id};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
+
+/// Combines the CRCs of batches so that their order matters: the 64-bit prime of FNV.
+const CHECKSUM_MULTIPLIER: u64 = 0x0100_0000_01b3;
 
 /// The reason why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +134,14 @@ pub fn backup_from_directory<S: StateMachine>(
 ) -> Result<OffsetAndEpoch, BackupError> {
     let directory = directory.as_ref();
     let properties = MetaProperties::read(&OsVfs, directory)?;
-    properties.check_owner(directory, S::name(), properties.node.unwrap_or(NodeId(0)))?;
+    if let Some(found) = properties.cluster_id.filter(|id| !is_of_service::<S>(id)) {
+        return Err(BackupError::Storage(StorageError::ForeignDirectory {
+            path: directory.join(file_names::META_PROPERTIES),
+            property: "cluster.id",
+            found,
+            expected: S::name().to_owned(),
+        }));
+    }
     let lock = directory.join(file_names::LOCK);
     let _lock = match OsVfs.exists(&lock).then(|| OsVfs.lock(&lock)) {
         Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -192,7 +204,8 @@ fn apply_records<S: StateMachine>(
 /// and then start them with [`Service::start`](crate::Service::start) as always. Requests that were completed before the
 /// backup are remembered.
 ///
-/// The replicas of the service that the backup was taken from must not run any more.
+/// When all of them are running, they found a deployment with a new id. Stop the replicas of the service that the backup
+/// was taken from: they are rejected, but a majority of them would still serve clients.
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.
@@ -202,7 +215,7 @@ pub fn restore<S: StateMachine>(
     directory: impl AsRef<Path>,
 ) -> Result<(), BackupError> {
     let (backup, directory) = (backup.as_ref(), directory.as_ref());
-    let end = verify_backup::<S>(backup)?;
+    let (end, checksum) = verify_backup::<S>(backup)?;
     let is_used = match fs::read_dir(directory) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
@@ -212,7 +225,7 @@ pub fn restore<S: StateMachine>(
         let directory = directory.to_owned();
         return Err(BackupError::NotEmpty { directory });
     }
-    let restored = create_replica_directory::<S>(backup, end, id, directory);
+    let restored = create_replica_directory::<S>(backup, end, checksum, id, directory);
     if restored.is_err() {
         // The directory was empty, so it can be used again.
         let _ = fs::remove_dir_all(directory.join(file_names::METADATA_PARTITION_DIR));
@@ -223,6 +236,7 @@ pub fn restore<S: StateMachine>(
 fn create_replica_directory<S: StateMachine>(
     backup: &Path,
     end: OffsetAndEpoch,
+    checksum: u64,
     id: i32,
     directory: &Path,
 ) -> Result<(), BackupError> {
@@ -243,7 +257,7 @@ fn create_replica_directory<S: StateMachine>(
     OsVfs.open(&path, OpenMode::Write).map_err(io_error(&path))?;
     OsVfs.sync_dir(&log).map_err(io_error(&log))?;
     let properties = MetaProperties {
-        cluster_id: Some(S::name().to_owned()),
+        cluster_id: Some(restored_cluster_id::<S>(checksum)),
         node: Some(NodeId(id)),
         directory: Some(DirectoryId(os_seeded_rng().uuid())),
     };
@@ -251,16 +265,18 @@ fn create_replica_directory<S: StateMachine>(
     sync_parent(directory)
 }
 
-/// Reads a whole backup. Returns the end of the log that it replaces.
-fn verify_backup<S: StateMachine>(path: &Path) -> Result<OffsetAndEpoch, BackupError> {
+/// Reads a whole backup. Returns the end of the log that it replaces, and a checksum that tells it from other backups.
+fn verify_backup<S: StateMachine>(path: &Path) -> Result<(OffsetAndEpoch, u64), BackupError> {
     let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
-    let mut end = None;
+    let (mut end, mut checksum) = (None, 0u64);
     let file = SnapshotFile::open(&OsVfs, path.to_owned(), OffsetAndEpoch::default())?;
     let mut records = RecordDecoder::default();
     for entry in file.entries() {
         let SnapshotEntry::Data(batch) = entry? else {
             continue;
         };
+        // The batches have been checked against their CRCs, which also cover the time of the backup.
+        checksum = checksum.wrapping_mul(CHECKSUM_MULTIPLIER) ^ u64::from(batch.header().crc);
         for record in records.decode::<S>(&batch) {
             match record.map_err(BackupError::Record)? {
                 LogRecord::Backup { service, .. } if service != S::name() => {
@@ -279,5 +295,5 @@ fn verify_backup<S: StateMachine>(path: &Path) -> Result<OffsetAndEpoch, BackupE
         }
     }
     records.finish().map_err(BackupError::Record)?;
-    end.ok_or_else(not_a_backup)
+    Ok((end.ok_or_else(not_a_backup)?, checksum))
 }

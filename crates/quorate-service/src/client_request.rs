@@ -206,7 +206,8 @@ impl RequestOrigin {
             (None, false) => Some(RequestOrigin::Client),
             (None, true) => Some(RequestOrigin::Replica),
             (Some(principal), true) => {
-                Some(RequestOrigin::Forwarded { is_from_replica: principal == b"replica" })
+                let (sender, _) = split_principal(principal)?;
+                Some(RequestOrigin::Forwarded { is_from_replica: sender == "replica" })
             }
             (Some(_), false) => None,
         }
@@ -221,18 +222,33 @@ impl RequestOrigin {
         }
     }
 
-    /// The Envelope that forwards the request. `None` if it was forwarded before.
-    pub(crate) fn forwarding_envelope(self, request: &Bytes) -> Option<EnvelopeRequest> {
-        let principal: &'static [u8] = match self {
-            RequestOrigin::Client => b"client",
-            RequestOrigin::Replica => b"replica",
+    /// The Envelope that forwards the request within this deployment. `None` if it was forwarded before.
+    pub(crate) fn forwarding_envelope(
+        self,
+        request: &Bytes,
+        cluster_id: &str,
+    ) -> Option<EnvelopeRequest> {
+        let sender = match self {
+            RequestOrigin::Client => "client",
+            RequestOrigin::Replica => "replica",
             RequestOrigin::Forwarded { .. } => return None,
         };
         Some(EnvelopeRequest {
-            request_principal: Some(Bytes::from_static(principal)),
+            request_principal: Some(format!("{sender}@{cluster_id}").into()),
             ..request_envelope(request.clone())
         })
     }
+}
+
+/// The deployment of the replica that has forwarded a request.
+pub(crate) fn forwarding_cluster_id(envelope: &EnvelopeRequest) -> Option<&str> {
+    let (_, cluster_id) = split_principal(envelope.request_principal.as_deref()?)?;
+    Some(cluster_id)
+}
+
+/// The sender and the cluster id in the principal of a forwarded request.
+fn split_principal(principal: &[u8]) -> Option<(&str, &str)> {
+    str::from_utf8(principal).ok()?.split_once('@')
 }
 
 /// An Envelope with an encoded [`ClientRequest`].

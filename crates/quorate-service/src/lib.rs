@@ -41,8 +41,11 @@
 //! # let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
 //! # let peers = format!("1@127.0.0.1:{port}");
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // A single replica; usually there are three, such as "1@a:7101,2@b:7101,3@c:7101".
-//! let counter = Service::start(Counter, 1, directory.path(), &peers.parse()?).await?;
+//! // Usually there are three replicas, such as "1@a:7101,2@b:7101,3@c:7101", which found the service together.
+//! // A single one is told to, once.
+//! let peers: Peers = peers.parse()?;
+//! quorate_service::found_alone::<Counter>(&peers, directory.path())?;
+//! let counter = Service::start(Counter, 1, directory.path(), &peers).await?;
 //! assert_eq!(counter.submit(5).await?, Ok(5));
 //! assert_eq!(counter.submit(-7).await?, Err("below zero".into()));
 //! let (count, _) = counter.read().await?;
@@ -57,7 +60,8 @@
 //! - A response follows when a majority of the replicas has the records of the request on disk.
 //! - A request takes effect once, even if the client repeats it because it does not know the outcome.
 //! - [`Service::read`] returns every change that was acknowledged before, also after a change of the leader.
-//! - Replicas that are killed continue with their files.
+//! - Replicas that are killed continue with their files. One that has lost them joins again.
+//! - Each deployment has a random id, and rejects the replicas of other deployments.
 //!
 //! # Limits
 //! Without the feature `tls` connections are not encrypted or authenticated. Everybody who can connect to the
@@ -72,8 +76,10 @@ mod client_connections;
 mod client_request;
 mod completed_requests;
 pub mod conformance;
+mod directory;
 mod encoding;
 mod first_start;
+mod options;
 mod peers;
 mod running_replica;
 mod service;
@@ -86,7 +92,9 @@ mod tls;
 pub use backup::{BackupError, backup_from_directory, restore};
 pub use client::{Client, RequestError};
 pub use completed_requests::RequestId;
+pub use directory::{DirectoryError, found_alone};
 pub use im::OrdMap;
+pub use options::ReplicaOptions;
 pub use peers::{InvalidPeers, Peers};
 pub use quorate_engine::EarlyReturn;
 pub use quorate_runtime::{NodeError, StartError};

@@ -6,7 +6,7 @@ use std::io;
 use std::str::FromStr;
 
 use quorate_node::io::Address;
-use quorate_types::{Endpoint, KRaftVersion, NodeId, VersionRange, Voter, VoterSet};
+use quorate_types::{Endpoint, NodeId};
 
 /// The name of the listener for the other replicas.
 pub(crate) const REPLICA_LISTENER_NAME: &str = "REPLICAS";
@@ -49,19 +49,15 @@ impl Peers {
         self.0.values()
     }
 
-    pub(crate) fn voters(&self) -> VoterSet {
-        let voter = |(id, address): (&NodeId, &Address)| {
-            let voter = Voter {
-                directory: None,
-                endpoints: vec![replica_endpoint(address)],
-                kraft_versions: VersionRange {
-                    min: KRaftVersion::STATIC.0,
-                    max: KRaftVersion::LATEST.0,
-                },
-            };
-            (*id, voter)
-        };
-        self.0.iter().map(voter).collect()
+    pub(crate) fn to_map(&self) -> BTreeMap<NodeId, Address> {
+        self.0.clone()
+    }
+
+    /// The same list with this replica at this address.
+    pub(crate) fn with_replica(&self, id: NodeId, address: Address) -> Peers {
+        let mut peers = self.clone();
+        peers.0.insert(id, address);
+        peers
     }
 }
 

@@ -8,24 +8,21 @@ use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priorit
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
+use quorate_node::founding::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
 use quorate_node::io::{ConnId, Input, Node, Now, Output};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
 use quorate_node::replica::{Replica, ReplicaEvent};
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
-use quorate_protocol::messages::api_versions::{
-    ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
-};
+use quorate_protocol::messages::api_versions::{ApiVersion, SupportedFeatureKey};
 use quorate_protocol::messages::{
-    ApiKey, ApiVersionsResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse, Request,
-    RequestHeader, Response,
+    ApiKey, ApiVersionsResponse, EnvelopeRequest, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+    Request, RequestHeader, Response,
 };
 use quorate_raft::rpc::VoterChangeResponse;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
-use quorate_types::{
-    ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic,
-};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic};
 use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
@@ -47,17 +44,11 @@ const APIS: [ApiKey; 11] = [
     ApiKey::Envelope,
 ];
 
-/// The feature of replicas whose log begins with a snapshot. Empty replicas recognize restored ones by it.
-pub(crate) const SNAPSHOT_FEATURE: &str = "service.snapshot";
-
 /// The index of the listener for the other replicas.
-const REPLICA_LISTENER_INDEX: usize = 0;
+pub(crate) const REPLICA_LISTENER_INDEX: usize = 0;
 
 /// The timeout of a forwarded request. The client repeats it.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The interval between attempts to make the voter set changeable.
-const KRAFT_VERSION_UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time limit of the leader transfer when a replica stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
@@ -73,7 +64,9 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     /// The reads that wait until a majority has confirmed that this replica still leads.
     pending_reads: BTreeMap<ReadId, Responder>,
     last_request_id: u64,
-    upgrade_kraft_version_at: MonoTime,
+    /// The answer to replicas that belong to no deployment yet.
+    status: NodeStatus,
+    other_clusters: OtherClusters,
     committed_state: watch::Sender<CommittedState<S>>,
     /// What a leader had committed when this replica first heard of it, or led itself.
     first_leader_high_watermark: Option<Offset>,
@@ -84,6 +77,8 @@ pub(crate) struct RunningReplica<S: StateMachine> {
 /// What a replica is made of.
 pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) service: S,
+    pub(crate) status: NodeStatus,
+    /// Its cluster id is set when the replica knows its deployment.
     pub(crate) quorum: QuorumConfig,
     pub(crate) rng: Rng,
     pub(crate) committed_state: watch::Sender<CommittedState<S>>,
@@ -100,7 +95,7 @@ impl<S: StateMachine> RunningReplica<S> {
         conn_ids: ConnIdAllocator,
         now: Now,
     ) -> Result<RunningReplica<S>, RecoveryError> {
-        let NodeConfig { service, quorum, mut rng, committed_state: committed, on_handled } =
+        let NodeConfig { service, status, quorum, mut rng, committed_state: committed, on_handled } =
             config;
         let controller = ServiceController { service, on_handled };
         let engine = EngineConfig::default();
@@ -115,7 +110,8 @@ impl<S: StateMachine> RunningReplica<S> {
             pending_requests: BTreeMap::new(),
             pending_reads: BTreeMap::new(),
             last_request_id: 0,
-            upgrade_kraft_version_at: now.mono,
+            status,
+            other_clusters: OtherClusters::default(),
             committed_state: committed,
             first_leader_high_watermark: None,
             events: VecDeque::new(),
@@ -158,35 +154,57 @@ impl<S: StateMachine> RunningReplica<S> {
         };
         let api = ApiKey::from_code(header.api_key);
         let is_for_clients = matches!(api, ApiKey::ApiVersions | ApiKey::Envelope);
-        let is_allowed =
-            is_for_clients || self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
-        if !APIS.contains(&api) || !is_allowed {
+        let is_peer = self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
+        if !APIS.contains(&api) || !(is_for_clients || is_peer) {
             return self.connections.close_connection(conn);
         }
         let to = Responder::new(slot, &header);
         match Request::decode(api, header.api_version, &mut reader) {
-            Ok(Request::ApiVersions(_)) => {
-                let raft = self.replica.quorum.raft();
-                let has_snapshot = raft.log_start() > Offset::ZERO;
-                let response = api_versions_response(raft.kraft_version(), has_snapshot);
+            Ok(Request::ApiVersions(request)) => {
+                let wants_status = is_peer && StatusRequest::from_request(&request).is_some();
+                let response = api_versions_response(wants_status.then_some(&self.status));
                 self.send_response(&to, response);
             }
-            Ok(Request::Envelope(envelope)) => {
-                let is_peer = self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
-                match RequestOrigin::from_envelope(&envelope, is_peer) {
-                    Some(origin) => {
-                        self.handle_client_request(now, to, &envelope.request_data, origin)
-                    }
-                    None => self.connections.close_connection(conn),
-                }
-            }
+            Ok(Request::Envelope(envelope)) => self.handle_envelope(now, to, &envelope, is_peer),
             Ok(request) => self.handle_quorum_request(now, to, request),
             Err(_) => self.connections.close_connection(conn),
         }
     }
 
+    fn handle_envelope(
+        &mut self,
+        now: Now,
+        to: Responder,
+        envelope: &EnvelopeRequest,
+        is_peer: bool,
+    ) {
+        let Some(origin) = RequestOrigin::from_envelope(envelope, is_peer) else {
+            return self.connections.close_connection(to.conn());
+        };
+
+        // This replica may have the address that the leader of another deployment had.
+        if self.report_if_other_cluster(now, client_request::forwarding_cluster_id(envelope)) {
+            return self.respond_to_client(&to, Err(ErrorCode::NotController));
+        }
+        self.handle_client_request(now, to, &envelope.request_data, origin);
+    }
+
+    /// Returns whether a request names another deployment, and warns about it from time to time.
+    fn report_if_other_cluster(&mut self, now: Now, named: Option<&str>) -> bool {
+        let own = &self.replica.quorum.config().cluster_id;
+        let Some(other) = named.filter(|named| named != own) else {
+            return false;
+        };
+        let warning = self.other_clusters.record_rejection(now.mono, own, other);
+        self.events.extend(warning.map(NodeEvent::Warning));
+        true
+    }
+
     /// Passes a request to Raft, which responds later.
     fn handle_quorum_request(&mut self, now: Now, to: Responder, request: Request) {
+        // The quorum rejects such a request itself.
+        self.report_if_other_cluster(now, request_cluster_id(&request));
+
         let info = RequestInfo {
             version: to.api_version(),
             token: self.add_pending_request(to),
@@ -250,8 +268,8 @@ impl<S: StateMachine> RunningReplica<S> {
         let own = self.replica.quorum.config().raft.local.id;
         let leader = self.replica.quorum.leader_address();
         let leader = leader.filter(|(id, _)| *id != own);
-        let (Some((_, address)), Some(envelope)) = (leader, origin.forwarding_envelope(data))
-        else {
+        let envelope = origin.forwarding_envelope(data, &self.replica.quorum.config().cluster_id);
+        let (Some((_, address)), Some(envelope)) = (leader, envelope) else {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         };
         let id = self.add_pending_request(to);
@@ -358,21 +376,6 @@ impl<S: StateMachine> RunningReplica<S> {
         }
     }
 
-    /// Moves the voters from the configuration into the log, so that they can be changed. Raft rejects that
-    /// until all of them have reported their directories.
-    fn upgrade_kraft_version(&mut self, now: Now) {
-        let Some(epoch) = self.replica.engine.active_epoch() else {
-            return;
-        };
-        let quorum = &mut self.replica.quorum;
-        if quorum.raft().kraft_version() < KRaftVersion::DYNAMIC
-            && now.mono >= self.upgrade_kraft_version_at
-        {
-            self.upgrade_kraft_version_at = now.mono + KRAFT_VERSION_UPGRADE_INTERVAL;
-            let _ = quorum.upgrade_kraft_version(now, epoch, KRaftVersion::DYNAMIC, false);
-        }
-    }
-
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
         self.connections.remove_connection(conn);
         self.pending_requests.retain(|id, to| {
@@ -418,17 +421,8 @@ fn voter_removal_response(response: RemoveRaftVoterResponse) -> Result<Bytes, Er
     }
 }
 
-/// The APIs, and the levels of the features.
-pub(crate) fn api_versions_response(
-    version: KRaftVersion,
-    has_snapshot: bool,
-) -> ApiVersionsResponse {
-    let finalized = |name: &str, level| FinalizedFeatureKey {
-        name: name.to_owned(),
-        max_version_level: level,
-        min_version_level: level,
-        ..Default::default()
-    };
+/// The APIs and the supported features, and the status of the replica if a peer has requested it.
+pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsResponse {
     let apis = APIS.iter().filter_map(|api| {
         let range = api.versions()?;
         Some(ApiVersion {
@@ -438,7 +432,7 @@ pub(crate) fn api_versions_response(
             ..Default::default()
         })
     });
-    ApiVersionsResponse {
+    let mut response = ApiVersionsResponse {
         api_keys: apis.collect(),
         supported_features: vec![SupportedFeatureKey {
             name: "kraft.version".to_owned(),
@@ -446,12 +440,12 @@ pub(crate) fn api_versions_response(
             max_version: KRAFT_VERSIONS.max,
             ..Default::default()
         }],
-        finalized_features: vec![
-            finalized("kraft.version", version.0),
-            finalized(SNAPSHOT_FEATURE, i16::from(has_snapshot)),
-        ],
         ..Default::default()
+    };
+    if let Some(status) = status {
+        status.add_to_response(&mut response);
     }
+    response
 }
 
 impl<S: StateMachine> Node for RunningReplica<S> {
@@ -482,7 +476,6 @@ impl<S: StateMachine> Node for RunningReplica<S> {
             self.process_replica_events();
         }
         self.record_first_leader_high_watermark();
-        self.upgrade_kraft_version(now);
         self.forwarder.tick(now.mono);
         self.process_forwarded_responses();
         self.connections.drain_outputs(&mut self.outputs);

@@ -1,9 +1,7 @@
 //! One running replica of a service.
 
 use std::io;
-use std::net::{IpAddr, TcpListener};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::ConnectionConfig;
@@ -17,19 +15,19 @@ use quorate_node::startup;
 use quorate_raft::Config;
 use quorate_runtime::tls::{ClientTls, ServerTls};
 use quorate_runtime::{
-    BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, LogDirectory, NodeError, NodeHandle,
-    RuntimeConfig, Sockets, StartError, format_if_new, os_seeded_rng,
+    BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, NodeError, NodeHandle, RuntimeConfig,
+    Sockets, StartError, os_seeded_rng,
 };
-use quorate_storage::vfs::OsVfs;
-use quorate_storage::{FormatSpec, LogConfig};
-use quorate_types::{DirectoryId, NodeId, OffsetAndEpoch, ReplicaKey, VoterSet};
+use quorate_types::{NodeId, OffsetAndEpoch, ReplicaKey};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::backup::{self, BackupError};
 use crate::client::{Client, RequestError, connection_config};
 use crate::completed_requests::RequestId;
-use crate::first_start::ReplicaNode;
+use crate::directory;
+use crate::first_start::{ReplicaNode, StartMode};
+use crate::options::{self, ReplicaOptions};
 use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
 use crate::running_replica::NodeConfig;
 use crate::state_machine::{FullState, StateMachine};
@@ -93,7 +91,7 @@ pub(crate) struct ConnectionSecurity {
 }
 
 impl ConnectionSecurity {
-    fn plaintext() -> ConnectionSecurity {
+    pub(crate) fn plaintext() -> ConnectionSecurity {
         ConnectionSecurity {
             replica_listener_tls: None,
             outbound_tls: None,
@@ -107,11 +105,13 @@ impl<S: StateMachine> Service<S> {
     /// Starts replica `id` with its files in `directory`, which is created if it does not exist. The other
     /// replicas are started in the same way, with the same `peers`.
     ///
-    /// A new service starts when all of them are running. Later a majority is enough. A replica that has lost
-    /// its files joins the service again.
+    /// A new service starts when all of them are running with empty directories. Later a majority is enough. A replica
+    /// that has lost its files joins the service again. Until a replica knows which is the case, it waits and logs
+    /// for whom. A service with a single replica needs [`found_alone`](crate::found_alone) before its first start.
     ///
     /// # Errors
-    /// If `peers` does not contain `id`, or files, sockets or threads cannot be used.
+    /// If `peers` does not contain `id`, if the directory does not fit ([`DirectoryError`](crate::DirectoryError)), or
+    /// if files, sockets or threads cannot be used.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -121,9 +121,25 @@ impl<S: StateMachine> Service<S> {
         directory: impl AsRef<Path>,
         peers: &Peers,
     ) -> Result<Service<S>, StartError> {
-        let (local, voters) = (peers.replica(id)?, Some(peers.voters()));
-        let security = ConnectionSecurity::plaintext();
-        Service::start_replica(service, local, directory.as_ref(), peers, voters, security).await
+        Service::start_with_options(service, id, directory, peers, ReplicaOptions::default()).await
+    }
+
+    /// Like [`start`](Self::start), with options such as the address to listen on.
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn start_with_options(
+        service: S,
+        id: i32,
+        directory: impl AsRef<Path>,
+        peers: &Peers,
+        options: ReplicaOptions,
+    ) -> Result<Service<S>, StartError> {
+        let (local, mode) = (peers.replica(id)?, StartMode::FoundOrJoin);
+        Service::start_replica(service, local, directory.as_ref(), peers, mode, options).await
     }
 
     /// Like [`start`](Self::start), with TLS between the replicas and to clients. All replicas need it.
@@ -141,9 +157,8 @@ impl<S: StateMachine> Service<S> {
         peers: &Peers,
         tls: &crate::Tls,
     ) -> Result<Service<S>, StartError> {
-        let (local, voters) = (peers.replica(id)?, Some(peers.voters()));
-        let security = tls.security.clone();
-        Service::start_replica(service, local, directory.as_ref(), peers, voters, security).await
+        let options = ReplicaOptions::default().with_tls(tls);
+        Service::start_with_options(service, id, directory, peers, options).await
     }
 
     /// Starts a replica that joins a running service. Once it has a copy of the state it takes part in
@@ -164,8 +179,25 @@ impl<S: StateMachine> Service<S> {
         directory: impl AsRef<Path>,
         peers: &Peers,
     ) -> Result<Service<S>, StartError> {
-        let (local, security) = (peer.single_replica()?, ConnectionSecurity::plaintext());
-        Service::start_replica(service, local, directory.as_ref(), peers, None, security).await
+        Service::join_with_options(service, peer, directory, peers, ReplicaOptions::default()).await
+    }
+
+    /// Like [`join`](Self::join), with options such as the address to listen on.
+    ///
+    /// # Errors
+    /// See [`join`](Self::join).
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn join_with_options(
+        service: S,
+        peer: &Peers,
+        directory: impl AsRef<Path>,
+        peers: &Peers,
+        options: ReplicaOptions,
+    ) -> Result<Service<S>, StartError> {
+        let (local, mode) = (peer.single_replica()?, StartMode::Join);
+        Service::start_replica(service, local, directory.as_ref(), peers, mode, options).await
     }
 
     /// Like [`join`](Self::join), for a service with TLS.
@@ -183,22 +215,22 @@ impl<S: StateMachine> Service<S> {
         peers: &Peers,
         tls: &crate::Tls,
     ) -> Result<Service<S>, StartError> {
-        let (local, security) = (peer.single_replica()?, tls.security.clone());
-        Service::start_replica(service, local, directory.as_ref(), peers, None, security).await
+        let options = ReplicaOptions::default().with_tls(tls);
+        Service::join_with_options(service, peer, directory, peers, options).await
     }
 
-    /// Starts the replica on a thread that may block. `voters` are those of a new service; `None` joins a running one.
+    /// Starts the replica on a thread that may block.
     async fn start_replica(
         service: S,
         local: (NodeId, Address),
         directory: &Path,
         peers: &Peers,
-        voters: Option<VoterSet>,
-        security: ConnectionSecurity,
+        mode: StartMode,
+        options: ReplicaOptions,
     ) -> Result<Service<S>, StartError> {
         let (directory, peers) = (directory.to_owned(), peers.clone());
         let start =
-            move || Service::start_blocking(service, &local, &directory, &peers, voters, security);
+            move || Service::start_blocking(service, &local, &directory, &peers, mode, options);
         let started = tokio::task::spawn_blocking(start).await;
         started.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
@@ -208,43 +240,37 @@ impl<S: StateMachine> Service<S> {
         (id, address): &(NodeId, Address),
         directory: &Path,
         peers: &Peers,
-        voters: Option<VoterSet>,
-        security: ConnectionSecurity,
+        mode: StartMode,
+        options: ReplicaOptions,
     ) -> Result<Service<S>, StartError> {
         let id = *id;
-        // The host may have another address on this machine than for the others.
-        let host = match address.host.parse::<IpAddr>() {
-            Ok(ip) if ip.is_loopback() => &*address.host,
-            Ok(IpAddr::V6(_)) => "::",
-            Err(_) if address.host == "localhost" => "localhost",
-            _ => "0.0.0.0",
+        let socket = options.bind_replica_listener(address)?;
+        let security = options.security;
+        let client_config = ConnectionConfig {
+            socket_address: Some(options::local_address(&socket)?),
+            ..security.local_client_config
         };
-        let socket = TcpListener::bind((host, address.port)).map_err(|error| {
-            let reason = format!("cannot listen on {address}: {error}");
-            io::Error::new(error.kind(), reason)
-        })?;
-        let clock = Clock::new();
-        let mut rng = os_seeded_rng();
-        let spec = FormatSpec {
-            cluster_id: S::name().to_owned(),
-            node: id,
-            directory: DirectoryId(rng.uuid()),
-            features: Vec::new(),
-            records: Vec::new(),
-            initial_voters: None,
-            at: clock.now().wall,
-        };
-        format_if_new(&OsVfs, directory, &spec)?;
-        let (vfs, log) = (Arc::new(OsVfs), LogConfig::default());
-        let files = LogDirectory::open(vfs, directory, S::name(), id, log)?;
-        let recovered = startup::initial_raft_state(&files.recovered_state, voters, true)?;
-        let quorum = quorum_config::<S>(ReplicaKey::new(id, Some(files.id)), address, peers);
+
+        // An empty replica needs somebody to ask whether the service exists.
+        let all = peers.with_replica(id, address.clone());
+        let has_others = all.addresses().count() > 1;
+        let (files, status) = directory::open::<S>(directory, id, &all, has_others)?;
+        let recovered = startup::initial_raft_state(&files.recovered_state, None, true)?;
+
+        let (clock, rng) = (Clock::new(), os_seeded_rng());
+        let quorum = quorum_config(status.key(), address, peers);
         let (publisher, committed) = watch::channel(CommittedState::empty());
-        let config =
-            NodeConfig { service, quorum, rng, committed_state: publisher, on_handled: None };
-        let others = peers.addresses().filter(|it| *it != address).cloned();
-        let node = ReplicaNode::new(config, recovered, others.collect(), clock.now())
+        let config = NodeConfig {
+            service,
+            status,
+            quorum,
+            rng,
+            committed_state: publisher,
+            on_handled: None,
+        };
+        let node = ReplicaNode::new(config, recovered, mode, clock.now())
             .map_err(|error| StartError::from_raft_error(directory, error))?;
+
         let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits: Limits::default() };
         let name = format!("{}-{id}", S::name());
         let worker = DiskWorker::new(files.log);
@@ -265,7 +291,7 @@ impl<S: StateMachine> Service<S> {
         });
         Ok(Service {
             node: NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?,
-            client: Client::new(&address.to_string()).with_config(security.local_client_config),
+            client: Client::new(&address.to_string()).with_config(client_config),
             committed_state: committed,
             client_listener_tls: security.client_listener_tls,
         })
@@ -346,12 +372,13 @@ impl<S: StateMachine> Service<S> {
         Watch(self.committed_state.clone())
     }
 
-    /// Accepts [clients](Client) at this address, which accepts no requests of replicas.
+    /// Accepts [clients](Client) at this address, which accepts no requests of replicas. Without a host, as in
+    /// `:7001`, it listens on all interfaces, with IPv4 and IPv6.
     ///
     /// # Errors
     /// If the address cannot be used.
     pub fn listen(&self, address: &str) -> io::Result<()> {
-        let socket = TcpListener::bind(address)?;
+        let socket = options::bind(address)?;
         self.node.listen(ListenerSocket {
             tls: self.client_listener_tls.clone(),
             ..ListenerSocket::plaintext("CLIENTS", socket)
@@ -439,18 +466,14 @@ pub(crate) fn event_text(event: &NodeEvent) -> String {
     }
 }
 
-pub(crate) fn quorum_config<S: StateMachine>(
-    local: ReplicaKey,
-    address: &Address,
-    peers: &Peers,
-) -> QuorumConfig {
+pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers) -> QuorumConfig {
     QuorumConfig {
         raft: Config {
             endpoints: vec![peers::replica_endpoint(address)],
             auto_join: true,
             ..Config::new(local)
         },
-        cluster_id: S::name().to_owned(),
+        cluster_id: String::new(),
         listener: REPLICA_LISTENER_NAME.to_owned(),
         bootstrap_servers: peers.addresses().cloned().collect(),
         batch_cache_bytes: BATCH_CACHE_BYTES,

@@ -6,8 +6,6 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_client::{Connection, ConnectionConfig};
-use quorate_protocol::messages::ApiVersionsRequest;
 use quorate_service::RequestId;
 use quorate_service::prelude::*;
 use tempfile::TempDir;
@@ -184,23 +182,10 @@ async fn a_removal_that_would_cost_the_quorum_is_rejected() {
     for id in 1..=3 {
         replicas.push(start_replica(&directory, id, &peers).await);
     }
-    let are_voters_in_log = async {
-        let request = ApiVersionsRequest::from_quorate();
-        for peer in peers.to_string().split(',') {
-            let (_, address) = peer.split_once('@').unwrap();
-            let connection = Connection::open(address, &ConnectionConfig::default()).await.unwrap();
-            loop {
-                let features = connection.send(&request).await.unwrap().finalized_features;
-                if features.iter().any(|it| it.name == "kraft.version" && it.max_version_level == 1)
-                {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    };
     replicas[0].submit("before".into()).await.unwrap();
-    tokio::time::timeout(Duration::from_secs(30), are_voters_in_log).await.unwrap();
+    for replica in &replicas {
+        assert_eq!(read_words(replica).await, ["before"]);
+    }
 
     // Each remaining replica tries to remove the other, so one request is forwarded.
     drop(replicas.pop());

@@ -6,7 +6,7 @@ use quorate_node::io::Input;
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;
-use crate::disk::DiskHealth;
+use crate::disk::{DiskHealth, SimDisk};
 use crate::machine::{MachineRole, PowerState};
 use crate::net::ConnectionSide;
 use crate::queue::QueuedEvent;
@@ -66,6 +66,15 @@ impl<C: Cluster> Simulation<C> {
             CrashKind::Killed => "killed",
             CrashKind::PowerLoss => "loses power",
         });
+    }
+
+    /// Kills the process of a machine and gives it a disk without files.
+    pub fn replace_disk(&mut self, id: NodeId) {
+        self.crash(id, CrashKind::Killed);
+        self.invariants.on_disk_replaced(id);
+        if let Some(machine) = self.machines.get_mut(&id) {
+            machine.disk = SimDisk::default();
+        }
     }
 
     /// Moves the wall clocks of some machines.

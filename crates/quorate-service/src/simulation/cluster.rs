@@ -1,6 +1,7 @@
 //! The replicas of a service as the processes of a simulation.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::startup;
 use quorate_sim::cluster::{Cluster, Process};
+use quorate_sim::machine::DIRECTORY;
 use quorate_sim::simulation::Simulation;
 use quorate_sim::violation::CheckResult;
 use quorate_storage::RecoveredState;
@@ -18,7 +20,8 @@ use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng};
 use tokio::sync::watch;
 
 use super::NewService;
-use crate::first_start::ReplicaNode;
+use crate::directory::read_status;
+use crate::first_start::{ReplicaNode, StartMode};
 use crate::peers::Peers;
 use crate::running_replica::NodeConfig;
 use crate::service::{CommittedState, event_text, quorum_config};
@@ -75,7 +78,7 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
 
     fn quorum_config(&self, id: NodeId, address: &Address) -> QuorumConfig {
         let local = ReplicaKey::new(id, self.directory_ids.get(&id).copied());
-        let mut config = quorum_config::<S>(local, address, &self.peers);
+        let mut config = quorum_config(local, address, &self.peers);
         config.snapshots.max_bytes_between_snapshots = MAX_BYTES_BETWEEN_SNAPSHOTS;
         config
     }
@@ -104,9 +107,11 @@ impl<S: StateMachine> Cluster for ServiceCluster<'_, S> {
         rng: &mut Rng,
         now: Now,
     ) -> Result<ReplicaNode<S>, String> {
-        let (_, recovered) = disk.ok_or("a replica has a disk")?;
+        let (vfs, recovered) = disk.ok_or("a replica has a disk")?;
         let (_, address) = self.peers.replica(id.0).map_err(|error| error.to_string())?;
-        let state = startup::initial_raft_state(recovered, Some(self.peers.voters()), true);
+        let status = read_status::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, recovered);
+        let status = status.map_err(|error| error.to_string())?;
+        let state = startup::initial_raft_state(recovered, None, true);
         let state = state.map_err(|error| error.to_string())?;
         let (publisher, committed) = watch::channel(CommittedState::empty());
         self.committed_states.insert(id, committed);
@@ -117,13 +122,14 @@ impl<S: StateMachine> Cluster for ServiceCluster<'_, S> {
         };
         let config = NodeConfig {
             service: (self.new_service)(),
+            status,
             quorum: self.quorum_config(id, &address),
             rng: rng.fork(),
             committed_state: publisher,
             on_handled: Some(Box::new(on_handled)),
         };
-        let others = self.peers.addresses().filter(|other| **other != address).cloned();
-        ReplicaNode::new(config, state, others.collect(), now).map_err(|error| error.to_string())
+        ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)
+            .map_err(|error| error.to_string())
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: NodeEvent) -> CheckResult {

@@ -1,8 +1,9 @@
 //! Tests a service in a simulated cluster with faults.
 //!
 //! A run has three replicas, three clients, and random faults: crashes, power failures that lose unsynced
-//! data, blocked and slow networks, hanging disks, and clocks that jump. The replicas run the same code as in production,
-//! in virtual time, so a run takes milliseconds and a seed always leads to the same run.
+//! data, blocked and slow networks, hanging and emptied disks, and clocks that jump. The replicas begin with empty
+//! directories and run the same code as in production, in virtual time,
+//! so a run takes milliseconds and a seed always leads to the same run.
 //!
 //! The service is its own specification. After a run these properties hold:
 //! - There is one order of the requests that explains every response (linearizability): each response is the
@@ -11,7 +12,7 @@
 //! - A request that was repeated took effect once.
 //! - Every [`read`](crate::Service::read) returned the state at its place in the log, with all changes that
 //!   were acknowledged before.
-//! - After the faults all requests get a response, and all replicas have the same state.
+//! - After the faults all requests get a response, and all replicas are voters and have the same state.
 //! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every change and every tick.
 //! - The [`snapshot`](StateMachine::snapshot) of the state after every change leads to an equal state.
 //! - What must hold [`eventually`](Simulation::eventually) did so in time.
@@ -140,6 +141,8 @@ enum FaultKind {
     SlowNetwork,
     /// No write of the replica ends.
     HangingDisk,
+    /// The replica is killed, and starts again with an empty directory.
+    EmptiedDisk,
     /// The clock of the replica jumps by up to a minute. It stays there.
     ClockJump,
 }
@@ -153,6 +156,7 @@ impl Fault {
             FaultKind::BlockSending,
             FaultKind::SlowNetwork,
             FaultKind::HangingDisk,
+            FaultKind::EmptiedDisk,
             FaultKind::ClockJump,
         ];
         Fault {

@@ -1,22 +1,25 @@
 //! Three replicas and three clients in virtual time.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::io::ConnId;
+use quorate_sim::cluster::Process;
 use quorate_sim::cpu_costs::CpuCosts;
 use quorate_sim::disk::DiskHealth;
 use quorate_sim::faults::CrashKind;
 use quorate_sim::history::RunHistory;
-use quorate_sim::machine::{MachineRole, host_name};
+use quorate_sim::machine::{DIRECTORY, MachineRole, host_name};
 use quorate_sim::simulation::{Simulation, Timing};
 use quorate_sim::violation::Violation;
-use quorate_storage::FormatSpec;
-use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
+use quorate_storage::{FormatSpec, format};
+use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng};
 
 use super::clients::{ClientEvent, Operation, PendingAttempt};
 use super::cluster::ServiceCluster;
 use super::{Fault, FaultKind, NewRequest, NewService, Summary};
+use crate::directory::empty_format;
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
 
@@ -33,6 +36,8 @@ const TIMING: Timing = Timing {
 };
 /// The longest pause of a client between two operations, and between two faults.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// About how long the founding takes.
+const FOUNDING_TIME: Duration = Duration::from_millis(150);
 /// After the faults all operations must end within this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,6 +50,7 @@ pub(super) struct World<'a, S: StateMachine> {
     /// The attempts that wait for a response on a connection.
     pub(super) pending_attempts: BTreeMap<ConnId, PendingAttempt>,
     pub(super) last_id: u64,
+    has_emptied_disk: bool,
 }
 
 impl<'a, S: StateMachine> World<'a, S> {
@@ -65,6 +71,7 @@ impl<'a, S: StateMachine> World<'a, S> {
             operations: Vec::new(),
             pending_attempts: BTreeMap::new(),
             last_id: 0,
+            has_emptied_disk: false,
         }
     }
 
@@ -79,17 +86,22 @@ impl<'a, S: StateMachine> World<'a, S> {
     /// Starts everything and injects the faults, then waits until all operations have ended.
     pub(super) fn run(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.start().map_err(|violation| violation.to_string())?;
-        for fault in faults {
-            let pause = self.simulation.rng.duration(Duration::ZERO, PAUSE_MAX);
+        for (index, fault) in faults.iter().enumerate() {
+            let hits_founding = index == 0 && self.simulation.rng.one_in(2);
+            let pause_max = if hits_founding { FOUNDING_TIME } else { PAUSE_MAX };
+            let pause = self.simulation.rng.duration(Duration::ZERO, pause_max);
             self.run_for(pause)?;
-            self.inject_fault(*fault);
+            self.inject_fault(*fault).map_err(|violation| violation.to_string())?;
             self.run_for(fault.duration)?;
             let ended = self.end_fault(*fault);
             ended.map_err(|violation| violation.to_string())?;
         }
         let end = self.simulation.now + RECOVERY_TIMEOUT;
-        while self.simulation.now < end && !self.is_done() {
+        while self.simulation.now < end && !(self.is_done() && self.are_all_voters()) {
             self.run_for(PAUSE_MAX)?;
+        }
+        if self.is_done() && !self.are_all_voters() {
+            return Err("a replica has not become a voter after the faults".to_owned());
         }
         // The followers learn of the last commits.
         self.run_for(Duration::from_secs(5))
@@ -97,23 +109,48 @@ impl<'a, S: StateMachine> World<'a, S> {
 
     fn start(&mut self) -> Result<(), Violation> {
         for id in REPLICA_IDS {
-            let directory = DirectoryId(self.simulation.rng.uuid());
-            self.simulation.cluster.directory_ids.insert(id, directory);
-            let spec = FormatSpec {
-                cluster_id: S::name().to_owned(),
-                node: id,
-                directory,
-                features: Vec::new(),
-                records: Vec::new(),
-                initial_voters: None,
-                at: self.simulation.clock(id).wall,
-            };
+            let spec = self.new_empty_directory(id);
             self.simulation.add_replica(MachineRole::Controller, &spec)?;
         }
         for client in 0..CLIENT_COUNT {
             self.schedule(PAUSE_MAX, ClientEvent::Begin { client });
         }
         Ok(())
+    }
+
+    fn new_empty_directory(&mut self, id: NodeId) -> FormatSpec {
+        let now = self.simulation.clock(id).wall;
+        let spec = empty_format::<S>(id, &mut self.simulation.rng, now);
+        self.simulation.cluster.directory_ids.insert(id, spec.directory);
+        spec
+    }
+
+    /// Whether every replica knows a committed voter set with the current directories of all.
+    fn are_all_voters(&self) -> bool {
+        let directories = &self.simulation.cluster.directory_ids;
+        self.simulation.machines.values().all(|machine| {
+            let Some(quorum) = machine.process.as_ref().and_then(Process::quorum) else {
+                return false;
+            };
+            let raft = quorum.raft();
+            let (_, voters) =
+                raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
+            directories.iter().all(|(id, it)| voters.contains(ReplicaKey::new(*id, Some(*it))))
+        })
+    }
+
+    fn empty_disk(&mut self, id: NodeId) -> Result<(), Violation> {
+        // Three replicas survive the loss of one disk at a time.
+        if self.has_emptied_disk && !self.are_all_voters() {
+            self.note(|| "it is only killed: another lost disk is not replaced yet".to_owned());
+            self.simulation.crash(id, CrashKind::Killed);
+            return Ok(());
+        }
+        self.has_emptied_disk = true;
+        let spec = self.new_empty_directory(id);
+        self.simulation.replace_disk(id);
+        format(self.simulation.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec)
+            .map_err(|error| Violation::new("a directory can be formatted", error.to_string()))
     }
 
     fn is_done(&self) -> bool {
@@ -125,7 +162,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.simulation.cluster.note(self.simulation.now, text);
     }
 
-    fn inject_fault(&mut self, fault: Fault) {
+    fn inject_fault(&mut self, fault: Fault) -> Result<(), Violation> {
         let id = NodeId(fault.replica);
         self.note(|| format!("fault: {:?} at replica {id}", fault.kind));
         let simulation = &mut self.simulation;
@@ -139,11 +176,13 @@ impl<'a, S: StateMachine> World<'a, S> {
             }
             FaultKind::SlowNetwork => simulation.net.set_latency_factor(10),
             FaultKind::HangingDisk => simulation.set_disk_health(id, DiskHealth::Hanging),
+            FaultKind::EmptiedDisk => self.empty_disk(id)?,
             FaultKind::ClockJump => {
                 let jump = simulation.rng.below(120_000) as i64 - 60_000;
                 simulation.jump_clocks(&[id], jump);
             }
         }
+        Ok(())
     }
 
     fn end_fault(&mut self, fault: Fault) -> Result<(), Violation> {
@@ -151,7 +190,9 @@ impl<'a, S: StateMachine> World<'a, S> {
         let id = NodeId(fault.replica);
         let simulation = &mut self.simulation;
         match fault.kind {
-            FaultKind::Kill | FaultKind::PowerFailure => simulation.start_if_stopped(id)?,
+            FaultKind::Kill | FaultKind::PowerFailure | FaultKind::EmptiedDisk => {
+                simulation.start_if_stopped(id)?
+            }
             FaultKind::Isolate | FaultKind::BlockSending => simulation.heal_network(),
             FaultKind::SlowNetwork => simulation.net.set_latency_factor(1),
             FaultKind::HangingDisk => simulation.set_disk_health(id, DiskHealth::Good),

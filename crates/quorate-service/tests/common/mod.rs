@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_service::EncodingError;
 use quorate_service::prelude::*;
@@ -54,20 +55,29 @@ impl StateMachine for Words {
     }
 }
 
+/// A port that is free, and stays so while its replica is stopped: the system uses higher ones for connections.
+pub fn free_port() -> u16 {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let first = std::process::id() % 100 * 100;
+    let next = || (10_000 + (first + COUNT.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
+    std::iter::repeat_with(next)
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .unwrap()
+}
+
 /// Peers on free ports.
 pub fn peers(ids: impl IntoIterator<Item = i32>) -> Peers {
-    let sockets: Vec<(i32, TcpListener)> =
-        ids.into_iter().map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
-    let peers = sockets.iter().map(|(id, socket)| {
-        let port = socket.local_addr().unwrap().port();
-        format!("{id}@127.0.0.1:{port}")
-    });
+    let peers = ids.into_iter().map(|id| format!("{id}@127.0.0.1:{}", free_port()));
     let peers: Vec<String> = peers.collect();
     peers.join(",").parse().unwrap()
 }
 
+/// Starts a replica. A single one without a directory founds the service.
 pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Service<Words> {
     let directory = directory.path().join(id.to_string());
+    if !directory.exists() && !peers.to_string().contains(',') {
+        quorate_service::found_alone::<Words>(peers, &directory).unwrap();
+    }
     Service::start(Words, id, directory, peers).await.unwrap()
 }
 

@@ -26,7 +26,6 @@ use quorate_types::{DirectoryId, Epoch, NodeId, ReplicaKey, VoterSet};
 use super::KafkaCluster;
 use super::process::KafkaProcess;
 use crate::cluster::Process;
-use crate::disk::SimDisk;
 use crate::machine::MachineRole;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, Violation};
@@ -146,15 +145,6 @@ impl Simulation<KafkaCluster> {
     fn exceed_raft_if_controller(&mut self, id: NodeId) {
         if self.machines[&id].role == MachineRole::Controller {
             self.invariants.exceed_raft();
-        }
-    }
-
-    /// Kills the process of a machine and gives it a disk without files.
-    fn replace_disk(&mut self, id: NodeId) {
-        self.kill(id);
-        self.invariants.on_disk_replaced(id);
-        if let Some(machine) = self.machines.get_mut(&id) {
-            machine.disk = SimDisk::default();
         }
     }
 

@@ -1,0 +1,248 @@
+//! The founding of a cluster: how a node with an empty directory gets its cluster id and its first voters.
+//!
+//! An empty node cannot know whether the cluster is new or its disk was lost. If it guessed wrong, it would vote
+//! twice, or begin a second history. So it asks its peers, the initial voters, for their [`NodeStatus`]:
+//!
+//! - It founds a cluster only when every initial voter has answered that it is empty too.
+//! - If one holds data, it joins that cluster as an observer, with its new directory id.
+//! - Otherwise it waits, and says for whom.
+//! - A single node founds only when it is told to: its user [saves](Founding::save) a [`Founding`].
+//!
+//! `rule.rs` has the whole table of decisions.
+//!
+//! # Steps
+//! 1. An empty node stores a random directory id before it answers anybody.
+//! 2. It requests the status of all peers, in rounds.
+//! 3. If all are empty, the one with the lowest id repeats the round as a confirmation.
+//! 4. If the answers are the same, it saves the [`Founding`]: the cluster id, and the directory ids of the founders.
+//! 5. The others find the founding in the status of any member, and save it too.
+//! 6. Raft starts. The founders are the voters of a dynamic quorum; all other members are observers.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | `Empty`, `Restored` | a round ends, and the rule says wait | the same; a new round after 100 ms |
+//! | `Empty`, `Restored` | a round ends, and the rule says found | the same; a confirmation at once |
+//! | `Empty`, `Restored` | a confirmation ends with the same answers | `Saving` |
+//! | `Empty`, `Restored` | a round ends, and the rule says adopt a founding | `Saving` |
+//! | `Empty`, `Restored` | the node answers the confirmation of a peer | the same; it discards its current round |
+//! | `Saving` | the founding is durable | `Member` |
+//! | `Saving` | a crash | the previous state, or `Member` |
+//! | `Member` | a crash | `Member`, also without any record |
+//! | any | the disk is lost | `Empty`, with a new directory id |
+//!
+//! # Why all nodes agree
+//! A founding names directories, not nodes. So a founder that has lost its disk has no vote, whatever it had answered.
+//!
+//! The node that founds may lose its disk too, and then tries to found again. That succeeds only if the first
+//! founding is lost everywhere. A directory that was empty in both rounds was empty between them, so at that moment
+//! no node had a founding. A response with an older founding can still be on its way to a node, but the node discards
+//! it when it answers the confirmation.
+//!
+//! # Limits
+//! The loss of all disks looks like a new cluster. If a majority of the founders loses its disks, the cluster has no
+//! leader, even if it had no records yet.
+
+mod other_clusters;
+mod rule;
+mod status;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::time::Duration;
+
+use quorate_types::{MonoTime, NodeId};
+
+pub use self::other_clusters::{OtherClusters, request_cluster_id};
+use self::rule::Decision;
+pub use self::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, StatusRequest};
+use crate::io::Address;
+
+/// The pause between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A node reports why it waits after this time. Nodes that are started together need less.
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(2);
+
+/// The interval between later reports.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Something that the node of a [`Discovery`] has to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DiscoveryOutput {
+    /// Send a request. [`Discovery::on_answer`] must follow, also after a timeout.
+    Request {
+        /// Identifies the answer.
+        id: u64,
+        /// The peer.
+        to: Address,
+        /// The request.
+        request: StatusRequest,
+    },
+    /// [Save](Founding::save) the founding. [`Discovery::on_saved`] follows when it is durable.
+    Save(Founding),
+    /// Tell the operator why the node waits.
+    Warning(String),
+}
+
+/// A node that belongs to no cluster yet, and founds or finds one; see the [module](self).
+#[derive(Debug)]
+pub struct Discovery {
+    status: NodeStatus,
+    /// The id of the cluster, if this node founds it. `None` if it only joins.
+    new_cluster_id: Option<String>,
+    phase: Phase,
+    last_request_id: u64,
+    warn_at: MonoTime,
+    outputs: VecDeque<DiscoveryOutput>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Pausing { until: MonoTime },
+    Requesting(Round),
+    Saving(Founding),
+    Finished,
+}
+
+/// One request to each peer.
+#[derive(Debug)]
+struct Round {
+    /// The peers without an answer, by the ids of their requests.
+    pending: BTreeMap<u64, NodeId>,
+    answers: BTreeMap<NodeId, Answer>,
+    /// The answers of the previous round, if this one confirms them.
+    to_confirm: Option<BTreeMap<NodeId, Answer>>,
+}
+
+impl Discovery {
+    /// Starts with the status of this node. If it founds the cluster, that gets `new_cluster_id`. Without one the node
+    /// only joins.
+    pub fn new(status: NodeStatus, new_cluster_id: Option<String>, now: MonoTime) -> Discovery {
+        let phase = match status.state {
+            DirectoryState::Member(_) => Phase::Finished,
+            _ => Phase::Pausing { until: now },
+        };
+        Discovery {
+            status,
+            new_cluster_id,
+            phase,
+            last_request_id: 0,
+            warn_at: now + FIRST_WARNING_DELAY,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The status of this node. Once it is [`DirectoryState::Member`], Raft can start.
+    pub fn status(&self) -> &NodeStatus {
+        &self.status
+    }
+
+    /// Handles the request of a peer. Returns the answer.
+    pub fn on_request(&mut self, now: MonoTime, request: StatusRequest) -> &NodeStatus {
+        // The peer may found a cluster because of this answer. Then this node must neither adopt an earlier founding
+        // that is still on its way, nor found one itself from what it knew before.
+        if request.is_confirmation && matches!(self.phase, Phase::Requesting(_)) {
+            self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
+        }
+        &self.status
+    }
+
+    /// Handles the end of a [request](DiscoveryOutput::Request).
+    pub fn on_answer(&mut self, now: MonoTime, id: u64, answer: Answer) {
+        let Phase::Requesting(round) = &mut self.phase else {
+            return;
+        };
+        if let Some(peer) = round.pending.remove(&id) {
+            round.answers.insert(peer, answer);
+            self.tick(now);
+        }
+    }
+
+    /// The founding is durable. Only now may peers learn it: after a crash this node would forget a founding that they
+    /// have adopted.
+    pub fn on_saved(&mut self) {
+        if let Phase::Saving(founding) = &self.phase {
+            self.status.state = DirectoryState::Member(founding.clone());
+            self.phase = Phase::Finished;
+        }
+    }
+
+    /// Begins and ends the rounds that are due.
+    pub fn tick(&mut self, now: MonoTime) {
+        loop {
+            match &mut self.phase {
+                Phase::Pausing { until } if *until <= now => self.begin_round(None),
+                Phase::Requesting(round) if round.pending.is_empty() => {
+                    let (answers, to_confirm) =
+                        (mem::take(&mut round.answers), round.to_confirm.take());
+                    self.end_round(now, answers, to_confirm);
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// When [`tick`](Discovery::tick) is due.
+    pub fn deadline(&self) -> Option<MonoTime> {
+        match self.phase {
+            Phase::Pausing { until } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// The next output.
+    pub fn poll(&mut self) -> Option<DiscoveryOutput> {
+        self.outputs.pop_front()
+    }
+
+    fn begin_round(&mut self, to_confirm: Option<BTreeMap<NodeId, Answer>>) {
+        let request = StatusRequest { is_confirmation: to_confirm.is_some() };
+        let mut pending = BTreeMap::new();
+        for (peer, address) in self.status.other_peers() {
+            self.last_request_id += 1;
+            let id = self.last_request_id;
+            pending.insert(id, peer);
+            self.outputs.push_back(DiscoveryOutput::Request { id, to: address.clone(), request });
+        }
+        self.phase = Phase::Requesting(Round { pending, answers: BTreeMap::new(), to_confirm });
+    }
+
+    fn end_round(
+        &mut self,
+        now: MonoTime,
+        answers: BTreeMap<NodeId, Answer>,
+        to_confirm: Option<BTreeMap<NodeId, Answer>>,
+    ) {
+        match rule::decide(&self.status, self.new_cluster_id.as_deref(), &answers) {
+            Decision::Adopt(founding) => self.save(founding),
+            Decision::Found(founding) if to_confirm.as_ref() == Some(&answers) => {
+                self.save(founding)
+            }
+            Decision::Found(_) => self.begin_round(Some(answers)),
+            Decision::Wait(reason) => {
+                self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
+                self.warn_if_due(now, &reason);
+            }
+        }
+    }
+
+    fn save(&mut self, founding: Founding) {
+        self.status.state = DirectoryState::Saving;
+        self.outputs.push_back(DiscoveryOutput::Save(founding.clone()));
+        self.phase = Phase::Saving(founding);
+    }
+
+    fn warn_if_due(&mut self, now: MonoTime, reason: &str) {
+        if now < self.warn_at {
+            return;
+        }
+        self.warn_at = now + WARNING_INTERVAL;
+
+        let content = match self.status.state {
+            DirectoryState::Restored { .. } => "was restored from a backup",
+            _ => "is empty",
+        };
+        let text = format!("the directory of this node {content}, and the node waits: {reason}");
+        self.outputs.push_back(DiscoveryOutput::Warning(text));
+    }
+}

@@ -1,0 +1,203 @@
+//! The rule for founding: what a node without a cluster does with the answers of its peers.
+//!
+//! An answer counts only if it has the node id that the list of peers expects at that address, and the same name.
+//! The first row that applies decides:
+//!
+//! | The answers | Decision |
+//! |---|---|
+//! | a member's founding names this directory | adopt it, as a founder |
+//! | members of several clusters | wait |
+//! | a member, and this directory was restored | wait: its data are not the cluster's |
+//! | only members whose peers have other addresses than ours, and they are no majority | wait |
+//! | a member | adopt its founding, as an observer |
+//! | no member, and this node only joins, or is empty and alone | wait |
+//! | a peer is silent, does not count, has other peers, or is saving a founding | wait |
+//! | nodes were restored from different backups, or are no majority | wait |
+//! | a founder has a lower id | wait until it has founded |
+//! | otherwise | found |
+//!
+//! The founders are the restored nodes. If there are none, all nodes are founders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::NodeId;
+
+use super::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, peers_text};
+
+/// What a node does after a round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// Found this cluster, if the answers are confirmed.
+    Found(Founding),
+    /// Become a member of this cluster.
+    Adopt(Founding),
+    /// Ask again. The text says why, and what an operator can do.
+    Wait(String),
+}
+
+/// Applies the table of the [module](self).
+pub(super) fn decide(
+    own: &NodeStatus,
+    new_cluster_id: Option<&str>,
+    answers: &BTreeMap<NodeId, Answer>,
+) -> Decision {
+    let mut peers = Vec::new();
+    let mut problems = Vec::new();
+    for (id, address) in own.other_peers() {
+        match check_answer(own, id, answers.get(&id).unwrap_or(&Answer::Silent)) {
+            Ok(status) => peers.push(status),
+            Err(problem) => problems.push(format!("node {id} at {address} {problem}")),
+        }
+    }
+
+    let members: Vec<(&NodeStatus, &Founding)> =
+        peers.iter().filter_map(|peer| Some((*peer, peer.founding()?))).collect();
+    if !members.is_empty() {
+        return decide_with_members(own, &members);
+    }
+
+    let Some(cluster_id) = new_cluster_id else {
+        problems.insert(0, "it joins a cluster, but no peer has answered as a member".to_owned());
+        return Decision::Wait(problems.join("; "));
+    };
+    problems.extend(peers.iter().filter_map(|peer| obstacle_to_founding(own, peer)));
+    if !problems.is_empty() {
+        let rule = "a cluster is founded only when all of its initial voters have answered";
+        return Decision::Wait(format!("{}; {rule}", problems.join("; ")));
+    }
+
+    peers.push(own);
+    decide_without_members(own, cluster_id, &peers)
+}
+
+/// The status in an answer, or why the answer does not count.
+fn check_answer<'a>(
+    own: &NodeStatus,
+    expected: NodeId,
+    answer: &'a Answer,
+) -> Result<&'a NodeStatus, String> {
+    match answer {
+        Answer::Silent => Err("does not respond".to_owned()),
+        Answer::Unsupported => {
+            Err("does not report its state: it is another program, or an earlier version".into())
+        }
+        Answer::Status(peer) if peer.name != own.name => {
+            Err(format!("belongs to {:?}, not to {:?}", peer.name, own.name))
+        }
+        // The expected node runs elsewhere, and may hold data.
+        Answer::Status(peer) if peer.node != expected => {
+            Err(format!("answers as node {}: correct the addresses", peer.node))
+        }
+        Answer::Status(peer) => Ok(peer),
+    }
+}
+
+/// At least one peer belongs to a cluster.
+fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &Founding)]) -> Decision {
+    // This node has answered the confirmation of that founding, and the others count on its vote.
+    if let Some((_, founding)) = members.iter().find(|(_, it)| it.has_founder(own.key())) {
+        return Decision::Adopt((*founding).clone());
+    }
+
+    let (first, founding) = members[0];
+    let (id, cluster_id) = (first.node, &founding.cluster_id);
+    if let Some((other, theirs)) = members.iter().find(|(_, it)| it.cluster_id != *cluster_id) {
+        return Decision::Wait(format!(
+            "node {id} belongs to the cluster {cluster_id:?}, but node {} to {:?}; stop the wrong \
+             one, or correct the addresses",
+            other.node, theirs.cluster_id
+        ));
+    }
+
+    if matches!(own.state, DirectoryState::Restored { .. }) {
+        return Decision::Wait(format!(
+            "node {id} belongs to the cluster {cluster_id:?}, which was founded without this \
+             directory; restore that node too, or empty this directory to join that cluster"
+        ));
+    }
+
+    // A node of another cluster may have got the address of a peer. Its own list gives it away. The lists also
+    // differ after a node has moved, so a majority is believed: it is needed for a leader anyway.
+    let has_matching_list = members.iter().any(|(member, _)| has_same_addresses(own, member));
+    let is_majority = 2 * members.len() > own.other_peers().count();
+    if !has_matching_list && !is_majority {
+        return Decision::Wait(format!(
+            "node {id} belongs to the cluster {cluster_id:?}, but has the peers {:?}; this node \
+             joins when most of its own peers belong to that cluster",
+            peers_text(&first.peers)
+        ));
+    }
+    Decision::Adopt(founding.clone())
+}
+
+/// Whether the nodes that are in both lists of peers have the same addresses there.
+fn has_same_addresses(one: &NodeStatus, other: &NodeStatus) -> bool {
+    one.peers.iter().all(|(id, address)| other.peers.get(id).is_none_or(|it| it == address))
+}
+
+/// Why no cluster can be founded with a peer that is not a member of one.
+fn obstacle_to_founding(own: &NodeStatus, peer: &NodeStatus) -> Option<String> {
+    if peer.state == DirectoryState::Saving {
+        return Some(format!("node {} is writing its cluster id to its disk", peer.node));
+    }
+
+    // It asks other nodes than this one does, and could become a member of another cluster.
+    if peer.peers != own.peers {
+        let (theirs, ours) = (peers_text(&peer.peers), peers_text(&own.peers));
+        return Some(format!(
+            "node {} has the peers {theirs:?}, but this node has {ours:?}: give all the same list",
+            peer.node
+        ));
+    }
+    None
+}
+
+/// All initial voters have answered, and each of these `nodes` is empty or restored.
+fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStatus]) -> Decision {
+    let (restored, empty): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
+        nodes.iter().partition(|node| node.backup().is_some());
+
+    // Other nodes may have joined it before it lost its disk.
+    if restored.is_empty() && nodes.len() == 1 {
+        let reason = "it has no peers, and a single node founds a cluster only when it is told to";
+        return Decision::Wait(reason.to_owned());
+    }
+
+    // Raft would take different records at the same offset for the same ones.
+    let backups: BTreeSet<&str> = restored.iter().filter_map(|node| node.backup()).collect();
+    if backups.len() > 1 {
+        return Decision::Wait(format!(
+            "nodes {} were not all restored from the same backup; restore one file for all",
+            ids_text(&restored)
+        ));
+    }
+
+    // A minority would hold the only copies of what it acknowledges.
+    if !restored.is_empty() && restored.len() <= empty.len() {
+        return Decision::Wait(format!(
+            "most nodes must be restored from the backup, but these are empty: {}; restore them too",
+            ids_text(&empty)
+        ));
+    }
+
+    // An empty voter could help to elect a leader without the restored data.
+    let founders = if restored.is_empty() { empty } else { restored };
+    let founder = |node: &&NodeStatus| {
+        Some((node.node, (own.peers.get(&node.node)?.clone(), node.directory)))
+    };
+    let founders: Founders = founders.iter().filter_map(founder).collect();
+    match founders.keys().next() {
+        Some(lowest) if *lowest == own.node => {
+            Decision::Found(Founding { cluster_id: cluster_id.to_owned(), founders })
+        }
+        Some(lowest) => Decision::Wait(format!(
+            "node {lowest} has the lowest id, but has not founded the cluster yet; see its log"
+        )),
+        None => Decision::Wait("it is not among its own peers".to_owned()),
+    }
+}
+
+fn ids_text(nodes: &[&NodeStatus]) -> String {
+    let ids: BTreeSet<NodeId> = nodes.iter().map(|node| node.node).collect();
+    ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,246 @@
+//! Two histories are never mixed: emptied directories, other deployments, old directories.
+
+mod common;
+
+use std::path::Path;
+use std::sync::{Mutex, Once};
+use std::time::Duration;
+use std::{fs, io};
+
+use quorate_client::{Connection, ConnectionConfig};
+use quorate_protocol::messages::EnvelopeRequest;
+use quorate_service::prelude::*;
+use quorate_service::{DirectoryError, StartError, backup_from_directory, found_alone, restore};
+use quorate_types::ErrorCode;
+use tempfile::TempDir;
+
+use common::{Words, peers, read_words, start_replica};
+
+/// The warnings of all replicas in this process.
+static WARNINGS: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+
+struct WarningWriter;
+
+impl io::Write for WarningWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        WARNINGS.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn record_warnings() {
+    static INIT: Once = Once::new();
+    let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
+    INIT.call_once(|| subscriber.with_writer(|| WarningWriter).init());
+}
+
+/// Waits for a warning with all of these parts. Returns how many there are.
+async fn wait_for_warning(parts: &[&str]) -> usize {
+    for _ in 0..600 {
+        let warnings = String::from_utf8_lossy(&WARNINGS.lock().unwrap()).into_owned();
+        let matches = |line: &&str| parts.iter().all(|part| line.contains(part));
+        match warnings.lines().filter(matches).count() {
+            0 => tokio::time::sleep(Duration::from_millis(50)).await,
+            count => return count,
+        }
+    }
+    panic!("no warning with {parts:?} in {}", String::from_utf8_lossy(&WARNINGS.lock().unwrap()));
+}
+
+/// The entries of a list with these ids.
+fn select(peers: &Peers, ids: &[usize]) -> Peers {
+    let text = peers.to_string();
+    let entries: Vec<&str> = text.split(',').collect();
+    ids.iter().map(|id| entries[id - 1]).collect::<Vec<_>>().join(",").parse().unwrap()
+}
+
+fn cluster_id(directory: &Path) -> String {
+    let properties = fs::read_to_string(directory.join("meta.properties")).unwrap();
+    properties.lines().find_map(|line| line.strip_prefix("cluster.id=")).unwrap().to_owned()
+}
+
+async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<Service<Words>> {
+    let mut replicas = Vec::new();
+    for id in 1..=3 {
+        replicas.push(start_replica(directory, id, peers).await);
+    }
+    replicas
+}
+
+async fn wait_for_three_voters(replica: &Service<Words>) {
+    let joined = async {
+        while !replica.metrics().await.unwrap().contains("raftmetrics_number_of_voters 3") {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), joined).await.unwrap();
+}
+
+fn directory_error<T>(result: Result<T, StartError>) -> DirectoryError {
+    match result.err().expect("an error") {
+        StartError::Other(error) => *error.downcast().unwrap(),
+        error => panic!("{error}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_began_alone_does_not_found_again_with_an_emptied_directory() {
+    let (directory, all) = (TempDir::new().unwrap(), peers(1..=3));
+    let (alone, files) = (select(&all, &[1]), directory.path().join("1"));
+    found_alone::<Words>(&alone, &files).unwrap();
+    let first = Service::start(Words, 1, &files, &alone).await.unwrap();
+    let mut others = Vec::new();
+    for id in 2..=3 {
+        let (peer, files) = (select(&all, &[id]), directory.path().join(id.to_string()));
+        others.push(Service::join(Words, &peer, files, &alone).await.unwrap());
+    }
+    for replica in &others {
+        wait_for_three_voters(replica).await;
+    }
+    first.submit("alice".into()).await.unwrap();
+    drop(first);
+    let again = directory_error(found_alone::<Words>(&alone, &files));
+    assert!(matches!(again, DirectoryError::AlreadyFounded { .. }), "{again}");
+    fs::remove_dir_all(&files).unwrap();
+
+    let as_always = directory_error(Service::start(Words, 1, &files, &alone).await);
+    assert!(matches!(as_always, DirectoryError::EmptyAndAlone { .. }), "{as_always}");
+    assert!(!files.exists(), "a refusal changes nothing");
+
+    // The error says to add the others to the peers.
+    let first = Service::start(Words, 1, &files, &all).await.unwrap();
+    first.submit("bob".into()).await.unwrap();
+    for replica in others.iter().chain([&first]) {
+        assert_eq!(read_words(replica).await, ["alice", "bob"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_of_another_deployment_at_a_known_address_is_rejected() {
+    record_warnings();
+    let (a_files, b_files) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let (a_peers, b_peers) = (peers(1..=3), peers(1..=3));
+    let (mut a, mut b) = (start_all(&a_files, &a_peers).await, start_all(&b_files, &b_peers).await);
+    b[2].submit("b".into()).await.unwrap();
+    // The log of A is longer, so its leader could extend that of B.
+    for _ in 0..5 {
+        a[2].submit("a".into()).await.unwrap();
+    }
+    assert_eq!(read_words(&b[2]).await, ["b"]);
+    drop((a.pop(), b.pop()));
+
+    let moved = format!("{},{}", select(&b_peers, &[1, 2]), select(&a_peers, &[3]));
+    let moved = start_replica(&b_files, 3, &moved.parse().unwrap()).await;
+    let ids = [&a_files, &b_files].map(|files| cluster_id(&files.path().join("1")));
+    assert_ne!(ids[0], ids[1]);
+    wait_for_warning(&[&ids[0], &ids[1]]).await;
+
+    a[0].submit("a".into()).await.unwrap();
+    moved.submit("b".into()).await.unwrap();
+    assert_eq!(read_words(&moved).await, ["b", "b"]);
+    assert_eq!(read_words(&a[1]).await, ["a"; 6]);
+    assert_eq!(wait_for_warning(&[&ids[0], &ids[1]]).await, 1, "once a minute");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_does_not_handle_what_a_replica_of_another_deployment_forwards() {
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
+    let leader = start_replica(&directory, 1, &peers).await;
+    leader.read().await.unwrap();
+    let address = peers.to_string().replace("1@", "");
+    let connection = Connection::open(&address, &ConnectionConfig::default()).await.unwrap();
+
+    const READ: &[u8] = &[1];
+    let own = cluster_id(&directory.path().join("1"));
+    for (sender, expected) in [(&*own, ErrorCode::None), ("Words.other", ErrorCode::NotController)]
+    {
+        let forwarded = EnvelopeRequest {
+            request_data: READ.into(),
+            request_principal: Some(format!("client@{sender}").into()),
+            ..Default::default()
+        };
+        assert_eq!(connection.send(&forwarded).await.unwrap().error_code, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_replicas_wait_for_the_one_that_may_hold_data_and_name_it() {
+    record_warnings();
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
+    let first = start_replica(&directory, 1, &peers).await;
+    let _second = start_replica(&directory, 2, &peers).await;
+    let third = select(&peers, &[3]).to_string().replace('@', " at ");
+    wait_for_warning(&[&format!("node {third} does not respond")]).await;
+
+    let _third = start_replica(&directory, 3, &peers).await;
+    first.submit("in time".into()).await.unwrap();
+    assert_eq!(read_words(&first).await, ["in time"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directories() {
+    record_warnings();
+    let (original, peers) = (TempDir::new().unwrap(), peers(1..=3));
+    let backup = original.path().join("backup");
+    let replica = start_replica(&original, 1, &select(&peers, &[1])).await;
+    replica.submit("kept".into()).await.unwrap();
+    replica.backup(&backup).await.unwrap();
+    drop(replica);
+
+    let (monday, friday) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    for (files, word) in [(&monday, "monday"), (&friday, "friday")] {
+        for id in 1..=3 {
+            restore::<Words>(&backup, id, files.path().join(id.to_string())).unwrap();
+        }
+        let replicas = start_all(files, &peers).await;
+        replicas[0].submit(word.into()).await.unwrap();
+        for replica in &replicas {
+            assert_eq!(read_words(replica).await, ["kept", word]);
+        }
+    }
+
+    let first = start_replica(&friday, 1, &peers).await;
+    let _second = start_replica(&friday, 2, &peers).await;
+    let old = start_replica(&monday, 3, &peers).await;
+    let ids = [&monday, &friday].map(|files| cluster_id(&files.path().join("3")));
+    wait_for_warning(&[&ids[0], &ids[1]]).await;
+    assert_eq!(read_words(&first).await, ["kept", "friday"]);
+
+    // The old directory is as it was.
+    drop(old);
+    backup_from_directory::<Words>(monday.path().join("3"), &backup).unwrap();
+    let copy = TempDir::new().unwrap();
+    restore::<Words>(&backup, 1, copy.path().join("1")).unwrap();
+    let copy = start_replica(&copy, 1, &common::peers(1..=1)).await;
+    assert_eq!(read_words(&copy).await, ["kept", "monday"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_another_service_or_an_earlier_version_is_refused() {
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
+    let replica = start_replica(&directory, 1, &peers).await;
+    replica.submit("kept".into()).await.unwrap();
+    drop(replica);
+    let files = directory.path().join("1");
+    let (id, path) = (cluster_id(&files), files.join("meta.properties"));
+    let properties = fs::read_to_string(&path).unwrap();
+
+    for (cluster_id, reason) in [
+        (&*id.replace("Words", "Numbers"), "belongs to Numbers, not to the service Words"),
+        ("Words.empty", "its meta.properties is older"),
+        ("Words", "was written by an earlier version"),
+    ] {
+        fs::write(&path, properties.replace(&id, cluster_id)).unwrap();
+        let error = directory_error(Service::start(Words, 1, &files, &peers).await);
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+
+    // The last error says to take a backup.
+    let (new, backup) = (TempDir::new().unwrap(), directory.path().join("backup"));
+    backup_from_directory::<Words>(&files, &backup).unwrap();
+    restore::<Words>(&backup, 1, new.path().join("1")).unwrap();
+    assert_eq!(read_words(&start_replica(&new, 1, &peers).await).await, ["kept"]);
+}
