@@ -346,7 +346,11 @@ impl<P> Raft<P> {
 
         let is_dynamic = self.kraft_version() > KRaftVersion::STATIC;
         if !self.is_voter() {
-            return is_dynamic && self.config.auto_join;
+            // The entry of a previous disk is replaced only when the new disk can take its place. Until then the
+            // voter set in this log may be outdated, and the previous disk may still return.
+            let has_caught_up = follower.leader_hw.is_some_and(|end| self.log.end() >= end);
+            let has_previous_entry = self.voters().contains_id(self.config.local.id);
+            return is_dynamic && self.config.auto_join && (has_caught_up || !has_previous_entry);
         }
         if is_dynamic {
             return self.own_voter_if_changed().is_some();

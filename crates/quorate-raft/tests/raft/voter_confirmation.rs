@@ -6,6 +6,7 @@ use quorate_raft::{RequestId, rpc};
 use quorate_types::{ErrorCode, NodeId, ReplicaKey};
 
 use crate::cluster::{Cluster, NetworkConditions};
+use crate::disk::DiskHealth;
 use crate::elections_and_commits::{SECOND, followers};
 use crate::node::{Input, directory, endpoint, replica_key};
 
@@ -150,6 +151,29 @@ fn a_disk_is_replaced_by_auto_join() {
     cluster.crash(others[0], false);
     let new = start_empty_controller(&mut cluster, others[0], true);
     assert!(cluster.run_until(SECOND * 6, |cluster| cluster.raft(leader).voters().contains(new)));
+}
+
+#[test]
+fn the_entry_of_a_previous_disk_stays_until_the_new_disk_has_caught_up() {
+    let (mut cluster, leader, others) = idle_quorum(3);
+    let id = others[0];
+    cluster.crash(id, false);
+    for _ in 0..200 {
+        cluster.append(leader, 1).unwrap();
+        cluster.run(Duration::from_millis(1));
+    }
+
+    // The start takes 100 ms, in which it gets only a part of the log.
+    cluster.network.max_batches = 1;
+    let new = start_empty_controller(&mut cluster, id, true);
+    cluster.set_disk_health(id, DiskHealth::Hanging);
+    cluster.run(SECOND * 10);
+    assert!(cluster.raft(id).voters().contains_id(id));
+    assert!(cluster.raft(id).log_end() < cluster.raft(leader).log_end());
+    assert!(cluster.raft(leader).voters().contains(replica_key(id.0)));
+
+    cluster.set_disk_health(id, DiskHealth::Good);
+    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.raft(leader).voters().contains(new)));
 }
 
 #[test]
