@@ -1,6 +1,8 @@
 //! Changes of a running quorum: upgrades of `kraft.version`, and voters that join and leave.
 
 mod common;
+#[path = "membership/same_identity.rs"]
+mod same_identity;
 
 use std::time::Duration;
 

@@ -414,6 +414,7 @@ impl<P> Raft<P> {
     pub(crate) fn role_timeout(&self) -> Option<MonoTime> {
         match &self.role {
             RoleState::Leader(_) => self.resignation_timeout(),
+            _ if self.is_suspended() => None,
             // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
             _ => Some(self.role_deadline),

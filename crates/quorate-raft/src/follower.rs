@@ -344,6 +344,11 @@ impl<P> Raft<P> {
             return false;
         }
 
+        // The request would displace a voter that may run; see `identity.rs`.
+        if self.is_identity_contested() {
+            return false;
+        }
+
         let is_dynamic = self.kraft_version() > KRaftVersion::STATIC;
         if !self.is_voter() {
             // The entry of a previous disk is replaced only when the new disk can take its place. Until then the

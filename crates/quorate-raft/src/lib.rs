@@ -33,6 +33,7 @@
 //! | commits | `high_watermark.rs` |
 //! | log matching and truncation | `log.rs`, `follower.rs` |
 //! | voter changes | `membership.rs` |
+//! | two processes with one id | `identity.rs` |
 //! | snapshots | `snapshot.rs` |
 //! | reads | `linearizable_reads.rs` |
 //!
@@ -84,6 +85,8 @@
 //! - A voter change is refused with `NOT_ENOUGH_REPLICAS` unless a majority of the new voter set fetches
 //!   after the request has arrived. Once it is appended, its only error is `REQUEST_TIMED_OUT`; see
 //!   [`rpc::VoterChangeResponse::is_refusal`].
+//! - A controller does not take the place of a voter with its id while that voter runs; see
+//!   [`IdentityConflict`].
 //!
 //! [`InMemoryCluster`] drives a quorum in memory for the tests of state machines.
 //!
@@ -182,6 +185,7 @@ mod election;
 mod explain;
 mod follower;
 mod high_watermark;
+mod identity;
 mod in_memory_cluster;
 mod io;
 mod leader;
@@ -203,6 +207,7 @@ mod voter_set_history;
 mod votes;
 
 pub use config::Config;
+pub use identity::IdentityConflict;
 pub use in_memory_cluster::{ClusterEvent, InMemoryCluster};
 pub use io::{
     AppendError, Batch, Destination, DiskOp, DiskSeq, FatalError, Input, OutboundId, Output,

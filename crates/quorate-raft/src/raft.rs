@@ -14,6 +14,7 @@ use quorate_types::{
 
 use crate::disk_queue::DiskQueue;
 use crate::explain::explain;
+use crate::identity::IdentityState;
 use crate::log::Log;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
@@ -46,6 +47,7 @@ pub struct Raft<P> {
     pub(crate) role_deadline: MonoTime,
     pub(crate) log: Log,
     pub(crate) voter_set_history: VoterSetHistory,
+    pub(crate) identity: IdentityState,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
     pub(crate) pending_fetches: PendingFetches,
@@ -96,6 +98,7 @@ impl<P> Raft<P> {
             role_deadline: now,
             log: Log::from_summary(&state.log),
             voter_set_history: VoterSetHistory::new(fallback, &state.log.control_records),
+            identity: IdentityState::default(),
             disk: DiskQueue::default(),
             requests: RequestManager::default(),
             pending_fetches: PendingFetches::default(),
@@ -294,6 +297,9 @@ impl<P> Raft<P> {
         }
 
         match body {
+            Request::Vote(ref vote) if self.is_vote_for_other_process(vote) => {
+                self.respond_with_error(from, &body, ErrorCode::InvalidVoterKey);
+            }
             Request::Vote(vote) => self.on_vote(from, &vote),
             Request::BeginQuorumEpoch(begin) => self.on_begin_quorum_epoch(from, begin),
             Request::EndQuorumEpoch(end) => self.on_end_quorum_epoch(from, end),
@@ -327,6 +333,8 @@ impl<P> Raft<P> {
         self.deadline = None;
 
         if !self.failed {
+            self.update_foreign_entry();
+
             // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}
             self.expire_pending_fetches();
@@ -352,6 +360,13 @@ impl<P> Raft<P> {
 
     fn send_requests(&mut self) {
         let is_stopping = self.shutdown_deadline.is_some() || self.failed;
+        if !is_stopping {
+            self.send_identity_probe();
+        }
+        if self.is_suspended() {
+            return;
+        }
+
         match self.role {
             // Also while it stops, so that a successor takes over without a fetch timeout.
             RoleState::Resigned(_) => self.send_end_quorum_epoch(),
@@ -384,7 +399,7 @@ impl<P> Raft<P> {
         // its successor may need its pre-vote.
         let is_alone = self.voters().ids().all(|id| id == self.config.local.id);
         let has_led = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
-        if has_led && !is_alone && self.now < deadline {
+        if has_led && !is_alone && !self.is_suspended() && self.now < deadline {
             return self.schedule_tick(deadline);
         }
 
@@ -603,6 +618,10 @@ impl<P> Raft<P> {
 
     /// Whether this node may campaign.
     pub(crate) fn can_campaign(&self) -> bool {
+        if self.is_outdated_copy() {
+            return false;
+        }
+
         // A snapshot is about to replace the log, so vote requests would describe a log that is
         // gone.
         if self.installing.is_some() {

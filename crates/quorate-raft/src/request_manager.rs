@@ -46,6 +46,10 @@ pub(crate) enum RequestKind {
     AddVoter,
     RemoveVoter,
     UpdateVoter,
+    /// With the revision of the probed entry of the voter set.
+    IdentityProbe {
+        revision: u64,
+    },
     ApiVersions {
         voter: ReplicaKey,
     },

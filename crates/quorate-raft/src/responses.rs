@@ -30,6 +30,11 @@ impl<P> Raft<P> {
             return;
         };
 
+        // A probe belongs to no role.
+        if let RequestKind::IdentityProbe { revision } = pending.kind {
+            return self.on_identity_probe_result(revision, result);
+        }
+
         // A response to an earlier role is stale: a vote would count for another campaign, and
         // records could come from a deposed leader. Only a larger epoch in it is still news.
         if !pending.is_from_current_role {
@@ -65,6 +70,8 @@ impl<P> Raft<P> {
     }
 
     fn on_current_response(&mut self, pending: PendingRequest, response: PeerResponse<P>) {
+        self.detect_leader_with_same_id(&response);
+
         if let Some(leadership) = response.leadership()
             && !self.handle_common_response(pending, response.error(), leadership)
         {

@@ -254,7 +254,11 @@ impl ControllerNode {
         self.counts.elections_from_elr += changes.elections_from_elr;
         self.events.extend(changes.events);
         self.published_image = delta.after().clone();
-        self.registration.on_metadata_published(now.mono, &self.published_image);
+        if let Some(warning) =
+            self.registration.on_metadata_published(now.mono, &self.published_image)
+        {
+            self.push_event(NodeEvent::Warning(warning));
+        }
         let published = PublishedMetadata { image: self.published_image.clone(), end };
         self.push_event(KafkaEvent::Published(Box::new(published)));
     }

@@ -3,13 +3,18 @@
 //! The registration is due once the metadata supports it (metadata.version 15) and does not contain this
 //! start of this node. One request is in flight at a time. After a failure it is retried with a backoff
 //! that doubles from 100 ms up to two minutes, and at once when the leader changes.
+//!
+//! Two processes with one id would replace each other's registration without end, as Kafka's do. So a
+//! controller does not register while the voter with its id may be another running process. If neither is
+//! a voter, or the voters are static, the registrations show the conflict: the newcomer sees the
+//! incarnation return that it has replaced, and gives up.
 
 use std::time::Duration;
 
 use quorate_controller::features::supported_features;
 use quorate_controller::{Command, RequestContext};
 use quorate_engine::{CommandId, Priority};
-use quorate_metadata::{Features, MetadataImage};
+use quorate_metadata::{ControllerRegistration, Features, MetadataImage};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
 use quorate_node::quorum::QuorumConfig;
@@ -17,13 +22,21 @@ use quorate_protocol::messages::controller_registration::{Feature, Listener};
 use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
-use quorate_types::{IncarnationId, MonoTime, NodeId};
+use quorate_raft::Role;
+use quorate_types::{IncarnationId, KRaftVersion, MonoTime, NodeId};
 
 use super::ControllerNode;
 
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_REGISTRATION_BACKOFF: Duration = Duration::from_secs(120);
+
+/// How often another incarnation must replace this one to count as running. Once can be a late request
+/// of the previous start.
+const CONFLICT_REPLACEMENTS: u32 = 2;
+
+/// The interval in which a controller that waits for another process checks whether it may register.
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The identity of a controller in its registration.
 #[derive(Debug, Clone)]
@@ -55,6 +68,14 @@ pub(super) struct ControllerRegistrationManager {
     pub(super) pool: ConnectionPool,
     state: RegistrationState,
     failures: u32,
+    /// The incarnation that was registered before this one first was.
+    predecessor: Option<IncarnationId>,
+    /// Whether the published metadata contains this incarnation.
+    is_registered: bool,
+    /// How often another incarnation has replaced this one.
+    replacements: u32,
+    /// Whether the predecessor still runs, and keeps the registration.
+    has_yielded: bool,
     last_request_id: u64,
 }
 
@@ -81,24 +102,61 @@ impl ControllerRegistrationManager {
             pool: ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids),
             state: RegistrationState::Idle,
             failures: 0,
+            predecessor: None,
+            is_registered: false,
+            replacements: 0,
+            has_yielded: false,
             last_request_id: 0,
         }
     }
 
-    /// New metadata was published.
-    pub(super) fn on_metadata_published(&mut self, now: MonoTime, image: &MetadataImage) {
-        let node = NodeId(self.request.controller_id);
-        let is_registered = image
-            .controller(node)
-            .is_some_and(|registration| registration.incarnation.0 == self.request.incarnation_id);
-        let is_needed =
-            image.features().metadata_version().has_controller_registration() && !is_registered;
-        if !is_needed {
+    /// New metadata was published. Returns a warning if it shows another process with this id.
+    pub(super) fn on_metadata_published(
+        &mut self,
+        now: MonoTime,
+        image: &MetadataImage,
+    ) -> Option<String> {
+        let current = image.controller(NodeId(self.request.controller_id));
+        let was_registered = self.is_registered;
+        self.is_registered =
+            current.is_some_and(|current| current.incarnation.0 == self.request.incarnation_id);
+        if self.is_registered || !image.features().metadata_version().has_controller_registration()
+        {
             self.state = RegistrationState::Idle;
             self.failures = 0;
-        } else if self.state == RegistrationState::Idle {
+            return None;
+        }
+
+        if self.state == RegistrationState::Idle {
             self.state = RegistrationState::Due { at: now };
         }
+        match current {
+            Some(other) if was_registered => return self.on_replaced(now, other),
+            Some(other) if self.replacements == 0 => self.predecessor = Some(other.incarnation),
+            Some(_) => {}
+            None => self.has_yielded = false,
+        }
+        None
+    }
+
+    /// Another incarnation has replaced this one. Returns a warning once that is a conflict.
+    fn on_replaced(&mut self, now: MonoTime, other: &ControllerRegistration) -> Option<String> {
+        // Kafka's controllers never give up. The backoff keeps the two from filling the log.
+        self.state = RegistrationState::Due { at: now + backoff(self.replacements) };
+        self.replacements = self.replacements.saturating_add(1);
+        self.has_yielded = self.replacements >= CONFLICT_REPLACEMENTS
+            && self.predecessor == Some(other.incarnation);
+        if self.replacements != CONFLICT_REPLACEMENTS {
+            return None;
+        }
+
+        let addresses = other.endpoints.iter().map(|it| format!("{}:{}", it.host, it.port));
+        Some(format!(
+            "another process registers as controller {}: it runs at {}; stop one of the two, or give it an \
+             id of its own",
+            other.id,
+            addresses.collect::<Vec<_>>().join(",")
+        ))
     }
 
     /// The leader has changed. The new one may not have the registration.
@@ -124,9 +182,8 @@ impl ControllerRegistrationManager {
         let delay = if response.is_some_and(|response| response.error_code.is_none()) {
             REGISTRATION_TIMEOUT
         } else {
-            let backoff = MIN_REGISTRATION_BACKOFF.saturating_mul(1 << self.failures.min(11));
             self.failures += 1;
-            backoff.min(MAX_REGISTRATION_BACKOFF)
+            backoff(self.failures - 1)
         };
         self.state = RegistrationState::Due { at: now + delay };
     }
@@ -152,7 +209,25 @@ impl ControllerRegistrationManager {
     }
 }
 
+/// The delay after that many earlier failures.
+fn backoff(failures: u32) -> Duration {
+    MIN_REGISTRATION_BACKOFF.saturating_mul(1 << failures.min(11)).min(MAX_REGISTRATION_BACKOFF)
+}
+
 impl ControllerNode {
+    /// Whether the registration would displace another running process.
+    fn would_displace_other_process(&self) -> bool {
+        let raft = self.replica.quorum.raft();
+        if raft.is_identity_contested() {
+            return true;
+        }
+
+        // Clients find the leader by its registration, and upgrades check those of the voters. Only a
+        // dynamic quorum says which process is the voter.
+        let is_dynamic_voter = raft.is_voter() && raft.kraft_version() > KRaftVersion::STATIC;
+        self.registration.has_yielded && !is_dynamic_voter && raft.role() != Role::Leader
+    }
+
     /// Sends the registration if it is due.
     pub(super) fn send_due_registration(&mut self, now: Now) {
         self.registration.pool.tick(now.mono);
@@ -168,6 +243,12 @@ impl ControllerNode {
         if at > now.mono {
             return;
         }
+        if self.would_displace_other_process() {
+            self.registration.state =
+                RegistrationState::Due { at: now.mono + CONFLICT_CHECK_INTERVAL };
+            return;
+        }
+
         let request = self.registration.request.clone();
         if self.replica.engine.active_epoch().is_some() {
             let id = CommandId(self.next_request_id());

@@ -324,12 +324,8 @@ impl TestCluster {
         // A deadline that is not met by driving must not stop the clock.
         let now = self.now;
         let late = |machine: &Machine| machine.deadline().is_some_and(|at| at <= now);
-        let late: Vec<NodeId> = self
-            .machines
-            .values()
-            .filter(|machine| late(machine))
-            .map(|machine| machine.id)
-            .collect();
+        let late: Vec<NodeId> =
+            self.machines.iter().filter(|(_, machine)| late(machine)).map(|(id, _)| *id).collect();
         late.into_iter().for_each(|id| self.drive(id));
         self.now = self.now + Duration::from_micros(1);
     }

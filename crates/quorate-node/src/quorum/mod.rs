@@ -28,8 +28,8 @@ use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
 use quorate_protocol::messages::Response;
 use quorate_raft::{
-    Batch, Config, DiskOp, DiskSeq, FatalError, Input, OutboundId, PersistentState, Raft, ReadId,
-    RecoveryError, RequestId, Role, UpgradeError,
+    Batch, Config, DiskOp, DiskSeq, FatalError, IdentityConflict, Input, OutboundId,
+    PersistentState, Raft, ReadId, RecoveryError, RequestId, Role, UpgradeError,
 };
 use quorate_types::{
     Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
@@ -135,6 +135,8 @@ pub struct Quorum {
     /// The ids of nodes by their addresses.
     node_ids: BTreeMap<Address, NodeId>,
     peer_errors: PeerErrors,
+    /// The conflict with another process that has been reported.
+    identity_conflict: Option<IdentityConflict>,
     /// Checks the snapshot that is being fetched.
     snapshot_verifier: SnapshotVerifier,
     pending_requests: BTreeMap<RequestId, requests::PendingRequest>,
@@ -185,6 +187,7 @@ impl Quorum {
             outbound_requests: BTreeMap::new(),
             node_ids: BTreeMap::new(),
             peer_errors: PeerErrors::default(),
+            identity_conflict: None,
             snapshot_verifier: SnapshotVerifier::default(),
             pending_requests: BTreeMap::new(),
             disk_reads: DiskReads::default(),
@@ -531,6 +534,7 @@ impl Quorum {
         for (to, body) in to_observers {
             self.send_response(now, to, body);
         }
+        self.report_identity_conflict();
         self.process_pool_events(now);
     }
 

@@ -28,6 +28,19 @@ impl Quorum {
         }
     }
 
+    /// Warns once when this node begins to wait for another process with its id.
+    pub(super) fn report_identity_conflict(&mut self) {
+        let conflict = self.raft.identity_conflict();
+        if conflict == self.identity_conflict {
+            return;
+        }
+
+        if let Some(conflict) = &conflict {
+            self.events.push_back(QuorumEvent::Warning(conflict.to_string()));
+        }
+        self.identity_conflict = conflict;
+    }
+
     /// Sets the credentials for peers that require authentication.
     pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
         self.pool.set_credentials(credentials, nonces);

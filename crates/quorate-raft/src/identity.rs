@@ -1,0 +1,298 @@
+//! Two running processes that claim one identity. The one in the voter set stays, and the other waits.
+//!
+//! The voter set may have the id of this controller with another directory or another address. Then
+//! this process either replaces one that is gone, or was started by mistake beside one that runs:
+//!
+//! | The entry has | If its process is gone | If its process runs |
+//! |---|---|---|
+//! | another directory | This is a new disk. Auto-join removes the entry. | Each would remove the other's entry, again and again. |
+//! | another address | The voter has moved, and updates the entry. | This is a copy. One voter would vote twice in an epoch, and acknowledge records that only one of its disks has. |
+//!
+//! The leader cannot tell these apart, because a fetch has no address, and an operator may remove a
+//! voter that runs. So this node probes the address in the entry until the entry is its own. The probe
+//! is a pre-vote (KIP-996), which changes nothing at its receiver. It names the id and the directory
+//! of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853). Kafka's
+//! controllers do that too, and the leader takes no part.
+//!
+//! A process that is frozen or cannot be reached from here counts as gone. If it returns and finds
+//! its entry replaced, it is the one that waits. A copy that advertises the address of its original
+//! is not noticed, nor is a second process in a static quorum.
+
+use std::fmt;
+
+use quorate_types::{
+    DirectoryId, Endpoint, Epoch, ErrorCode, MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Voter,
+};
+
+use crate::explain::explain;
+use crate::request_manager::{Peer, RequestKind};
+use crate::rpc::{PeerResponse, Request, VoteRequest};
+use crate::{Raft, RpcError};
+
+/// A process that has responded once counts as gone after this many fetch timeouts of silence, so
+/// that it keeps its place during a restart.
+const RESTART_FETCH_TIMEOUTS: u32 = 5;
+
+/// Another running process has the identity of this node, which waits. The text says what to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IdentityConflict {
+    /// A voter with the same id and another directory runs. This node stays an observer.
+    SameId {
+        /// The id of both.
+        id: NodeId,
+        /// The directory of the voter.
+        directory: DirectoryId,
+        /// The endpoints of the voter.
+        endpoints: Vec<Endpoint>,
+    },
+    /// A voter with the same id and directory runs at another address. This node does not fetch, vote
+    /// or campaign.
+    SameDirectory {
+        /// The id of both.
+        id: NodeId,
+        /// The directory id of both.
+        directory: DirectoryId,
+        /// The endpoints of the voter.
+        endpoints: Vec<Endpoint>,
+    },
+    /// The leader has the same id, and so rejects the fetches of this node.
+    SameIdAsLeader {
+        /// The id of both.
+        id: NodeId,
+        /// The endpoints of the leader.
+        endpoints: Vec<Endpoint>,
+    },
+}
+
+impl fmt::Display for IdentityConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |endpoints: &[Endpoint]| {
+            endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
+        };
+        match self {
+            IdentityConflict::SameId { id, directory, endpoints } => write!(
+                f,
+                "another process is voter {id}: it runs at {} with directory {directory}. This one \
+                 stays an observer; give it an id of its own, or stop the other to replace it",
+                list(endpoints)
+            ),
+            IdentityConflict::SameDirectory { id, directory, endpoints } => write!(
+                f,
+                "another process is voter {id}: it runs at {} with the same directory id \
+                 {directory}, so one directory is a copy. This one takes no part in the quorum while \
+                 the other runs; stop it, and start it with an empty directory and an id of its own",
+                list(endpoints)
+            ),
+            IdentityConflict::SameIdAsLeader { id, endpoints } => write!(
+                f,
+                "another process is voter {id}: it runs at {} and is the leader. This one cannot \
+                 fetch; give it an id of its own, or stop the other to replace it",
+                list(endpoints)
+            ),
+        }
+    }
+}
+
+/// The knowledge of this node about other processes with its id.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct IdentityState {
+    /// The entry with the id of this node, if it may belong to another process.
+    foreign_entry: Option<ForeignEntry>,
+    /// The epoch and the endpoints of a leader with the id of this node.
+    leader_with_same_id: Option<(Epoch, Vec<Endpoint>)>,
+}
+
+/// An entry of the voter set with the id of this node, and another directory or address.
+#[derive(Debug, Clone)]
+struct ForeignEntry {
+    voter: Voter,
+    directory: DirectoryId,
+    /// The revision of the voter set history when the entry appeared. It identifies its probes.
+    revision: u64,
+    process: ProcessStatus,
+    /// When another process last responded for this entry or an earlier one.
+    last_seen: Option<MonoTime>,
+    next_probe_at: MonoTime,
+}
+
+/// Whether the process of an entry runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProcessStatus {
+    Unknown,
+    Running,
+    Gone,
+}
+
+impl<P> Raft<P> {
+    /// The reason why this node waits, if another process with its id is known to run.
+    pub fn identity_conflict(&self) -> Option<IdentityConflict> {
+        let id = self.config.local.id;
+        if let Some(entry) = &self.identity.foreign_entry
+            && entry.process == ProcessStatus::Running
+        {
+            let (directory, endpoints) = (entry.directory, entry.voter.endpoints.clone());
+            if self.entry_of_same_directory().is_some() {
+                return Some(IdentityConflict::SameDirectory { id, directory, endpoints });
+            }
+            return Some(IdentityConflict::SameId { id, directory, endpoints });
+        }
+
+        match &self.identity.leader_with_same_id {
+            Some((epoch, endpoints)) if *epoch == self.election.epoch => {
+                Some(IdentityConflict::SameIdAsLeader { id, endpoints: endpoints.clone() })
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the voter with the id of this node may be another running process. This node must not
+    /// replace anything that the cluster stores under its id until that process is known to be gone.
+    pub fn is_identity_contested(&self) -> bool {
+        let entry = self.identity.foreign_entry.as_ref();
+        entry.is_some_and(|entry| entry.process != ProcessStatus::Gone)
+    }
+
+    /// Whether this node may be a copy of a running voter. Its requests would count as those of the
+    /// original, so it sends only probes, and the timeout of its role does not pass.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.entry_of_same_directory().is_some() && self.is_identity_contested()
+    }
+
+    /// Whether the original of this directory has run since the copy was made. The copy may lack
+    /// records that the voter has acknowledged, and elections rely on it having them (Raft, section
+    /// 5.4.1). So it does not campaign before it has fetched the voter set with its own address.
+    pub(crate) fn is_outdated_copy(&self) -> bool {
+        self.entry_of_same_directory().is_some_and(|entry| entry.last_seen.is_some())
+    }
+
+    /// Whether this node must not respond to a vote request as the voter that it names.
+    pub(crate) fn is_vote_for_other_process(&self, vote: &VoteRequest) -> bool {
+        // The address in the entry may be another name of this node, which then gets its own probe.
+        let is_own_probe =
+            self.entry_of_same_directory().is_some() && vote.candidate == self.config.local;
+        is_own_probe || self.is_outdated_copy()
+    }
+
+    fn entry_of_same_directory(&self) -> Option<&ForeignEntry> {
+        let entry = self.identity.foreign_entry.as_ref();
+        entry.filter(|entry| Some(entry.directory) == self.config.local.directory)
+    }
+
+    /// Compares this node with its entry in the voter set in force.
+    pub(crate) fn update_foreign_entry(&mut self) {
+        let Some((voter, directory)) = self.find_foreign_entry() else {
+            self.identity.foreign_entry = None;
+            return;
+        };
+        let known = self.identity.foreign_entry.as_ref();
+        if known.is_some_and(|known| known.voter == *voter) {
+            return;
+        }
+
+        explain!(
+            self,
+            "the voter with the id of this node has another directory or address; probing it"
+        );
+        let same_replica = known.filter(|known| known.directory == directory);
+        self.identity.foreign_entry = Some(ForeignEntry {
+            voter: voter.clone(),
+            directory,
+            revision: self.voter_set_history.revision(),
+            process: ProcessStatus::Unknown,
+            last_seen: same_replica.and_then(|known| known.last_seen),
+            next_probe_at: self.now,
+        });
+    }
+
+    fn find_foreign_entry(&self) -> Option<(&Voter, DirectoryId)> {
+        let own_endpoint = self.config.endpoints.first().filter(|_| self.config.is_controller)?;
+        let own_directory = self.config.local.directory?;
+        let voter = self.voters().get(self.config.local.id)?;
+
+        // A static voter has no directory, and its address is only this node's own configuration.
+        let directory = voter.directory?;
+        let endpoint = voter.endpoint(&own_endpoint.name).or(voter.endpoints.first())?;
+
+        let has_own_address =
+            endpoint.host == own_endpoint.host && endpoint.port == own_endpoint.port;
+        if directory == own_directory && has_own_address {
+            return None;
+        }
+        Some((voter, directory))
+    }
+
+    /// Probes the address of the foreign entry if that is due.
+    pub(crate) fn send_identity_probe(&mut self) {
+        let Some(entry) = &self.identity.foreign_entry else {
+            return;
+        };
+        if self.now < entry.next_probe_at {
+            return self.schedule_tick(entry.next_probe_at);
+        }
+
+        // The probe claims an empty log, because it does not want the vote.
+        let local = self.config.local;
+        let probe = Request::Vote(VoteRequest {
+            voter: Some(ReplicaKey::new(local.id, Some(entry.directory))),
+            candidate: local,
+            epoch: self.election.epoch,
+            last: OffsetAndEpoch::default(),
+            pre_vote: true,
+        });
+        let kind = RequestKind::IdentityProbe { revision: entry.revision };
+        let endpoints = entry.voter.endpoints.clone();
+        if self.is_peer_ready(Peer::Node(local.id)) {
+            self.send_request_to(Peer::Node(local.id), endpoints, kind, probe);
+        }
+    }
+
+    /// Handles the result of a probe for the entry of that revision.
+    pub(crate) fn on_identity_probe_result(
+        &mut self,
+        revision: u64,
+        result: Result<PeerResponse<P>, RpcError>,
+    ) {
+        let (now, fetch_timeout) = (self.now, self.config.fetch_timeout);
+        let entry = self.identity.foreign_entry.as_mut();
+        let Some(entry) = entry.filter(|entry| entry.revision == revision) else {
+            return;
+        };
+        entry.next_probe_at = now + fetch_timeout / 2;
+
+        match result {
+            Ok(PeerResponse::Vote(response)) if response.error == ErrorCode::None => {
+                entry.process = ProcessStatus::Running;
+                entry.last_seen = Some(now);
+            }
+            // The receiver checks the epoch before the directory, so this does not say who it is.
+            Ok(PeerResponse::Vote(response)) if response.error == ErrorCode::FencedLeaderEpoch => {
+                entry.next_probe_at = now + self.config.retry_backoff;
+                self.update_leadership(&response.leadership, Peer::Node(self.config.local.id));
+            }
+            _ => {
+                let restart_time = fetch_timeout * RESTART_FETCH_TIMEOUTS;
+                let is_gone = entry.last_seen.is_none_or(|at| now.since(at) >= restart_time);
+                if is_gone && entry.process != ProcessStatus::Gone {
+                    entry.process = ProcessStatus::Gone;
+                    explain!(
+                        self,
+                        "no other process responds as the voter with the id of this node"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it, so
+    /// this is its only evidence. Kafka's leaders reject such a fetch with the same error.
+    pub(crate) fn detect_leader_with_same_id(&mut self, response: &PeerResponse<P>) {
+        if let PeerResponse::Fetch(fetch) = response
+            && fetch.error == ErrorCode::UnknownServerError
+            && fetch.leadership.leader == Some(self.config.local.id)
+        {
+            let leader = (fetch.leadership.epoch, fetch.leadership.endpoints.clone());
+            self.identity.leader_with_same_id = Some(leader);
+        }
+    }
+}
