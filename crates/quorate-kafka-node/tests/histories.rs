@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use common::*;
 use quorate_node::snapshots::SnapshotConfig;
-use quorate_storage::vfs::MemVfs;
+use quorate_storage::vfs::{MemVfs, Vfs, replace_file};
 use quorate_storage::{MetaProperties, Retention};
-use quorate_types::{ErrorCode, NodeId, Offset, VoterSet};
+use quorate_types::{Epoch, ErrorCode, NodeId, Offset, VoterSet};
 
 const CONTROLLERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -93,8 +93,22 @@ fn format_again(cluster: &mut TestCluster, id: NodeId, voters: &VoterSet) {
     format_disk(&machine.disk, id, properties.directory.unwrap(), initial_voters);
 }
 
+fn copy_of(disk: &MemVfs) -> MemVfs {
+    let copy = MemVfs::new();
+    for (path, content) in disk.files() {
+        copy.create_dir_all(path.parent().unwrap()).unwrap();
+        replace_file(&copy, &path, &content).unwrap();
+    }
+    copy
+}
+
+fn leader_and_epoch(cluster: &mut TestCluster) -> (NodeId, Epoch) {
+    let leader = cluster.wait_until_ready();
+    (leader, cluster.machines[&leader].quorum().unwrap().raft().epoch())
+}
+
 fn assert_stops_for_another_history(cluster: &mut TestCluster, id: NodeId, case: &str) {
-    cluster.run_for(Duration::from_secs(10));
+    cluster.run_until(Duration::from_secs(10), |cluster| !cluster.machines[&id].is_running());
     let reason = cluster.machine(id).fault().unwrap_or("it is running").to_owned();
     assert!(reason.contains("is another history"), "{case}: node {id}: {reason}");
 }
@@ -115,8 +129,7 @@ fn check_old_nodes_stop(first: History, second: History, survivor_led: bool) {
         format_again(&mut cluster, *id, &voters);
     }
     run_history(&mut cluster, &formatted, second, "second");
-    let new_leader = cluster.wait_until_ready();
-    let new_epoch = cluster.machines[&new_leader].quorum().unwrap().raft().epoch();
+    let before = leader_and_epoch(&mut cluster);
 
     for id in [survivor, broker(1)] {
         let mut files = cluster.machine(id).disk.files();
@@ -134,8 +147,7 @@ fn check_old_nodes_stop(first: History, second: History, survivor_led: bool) {
     }
 
     // The old nodes have not disturbed the second history.
-    assert_eq!(cluster.active_controller(), Some(new_leader), "{case}");
-    assert_eq!(cluster.machines[&new_leader].quorum().unwrap().raft().epoch(), new_epoch, "{case}");
+    assert_eq!(leader_and_epoch(&mut cluster), before, "{case}");
 }
 
 fn check_all_pairs(firsts: &[History], seconds: &[History]) {
@@ -160,6 +172,53 @@ fn old_nodes_stop_after_they_have_deleted_their_first_segments() {
 #[test]
 fn old_nodes_stop_instead_of_loading_a_snapshot_of_another_history() {
     check_all_pairs(&[SHORT, MANY_EPOCHS, COMPACTED], &[COMPACTED_FAR_AHEAD]);
+}
+
+#[test]
+fn restarting_an_old_controller_again_and_again_does_not_depose_the_leader() {
+    let (mut cluster, voters) = stopped_cluster();
+    run_history(
+        &mut cluster,
+        &[CONTROLLERS.as_slice(), &[broker(1)]].concat(),
+        MANY_EPOCHS,
+        "first",
+    );
+    kill_all(&mut cluster);
+    let formatted = [controller(2), controller(3), broker(2)];
+    for id in formatted {
+        format_again(&mut cluster, id, &voters);
+    }
+    run_history(&mut cluster, &formatted, SHORT, "second");
+    let before = leader_and_epoch(&mut cluster);
+
+    for _ in 0..12 {
+        cluster.start(controller(1));
+        cluster.run_for(Duration::from_millis(400));
+        assert!(cluster.machine(controller(1)).fault().is_some());
+    }
+    assert_eq!(leader_and_epoch(&mut cluster), before);
+}
+
+#[test]
+fn a_controller_with_a_later_epoch_stops_when_the_others_run_on_old_copies() {
+    let (mut cluster, _) = stopped_cluster();
+    let all = [CONTROLLERS.as_slice(), &[broker(1)]].concat();
+    run_history(&mut cluster, &all, SHORT, "common");
+    kill_all(&mut cluster);
+    let restored = [controller(2), controller(3), broker(1)];
+    let copies = restored.map(|id| copy_of(&cluster.machine(id).disk));
+
+    run_history(&mut cluster, &all, MANY_EPOCHS, "first");
+    kill_all(&mut cluster);
+    for (id, copy) in restored.into_iter().zip(copies) {
+        cluster.machine(id).disk = copy;
+    }
+    run_history(&mut cluster, &restored, SHORT, "second");
+    let before = leader_and_epoch(&mut cluster);
+
+    cluster.start(controller(1));
+    assert_stops_for_another_history(&mut cluster, controller(1), "old copies");
+    assert_eq!(leader_and_epoch(&mut cluster), before);
 }
 
 #[test]

@@ -160,7 +160,9 @@ impl Quorum {
             return;
         };
         for peer in std::mem::take(&mut startup.unchecked_peers) {
-            self.begin_check(now, peer, self.raft.epoch(), None);
+            // The peer rejects epoch 0 and names its own. The epoch of this node could be larger, and
+            // a leader resigns if it sees that repeatedly, as it would when this node is restarted.
+            self.begin_check(now, peer, Epoch(0), None);
         }
         self.end_startup_if_due(now);
     }
@@ -359,17 +361,23 @@ impl Quorum {
 /// The steps of a check.
 impl Quorum {
     fn first_step(&self, leader_epoch: Epoch) -> Step {
-        // A leader of an older epoch may lack committed records. Only its beginning is comparable.
+        // A leader of an older epoch may lack committed records. It does have the start of its own
+        // epoch, and the start of the log.
         if leader_epoch < self.raft.epoch() {
-            return Step::FirstBatch;
+            let own_start = self.epoch_history.start_of_epoch(leader_epoch);
+            return own_start.map_or(Step::FirstBatch, Step::EpochStart);
         }
+
         let end = self.raft.end_offset_and_epoch();
         Step::LastCommonRecord { offset: end.offset - 1, epoch: end.epoch }
     }
 
     /// Sends the request or starts the read that the step of a check waits for.
     fn start_step(&mut self, now: Now, id: OutboundId, check: Check) {
-        let fetch_at = |offset, last_epoch| {
+        let fetch_at = |offset, epoch| {
+            // A leader whose log starts at the offset responds with its snapshot unless the request has
+            // the epoch of the record before.
+            let last_epoch = self.epoch_before(offset).unwrap_or(epoch);
             rpc::Request::Fetch(rpc::FetchRequest {
                 replica: None,
                 epoch: check.leader_epoch,
@@ -406,6 +414,9 @@ impl Quorum {
 
     /// Evaluates a fetch response without an error.
     fn on_probe_fetched(&self, check: &Check, response: &rpc::PeerFetchResponse<Bytes>) -> Outcome {
+        if has_impossible_offset(&response.body) {
+            return Outcome::Inconclusive;
+        }
         if let FetchResult::Snapshot(id) = response.body {
             let reader = SnapshotReader::new();
             return Outcome::Continue(Step::SnapshotHeader { id, reader, position: 0 });
@@ -427,6 +438,15 @@ impl Quorum {
                 self.compare_epochs(&leader).into()
             }
 
+            (Step::EpochStart(own), _, Some(theirs)) if theirs.epoch_start() == Some(*own) => {
+                Outcome::Passed
+            }
+            (Step::EpochStart(own), FetchResult::Diverging(_), _)
+            | (Step::EpochStart(own), _, Some(_)) => {
+                let (epoch, offset) = (own.epoch, own.offset);
+                Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset })
+            }
+
             // From here on the leader must have all records that this node knows to be committed. That
             // holds only for a leader of the current epoch (Raft, section 5.4.1).
             _ if check.leader_epoch < self.raft.epoch() => Outcome::Inconclusive,
@@ -445,15 +465,6 @@ impl Quorum {
                     && !response.has_damaged_batch =>
             {
                 self.go_back_to(*offset)
-            }
-
-            (Step::EpochStart(own), _, Some(theirs)) if theirs.epoch_start() == Some(*own) => {
-                Outcome::Passed
-            }
-            (Step::EpochStart(own), FetchResult::Diverging(_), _)
-            | (Step::EpochStart(own), _, Some(_)) => {
-                let (epoch, offset) = (own.epoch, own.offset);
-                Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset })
             }
 
             _ => Outcome::Inconclusive,
@@ -480,8 +491,10 @@ impl Quorum {
             return Outcome::Inconclusive;
         }
 
-        // In the leader's log the epoch ends just before the record, or the log begins with another one.
-        if theirs.epoch() > epoch || (theirs.epoch() < epoch && offset == Offset::ZERO) {
+        // The leader's log may leave this epoch just before the record, or never enter it. But if both
+        // logs have an epoch, it starts at the same offset in both.
+        let is_epoch_start = self.epoch_before(offset) != Some(epoch);
+        if theirs.epoch() > epoch || (theirs.epoch() < epoch && is_epoch_start) {
             return self.go_back_to(offset);
         }
         if theirs.epoch() < epoch {
@@ -529,6 +542,15 @@ impl Quorum {
 
         let leader = LeaderHistory { epochs, committed_end: id.offset, last_epoch: id.epoch };
         self.compare_epochs(&leader).into()
+    }
+}
+
+/// Whether a response names an offset that no log has. A damaged response must not stop this node.
+fn has_impossible_offset<R>(result: &FetchResult<R>) -> bool {
+    match result {
+        FetchResult::Diverging(end) => end.offset < Offset::ZERO,
+        FetchResult::Snapshot(id) => id.offset <= Offset::ZERO || id.epoch <= Epoch(0),
+        FetchResult::Nothing | FetchResult::Records(_) => false,
     }
 }
 

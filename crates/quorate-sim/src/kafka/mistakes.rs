@@ -157,8 +157,7 @@ impl Simulation<KafkaCluster> {
         let needs_it = |voters: &VoterSet| voters.contains(emptied) && voters.len() <= 2;
 
         let mut current_sets = self.replicas().into_iter().filter_map(|id| self.quorum_of(id));
-        needs_it(&initial_voters)
-            || self.cluster.invariants.committed_voters().is_some_and(needs_it)
+        needs_it(self.cluster.invariants.committed_voters().unwrap_or(&initial_voters))
             || current_sets.any(|quorum| needs_it(quorum.raft().voters()))
     }
 

@@ -142,15 +142,18 @@ fn inject_faults_and_recover(
     simulation.counts.events_before_recovery = simulation.counts.events;
     simulation.heal_all()?;
 
+    // Without a majority or after a loss the cluster does not have to recover.
+    let settle_time = simulation.cluster.spec.fetch_timeout * 8;
     if simulation.invariants.is_raft_exceeded() {
-        let time = simulation.cluster.spec.fetch_timeout * 8;
-        return simulation.check_no_node_follows_another_history(time);
+        return simulation.check_no_node_follows_another_history(settle_time);
     }
-    match wait_until_recovered(simulation, RECOVERY_TIMEOUT) {
+    let has_lost_majority = simulation.has_emptied_disk_cost_the_majority();
+    let timeout = if has_lost_majority { settle_time } else { RECOVERY_TIMEOUT };
+    match wait_until_recovered(simulation, timeout) {
         Ok(time) => *recovered_after = Some(time),
         Err(violation)
             if violation.invariant == RECOVERS
-                && simulation.has_emptied_disk_cost_the_majority() =>
+                && (has_lost_majority || simulation.has_emptied_disk_cost_the_majority()) =>
         {
             return simulation.cluster.invariants.check_acknowledged();
         }
