@@ -1,0 +1,42 @@
+# The checks themselves are in `.ci/run`, so that they are the same here and on a developer's machine.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  # New advisories appear without a change of ours.
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  # A new release of Rust brings new lints, which must not fail an unrelated change.
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [rust, interop]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-java@v4
+        if: matrix.group == 'interop'
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: .ci/run --no-skip ${{ matrix.group }}

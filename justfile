@@ -1,0 +1,31 @@
+# The commands of this project, for https://just.systems. Each is one line, so they also work without `just`.
+
+set positional-arguments
+
+# List the recipes.
+default:
+    @just --list --unsorted
+
+# Format, lints and the fast tests. Run it before each commit.
+quick:
+    .ci/run quick
+
+# Everything that CI runs, also against stock Kafka. It takes about 40 minutes on two cores.
+full:
+    .ci/run
+
+# Single groups or phases of the full check, such as `just check lints documentation`; `--list` shows them.
+check +names:
+    .ci/run "$@"
+
+# Format the code.
+fmt:
+    cargo fmt --all
+
+# Update the lists of public APIs.
+public-api:
+    public-api/check --update
+
+# Simulate random histories of Kafka clusters.
+simulate seconds="60":
+    cargo run --release -p quorate-sim -- run --seconds "$1"
