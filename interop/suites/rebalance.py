@@ -1,14 +1,29 @@
 """`quorate rebalance` on stock brokers, and its plans with Kafka's own tool."""
 
 import json
+import re
+import shlex
 
 from harness.clusters import StockBroker
+from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.procs import Server, run, wait_until
 from harness.steps import check, step
+from harness.stock import write_properties
 
 PARTITIONS = 90
 NEW_BROKER = 7
+PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule"
+AUTHORIZER = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+    "allow.everyone.if.no.acl.found": "true",
+}
+BROKERS = {
+    **AUTHORIZER,
+    "sasl.enabled.mechanisms": "PLAIN",
+    "listener.name.sasl.plain.sasl.jaas.config": f'{PLAIN} required user_alice="secret";',
+}
 
 
 class RebalanceSuite(FullClusterSuite):
@@ -16,12 +31,41 @@ class RebalanceSuite(FullClusterSuite):
 
     NAME = "rebalance"
 
-    def rebalance(self, *args, seconds=300, expected_code=0):
+    def rebalance(self, *args, seconds=300, expected_code=0, servers=None):
         """Runs the command; returns its output."""
-        words = [self.context.quorate, "rebalance", "--bootstrap-server", self.cluster.bootstrap, *args]
+        words = [self.context.quorate, "rebalance", "--bootstrap-server", servers or self.cluster.bootstrap, *args]
         code, output = run([str(word) for word in words], seconds=seconds)
         check(code == expected_code, output[-3000:])
         return output
+
+    def start_rebalance(self, *args):
+        """Starts the command in the background."""
+        command = [self.context.quorate, "rebalance", "--bootstrap-server", self.cluster.bootstrap, *args]
+        return self.context.server(Server("quorate rebalance", command, self.context.log("rebalance"))).start()
+
+    def reassign_slowly(self, replicas):
+        """Reassigns partitions of the topic `slow` with Kafka's tool, with a limit that lets no copy end."""
+        path = self.context.directory("plans") / "slow.json"
+        partitions = [{"topic": "slow", "partition": index, "replicas": [on]} for index, on in replicas.items()]
+        path.write_text(json.dumps({"version": 1, "partitions": partitions}))
+        self.cluster.broker_tool(
+            "kafka-reassign-partitions", "--reassignment-json-file", path, "--execute", "--additional", "--throttle", 1000
+        )
+
+    def reassignments(self):
+        """The names of the partitions that are being reassigned."""
+        return sorted(re.findall(r"^(\S+): replicas", self.cluster.broker_tool("kafka-reassign-partitions", "--list"), re.MULTILINE))
+
+    def throttles(self):
+        """The settings of all topics and running brokers that limit replication."""
+        describe = lambda kind: lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--describe")
+        found = set()
+        for line in "\n".join(in_parallel(describe("topics"), describe("brokers"))).splitlines():
+            if not line.startswith(" "):
+                entity = line
+            elif "throttled" in line or "alter.log.dirs" in line:
+                found.add((entity, line.split()[0]))
+        return found
 
     def summary(self, *args):
         """The plan as JSON."""
@@ -36,7 +80,7 @@ class RebalanceSuite(FullClusterSuite):
 
     @step("three brokers hold 90 partitions of factor 3; a fourth broker joins", setup=True)
     def start(self):
-        self.cluster = FullCluster(self.context, self.kafka.metadata_release)
+        self.cluster = FullCluster(self.context, self.kafka.metadata_release, AUTHORIZER, BROKERS, sasl=True)
         self.cluster.format()
         self.cluster.start()
         self.cluster.start_brokers()
@@ -45,7 +89,7 @@ class RebalanceSuite(FullClusterSuite):
             "kafka-producer-perf-test", "--topic", "orders", "--num-records", 20000, "--record-size", 1000,
             "--throughput", -1, "--producer-props", f"bootstrap.servers={self.cluster.bootstrap}", "acks=all",
         )  # fmt: skip
-        broker = StockBroker(self.context, self.cluster, NEW_BROKER, log_dirs=2, broker_rack="d")
+        broker = StockBroker(self.context, self.cluster, NEW_BROKER, log_dirs=2, sasl=True, broker_rack="d", **BROKERS)
         self.cluster.brokers[NEW_BROKER] = broker
         broker.format()
         self.cluster.start_brokers(NEW_BROKER)
@@ -98,8 +142,7 @@ class RebalanceSuite(FullClusterSuite):
         words = ["--remove-brokers", NEW_BROKER, "--execute", "--batch-size", 10, "--throttle"]
 
         def work():
-            command = [self.context.quorate, "rebalance", "--bootstrap-server", self.cluster.bootstrap, *words, "50kB"]
-            first = self.context.server(Server("the first run", command, self.context.log("rebalance"))).start()
+            first = self.start_rebalance(*words, "50kB")
             first.wait_for(" left\n", 60)
             self.cluster.brokers[5].server.kill()
             self.cluster.start_brokers(5)
@@ -117,3 +160,99 @@ class RebalanceSuite(FullClusterSuite):
             configs = self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--entity-name", name, "--describe")
             check("throttled" not in configs, configs)
         return " | ".join([f"{read['count']} records", *output.splitlines()[-4:]])
+
+    @step("a broker with a topic that an ACL hides is not reported as drained", needs=["start"])
+    def hidden_topic(self):
+        login = {
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "PLAIN",
+            "sasl.jaas.config": f'{PLAIN} required username="alice" password="secret";',
+        }
+        config = write_properties(self.context.directory("plans") / "alice.properties", login)
+        self.cluster.broker_tool("kafka-acls", "--add", "--deny-principal", "User:alice", "--topic", "hidden")
+        self.cluster.assign("hidden", str(NEW_BROKER))
+
+        words = ["--remove-brokers", NEW_BROKER, "--add-brokers", "4,5,6", "--execute"]
+        servers = self.cluster.brokers[NEW_BROKER].sasl_address
+        refused = self.rebalance(*words, "--command-config", config, servers=servers, expected_code=1)
+        check("Broker 7 keeps hidden-0: this user cannot see the topic" in refused, refused)
+
+        output = self.rebalance(*words)
+        check("\n1 of " in output and ", 0 to other directories" in output, output)
+        return refused.splitlines()[-1]
+
+    @step("a refusal leaves the moves of another tool and its limits alone", needs=["hidden_topic"])
+    def refusals(self):
+        self.cluster.assign("slow", "7", "4", "4")
+        self.kafka.tool(
+            "kafka-producer-perf-test", "--topic", "slow", "--num-records", 45000, "--record-size", 1000,
+            "--throughput", -1, "--producer-props", f"bootstrap.servers={self.cluster.bootstrap}",
+            "partitioner.adaptive.partitioning.enable=false",
+        )  # fmt: skip
+        self.reassign_slowly({1: 5, 2: NEW_BROKER})
+        before = self.throttles()
+
+        words = ["--remove-brokers", NEW_BROKER, "--execute", "--add-brokers"]
+        typo = self.rebalance(*words, 99, expected_code=1)
+        check("broker 99 is not running" in typo, typo)
+        limited = self.rebalance(*words, 6, "--throttle", "10MB", expected_code=1)
+        check("another tool limits" in limited, limited)
+        after = in_parallel(self.reassignments, self.throttles)
+        check(before and after == [["slow-1", "slow-2"], before], after)
+        return typo
+
+    @step(
+        "a cancellation is printed; a broker is not drained while another tool moves a replica off it; the recommended "
+        "commands work",
+        needs=["refusals"],
+    )
+    def other_tool(self):
+        words = ["--remove-brokers", NEW_BROKER, "--add-brokers", 6, "--execute"]
+        first = self.start_rebalance(*words)
+        first.wait_for("waiting for reassignments in progress", 60)
+        check("\ncancelled the reassignment of slow-2 to brokers [7]" in first.text(), first.text())
+        # This ends the move that the command waits for, and moves the partition that it has planned to move.
+        self.reassign_slowly({0: 5, 1: 4})
+        check(first.wait_for_exit(60) == 1, first.text())
+        check("Broker 7 keeps slow-0: a reassignment is in progress" in first.text(), first.text())
+
+        refused = self.rebalance(*words, "--throttle", "50MiB", expected_code=1)
+        commands = [shlex.split(line) for line in refused.splitlines() if line.startswith("  kafka-configs")]
+        in_parallel(*[lambda command=command: self.kafka.tool(*command) for command in commands])
+        self.rebalance(*words, "--throttle", "50MiB")
+        replicas = {index: on for index, (_, on, _) in self.cluster.partitions("slow").items()}
+        check(replicas == {0: [5], 1: [4], 2: [4]}, replicas)
+        return " ".join(commands[0])
+
+    @step(
+        "the limits of others and default rates are as before afterwards, also if the receiver fails and the command "
+        "is interrupted",
+        needs=["other_tool"],
+    )
+    def other_limits(self):
+        def limit(entity, setting):
+            settings = f"leader.replication.throttled.{setting},follower.replication.throttled.{setting}"
+            return lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", *entity, "--alter", "--add-config", settings)
+
+        in_parallel(
+            limit(["topics", "--entity-name", "orders"], "replicas=*"),
+            limit(["brokers", "--entity-default"], "rate=900000000"),
+        )
+        before = self.throttles()
+        names = " ".join(entity for entity, _ in before)
+        check(all(name in names for name in ("orders", "slow", "Default")), before)
+
+        first = self.start_rebalance("--topics", "slow", "--by", "bytes", "--add-brokers", NEW_BROKER, "--execute", "--throttle", "1kB")
+        wait_until(self.reassignments, 60, "reassignment")
+        self.cluster.brokers[NEW_BROKER].server.terminate(60)
+        first.wait_for("run it again with 7 among --remove-brokers", 60)
+        first.kill()
+
+        words = ["--remove-brokers", NEW_BROKER, "--topics", "slow", "--execute", "--throttle", "10MB"]
+        output = self.rebalance(*words)
+        check("\ncancelled the reassignment of slow-" in output, output)
+        # Broker 7 is stopped and has no replicas now, but it is no typo.
+        self.rebalance(*words)
+        after = self.throttles()
+        check(after == before, after ^ before)
+        return sorted(setting for _, setting in after)

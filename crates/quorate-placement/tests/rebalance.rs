@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_placement::conformance::{Property, check_cluster};
-use quorate_placement::rebalance::{AssignedPartition, Measure, RebalanceError, rebalance};
+use quorate_placement::rebalance::{
+    AssignedPartition, Goal, Measure, RebalanceError, RebalanceOptions, rebalance,
+};
 use quorate_placement::{
     PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescription, UsableBroker,
 };
@@ -60,8 +62,27 @@ fn with_replicas(
     pairs.map(|(partition, replicas)| AssignedPartition { replicas, ..partition }).collect()
 }
 
+fn by(measure: Measure) -> RebalanceOptions<'static> {
+    RebalanceOptions { measure, ..Default::default() }
+}
+
+fn to(receivers: &[NodeId]) -> RebalanceOptions<'_> {
+    RebalanceOptions { receivers: Some(receivers), ..Default::default() }
+}
+
+fn each_topic(measure: Measure) -> RebalanceOptions<'static> {
+    RebalanceOptions { goal: Goal::EachTopic, ..by(measure) }
+}
+
+/// The numbers of replicas and of preferred leaders of brokers 1, 2 and 3.
+fn counts(planned: &[Vec<NodeId>]) -> [[usize; 3]; 2] {
+    let count = |fits: &dyn Fn(&Vec<NodeId>) -> bool| planned.iter().filter(|it| fits(it)).count();
+    let ids = [1, 2, 3].map(NodeId);
+    [ids.map(|id| count(&|it| it.contains(&id))), ids.map(|id| count(&|it| it[0] == id))]
+}
+
 fn plan(brokers: &[UsableBroker], partitions: &[AssignedPartition]) -> Vec<Vec<NodeId>> {
-    rebalance(brokers, partitions, Measure::Replicas, None).unwrap()
+    rebalance(brokers, partitions, by(Measure::Replicas)).unwrap()
 }
 
 #[test]
@@ -97,8 +118,7 @@ fn a_broker_is_drained_by_leaving_it_out() {
 fn a_broker_can_be_replaced_without_other_moves() {
     let mut partitions = topic_partitions(0, 30, 2, &[1, 2, 3]);
     partitions.extend(topic_partitions(1, 10, 2, &[1, 2]));
-    let planned =
-        rebalance(&brokers([1, 2, 4], 0), &partitions, Measure::Replicas, Some(&[NodeId(4)]));
+    let planned = rebalance(&brokers([1, 2, 4], 0), &partitions, to(&[NodeId(4)]));
     for (partition, replicas) in partitions.iter().zip(planned.unwrap()) {
         for id in replicas {
             assert!(id == NodeId(4) || partition.replicas.contains(&id));
@@ -160,15 +180,97 @@ fn bytes_can_be_balanced_instead_of_replicas() {
     partitions.extend(topic_partitions(1, 10, 1, &[2]));
     partitions[100..].iter_mut().for_each(|partition| partition.replica_bytes = 1000);
     partitions[..100].iter_mut().for_each(|partition| partition.replica_bytes = 10);
-    let planned = rebalance(&brokers(1..=2, 0), &partitions, Measure::Bytes, None).unwrap();
+    let planned = rebalance(&brokers(1..=2, 0), &partitions, by(Measure::Bytes)).unwrap();
     assert_eq!(moved_replica_count(&partitions, &planned), 4, "the sizes are then 5000 and 6000");
+}
+
+#[test]
+fn a_selected_topic_is_spread_although_the_totals_are_uneven() {
+    for (factor, measure) in
+        [1, 2].into_iter().flat_map(|it| [(it, Measure::Replicas), (it, Measure::Bytes)])
+    {
+        let mut partitions = topic_partitions(0, 6, factor, &[1, 2]);
+        partitions.extend(topic_partitions(1, 24, factor, &[1, 2]));
+        for partition in &mut partitions {
+            partition.replica_bytes = 1000;
+            partition.is_movable = partition.topic_number == 0;
+        }
+        let planned = rebalance(&brokers(1..=3, 0), &partitions, each_topic(measure)).unwrap();
+        assert_eq!(counts(&planned[..6]), [[2 * factor; 3], [2; 3]], "{measure:?}");
+        assert_eq!(moved_replica_count(&partitions, &planned), 2 * factor);
+    }
+}
+
+#[test]
+fn the_totals_break_ties_between_equally_spread_topics() {
+    let brokers = brokers(1..=3, 0);
+    let small: Vec<_> = (0..9).flat_map(|topic| topic_partitions(topic, 1, 2, &[1, 2])).collect();
+    let planned = rebalance(&brokers, &small, each_topic(Measure::Replicas)).unwrap();
+    assert_eq!(counts(&planned), [[6; 3], [3; 3]]);
+    assert_eq!(moved_replica_count(&small, &planned), 6);
+
+    let mut partitions = topic_partitions(0, 7, 1, &[1, 3]);
+    partitions.extend(topic_partitions(1, 24, 1, &[1, 3]));
+    partitions[7..].iter_mut().for_each(|partition| partition.is_movable = false);
+    let planned = rebalance(&brokers, &partitions, each_topic(Measure::Replicas)).unwrap();
+    assert_eq!(counts(&planned[..7])[0], [2, 3, 2]);
+}
+
+#[test]
+fn each_topic_of_a_random_cluster_is_spread_and_planning_again_changes_nothing() {
+    for seed in 0..500 {
+        let (brokers, partitions) = random_cluster(&mut Rng::new(seed));
+        for measure in [Measure::Replicas, Measure::Bytes] {
+            let planned = rebalance(&brokers, &partitions, each_topic(measure)).unwrap();
+            let next = with_replicas(&partitions, planned.clone());
+            assert_eq!(rebalance(&brokers, &next, each_topic(measure)), Ok(planned), "seed {seed}");
+
+            let topics = next.chunk_by(|a, b| a.topic_number == b.topic_number);
+            for topic in topics.filter(|it| it[0].is_movable && measure == Measure::Replicas) {
+                let replicas: Vec<_> = topic.iter().map(|it| it.replicas.clone()).collect();
+                assert_eq!(check_cluster(&brokers, &replicas), Ok(()), "seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn draining_alone_moves_only_the_replicas_of_the_removed_broker() {
+    let mut partitions = topic_partitions(0, 10, 1, &[1]);
+    partitions.extend(topic_partitions(1, 2, 2, &[1, 2]));
+    let options = RebalanceOptions { goal: Goal::DrainOnly, ..to(&[NodeId(3), NodeId(4)]) };
+    let planned = rebalance(&brokers([1, 3, 4], 0), &partitions, options).unwrap();
+    assert_eq!(moved_replica_count(&partitions, &planned), 2);
+    assert_eq!(counts(&planned), [[12, 0, 1], [11, 0, 1]]);
+}
+
+#[test]
+fn a_broker_that_is_no_receiver_gets_nothing_although_its_rack_is_the_best() {
+    // Broker 0 is removed, and 3 is the other one of its rack. The second topic should be in two racks.
+    let brokers = brokers(1..=4, 3);
+    let mut partitions = topic_partitions(0, 6, 2, &[0, 1]);
+    partitions.extend(topic_partitions(1, 6, 2, &[1, 4]));
+    let planned = rebalance(&brokers, &partitions, to(&[1, 2, 4].map(NodeId))).unwrap();
+    assert_eq!(counts(&planned)[0][1..], [12, 0]);
+
+    let error = rebalance(&brokers, &partitions[..1], to(&[NodeId(1)]));
+    assert_eq!(error, Err(RebalanceError::NoReceiver { partition: 0 }));
+}
+
+#[test]
+fn empty_replicas_do_not_all_go_to_the_broker_with_the_fewest_bytes() {
+    let mut partitions = topic_partitions(0, 40, 1, &[3]);
+    partitions.extend(topic_partitions(1, 2, 1, &[1, 2]));
+    (partitions[40].replica_bytes, partitions[41].replica_bytes) = (1000, 1001);
+    let planned = rebalance(&brokers(1..=2, 0), &partitions, by(Measure::Bytes)).unwrap();
+    assert_eq!(counts(&planned)[0], [21, 21, 0]);
 }
 
 #[test]
 fn an_impossible_plan_is_an_error() {
     let partitions = topic_partitions(0, 5, 3, &[1, 2, 3]);
     let mut two = brokers(1..=2, 0);
-    let error = rebalance(&two, &partitions, Measure::Replicas, None).unwrap_err();
+    let error = rebalance(&two, &partitions, by(Measure::Replicas)).unwrap_err();
     let expected = RebalanceError::TooFewBrokers {
         partition: error_partition(error),
         replicas: 3,
@@ -176,10 +278,10 @@ fn an_impossible_plan_is_an_error() {
     };
     assert_eq!(error, expected);
     two[1].fenced = true;
-    let error = rebalance(&two, &partitions, Measure::Replicas, None).unwrap_err();
+    let error = rebalance(&two, &partitions, by(Measure::Replicas)).unwrap_err();
     assert_eq!(error, RebalanceError::Fenced { broker: NodeId(2) });
-    assert!(rebalance(&[], &partitions, Measure::Replicas, None).is_err());
-    assert_eq!(rebalance(&[], &[], Measure::Bytes, None), Ok(vec![]));
+    assert!(rebalance(&[], &partitions, by(Measure::Replicas)).is_err());
+    assert_eq!(rebalance(&[], &[], by(Measure::Bytes)), Ok(vec![]));
 }
 
 fn error_partition(error: RebalanceError) -> usize {
@@ -218,13 +320,13 @@ fn plans_for_random_clusters_are_balanced_and_planning_again_changes_nothing() {
         let mut rng = Rng::new(seed);
         let (brokers, mut partitions) = random_cluster(&mut rng);
         for measure in [Measure::Replicas, Measure::Bytes] {
-            let planned = rebalance(&brokers, &partitions, measure, None).unwrap();
+            let planned = rebalance(&brokers, &partitions, by(measure)).unwrap();
             for (partition, replicas) in partitions.iter().zip(&planned) {
                 assert_eq!(replicas.len(), partition.replicas.len(), "seed {seed}");
                 assert!(partition.is_movable || partition.replicas == *replicas, "seed {seed}");
             }
             let next = with_replicas(&partitions, planned.clone());
-            let again = rebalance(&brokers, &next, measure, None).unwrap();
+            let again = rebalance(&brokers, &next, by(measure)).unwrap();
             assert_eq!(again, planned, "seed {seed}");
         }
         partitions.iter_mut().for_each(|partition| partition.is_movable = true);
@@ -313,7 +415,7 @@ fn time_of_plans_for_100_000_partitions() {
         let partitions: Vec<AssignedPartition> = partitions.collect();
         for measure in [Measure::Replicas, Measure::Bytes] {
             let start = std::time::Instant::now();
-            let planned = rebalance(&all, &partitions, measure, None).unwrap();
+            let planned = rebalance(&all, &partitions, by(measure)).unwrap();
             let took = start.elapsed();
             println!(
                 "{racks} racks, {new_brokers} new brokers, by {measure:?}: {took:?}, {} moves, replicas differ by {}",

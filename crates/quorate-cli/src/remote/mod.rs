@@ -79,6 +79,17 @@ impl ClientArgs {
         !self.bootstrap_controller.is_empty()
     }
 
+    /// The arguments with which a tool of Kafka connects to the same brokers, for a shell.
+    pub fn kafka_tool_arguments(&self) -> String {
+        let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
+        let mut arguments =
+            format!("--bootstrap-server {}", quote(&self.bootstrap_server.join(",")));
+        if let Some(file) = &self.command_config {
+            arguments += &format!(" --command-config {}", quote(&file.to_string_lossy()));
+        }
+        arguments
+    }
+
     /// The timeout of a request.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout.max(1))

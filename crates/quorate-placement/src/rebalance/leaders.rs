@@ -1,6 +1,6 @@
 //! Distributes preferred leaders among the brokers that have the replicas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::NodeId;
 
@@ -14,6 +14,10 @@ pub(super) struct LeaderBalancer {
     led_partitions: Vec<BTreeSet<usize>>,
     /// The number of partitions that each broker leads.
     loads: BrokerLoads<usize>,
+    /// The number of partitions of each topic that each broker leads.
+    topic_leader_counts: BTreeMap<(usize, usize), usize>,
+    /// Whether transfers that make the leaders of a topic less even are forbidden.
+    keeps_topics_spread: bool,
 }
 
 /// A partition that gets another leader.
@@ -24,25 +28,47 @@ struct LeaderTransfer {
 }
 
 impl LeaderBalancer {
-    pub(super) fn new(
-        ids: &[NodeId],
-        all: &[AssignedPartition],
-        movable: Vec<PlannedPartition>,
-    ) -> LeaderBalancer {
-        let mut led = vec![BTreeSet::new(); ids.len()];
-        for (number, partition) in movable.iter().enumerate() {
-            if let Some(leader) = partition.replicas.first() {
-                led[*leader].insert(number);
+    /// All replicas of movable partitions must be on these brokers.
+    pub(super) fn new(ids: &[NodeId], all: &[AssignedPartition]) -> LeaderBalancer {
+        let mut partitions = Vec::new();
+        let mut led_partitions = vec![BTreeSet::new(); ids.len()];
+        let mut counts = vec![0; ids.len()];
+        let mut topic_leader_counts = BTreeMap::new();
+        let position = |id: &NodeId| ids.binary_search(id).ok();
+        for (index, partition) in all.iter().enumerate() {
+            let Some(leader) = partition.replicas.first().and_then(position) else {
+                continue;
+            };
+            counts[leader] += 1;
+            *topic_leader_counts.entry((partition.topic_number, leader)).or_default() += 1;
+            if partition.is_movable {
+                led_partitions[leader].insert(partitions.len());
+                partitions.push(PlannedPartition {
+                    index,
+                    topic_number: partition.topic_number,
+                    replicas: partition.replicas.iter().filter_map(position).collect(),
+                    replica_bytes: partition.replica_bytes,
+                });
             }
         }
-        let mut counts: Vec<usize> = led.iter().map(BTreeSet::len).collect();
-        let fixed = all.iter().filter(|partition| !partition.is_movable);
-        for leader in fixed.filter_map(|partition| partition.replicas.first()) {
-            if let Ok(broker) = ids.binary_search(leader) {
-                counts[broker] += 1;
-            }
+        LeaderBalancer {
+            partitions,
+            led_partitions,
+            loads: BrokerLoads::new(counts),
+            topic_leader_counts,
+            keeps_topics_spread: false,
         }
-        LeaderBalancer { partitions: movable, led_partitions: led, loads: BrokerLoads::new(counts) }
+    }
+
+    /// Forbids transfers that make the leaders of a topic less even.
+    pub(super) fn keep_topics_spread(&mut self) {
+        self.keeps_topics_spread = true;
+    }
+
+    fn can_transfer(&self, partition: usize, from: usize, to: usize) -> bool {
+        let topic = self.partitions[partition].topic_number;
+        let led = |broker| self.topic_leader_counts.get(&(topic, broker)).copied().unwrap_or(0);
+        !self.keeps_topics_spread || led(from) > led(to)
     }
 
     /// Finds a short way to relieve a broker: it transfers a partition to a second broker, which transfers another
@@ -64,7 +90,7 @@ impl LeaderBalancer {
             for from in reached_last {
                 for &partition in &self.led_partitions[from] {
                     for &to in &self.partitions[partition].replicas {
-                        if !is_reached[to] {
+                        if !is_reached[to] && self.can_transfer(partition, from, to) {
                             is_reached[to] = true;
                             transfers[to] = Some(LeaderTransfer { partition, from });
                             if to == lowest {
@@ -111,6 +137,9 @@ impl BalanceLoads for LeaderBalancer {
             replicas.swap(0, slot);
             self.led_partitions[from].remove(&partition);
             self.led_partitions[to].insert(partition);
+            let topic = self.partitions[partition].topic_number;
+            self.topic_leader_counts.entry((topic, from)).and_modify(|count| *count -= 1);
+            *self.topic_leader_counts.entry((topic, to)).or_default() += 1;
             to = from;
         }
         self.loads.set_load(broker, self.loads.get(broker) - 1);

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::NodeId;
-
 use super::loads::{BalanceLoads, BrokerLoads};
-use super::{AssignedPartition, Measure, PlannedPartition, RebalanceError};
+use super::{AssignedPartition, Measure, PlannedPartition, Planner, RebalanceError};
 
 /// A broker that is not in the list of brokers, and has to be left.
 const REMOVED_BROKER: usize = usize::MAX;
@@ -42,10 +40,14 @@ pub(super) struct ReplicaBalancer {
     /// The movable partitions on each broker.
     partitions_on_broker: Vec<BTreeSet<usize>>,
     broker_totals: Vec<BrokerTotals>,
-    /// `held` in the order of the measure.
+    /// What each broker has of other partitions than the given ones. If it is known, it breaks ties.
+    other_amounts: Option<Vec<u64>>,
+    /// The amount of each broker by the measure, and what breaks ties.
     loads: BrokerLoads<(u64, u64)>,
-    /// The number of replicas of each topic on each broker.
-    topic_replica_counts: BTreeMap<(usize, usize), u64>,
+    /// What each broker has of each topic, by topic and broker.
+    topic_totals: BTreeMap<(usize, usize), BrokerTotals>,
+    /// The first movable partition of each topic, if moves that make a topic less even are forbidden.
+    spread_topics: Option<BTreeMap<usize, usize>>,
     /// For two brokers, the first partition that may be movable from the one to the other. It saves
     /// searching the same partitions again. The list of a broker is empty until it is needed.
     first_movable_cache: Vec<Vec<usize>>,
@@ -56,17 +58,12 @@ pub(super) struct ReplicaBalancer {
 }
 
 impl ReplicaBalancer {
-    pub(super) fn new(
-        ids: &[NodeId],
-        broker_racks: &[Option<&str>],
-        is_receiver: Vec<bool>,
-        partitions: &[AssignedPartition],
-        measure: Measure,
-    ) -> ReplicaBalancer {
+    pub(super) fn new(planner: &Planner<'_>, partitions: &[AssignedPartition]) -> ReplicaBalancer {
+        let (ids, measure) = (&planner.ids, planner.measure);
         let mut rack_numbers: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         let mut rack_sizes = Vec::new();
         let mut racks = Vec::new();
-        for name in broker_racks {
+        for name in &planner.racks {
             let rack = *rack_numbers.entry(*name).or_insert(rack_sizes.len());
             if rack == rack_sizes.len() {
                 rack_sizes.push(0);
@@ -78,14 +75,16 @@ impl ReplicaBalancer {
             measure,
             broker_racks: racks,
             rack_sizes,
-            is_receiver,
+            is_receiver: planner.is_receiver.clone(),
             partitions: Vec::new(),
             has_moved: Vec::new(),
             move_count: 0,
             partitions_on_broker: vec![BTreeSet::new(); ids.len()],
             broker_totals: vec![BrokerTotals::default(); ids.len()],
             loads: BrokerLoads::new(Vec::new()),
-            topic_replica_counts: BTreeMap::new(),
+            other_amounts: None,
+            topic_totals: BTreeMap::new(),
+            spread_topics: None,
             first_movable_cache: vec![Vec::new(); ids.len()],
             tolerance: 1,
             first_relevant: 0,
@@ -103,8 +102,8 @@ impl ReplicaBalancer {
             let known = replicas.iter().filter(|broker| **broker != REMOVED_BROKER);
             for broker in known.clone() {
                 this.broker_totals[*broker].add(partition.replica_bytes);
-                *this.topic_replica_counts.entry((partition.topic_number, *broker)).or_default() +=
-                    1;
+                let of_topic = this.topic_totals.entry((partition.topic_number, *broker));
+                of_topic.or_default().add(partition.replica_bytes);
             }
             let counted = if partition.is_movable { replicas.len() } else { known.count() };
             (0..counted).for_each(|_| total.add(partition.replica_bytes));
@@ -140,48 +139,111 @@ impl ReplicaBalancer {
         this
     }
 
+    /// Lets the amounts of the whole cluster decide between brokers that have the same of the given partitions.
+    pub(super) fn break_ties_by_totals(&mut self, totals: &[u64]) {
+        let amounts = totals.iter().zip(self.broker_amounts());
+        self.other_amounts = Some(amounts.map(|(total, own)| total.saturating_sub(own)).collect());
+        (0..totals.len()).for_each(|broker| self.update_load(broker));
+    }
+
+    /// Forbids moves that make a topic less even.
+    pub(super) fn keep_topics_spread(&mut self) {
+        let last_to_first = self.partitions.iter().enumerate().rev();
+        let mut first = BTreeMap::new();
+        for (number, partition) in last_to_first {
+            first.insert(partition.topic_number, number);
+        }
+        self.spread_topics = Some(first);
+    }
+
+    /// The amount of each broker by the measure, including that of other partitions.
+    pub(super) fn broker_amounts(&self) -> Vec<u64> {
+        let amount = |broker: usize| {
+            let others = self.other_amounts.as_ref().map_or(0, |others| others[broker]);
+            self.loads.get(broker).0.saturating_add(others)
+        };
+        (0..self.broker_totals.len()).map(amount).collect()
+    }
+
+    pub(super) fn has_moves(&self) -> bool {
+        self.move_count > 0
+    }
+
+    fn update_load(&mut self, broker: usize) {
+        let (amount, second) = self.broker_totals[broker].load(self.measure);
+        let tie_breaker = self.other_amounts.as_ref().map_or(second, |others| others[broker]);
+        self.loads.set_load(broker, (amount, tie_breaker));
+    }
+
+    fn topic_totals(&self, topic: usize, broker: usize) -> BrokerTotals {
+        self.topic_totals.get(&(topic, broker)).copied().unwrap_or_default()
+    }
+
     /// Moves replicas off removed brokers, and to other racks if those have fewer replicas of the partition.
     pub(super) fn move_where_necessary(&mut self) -> Result<(), RebalanceError> {
-        let brokers = self.broker_totals.len();
         // Large partitions first: the small ones then compensate for differences.
         for number in (0..self.partitions.len()).rev() {
-            let partition = &self.partitions[number];
-            let replicas = partition.replicas.len();
-            if replicas > brokers {
-                return Err(RebalanceError::TooFewBrokers {
-                    partition: partition.index,
-                    replicas,
-                    brokers,
-                });
-            }
-            while let Some((slot, to)) = self.necessary_move(number) {
+            self.drain_partition(number)?;
+            while let Some((slot, to)) = self.move_to_other_rack(number) {
                 self.put_replica(number, slot, to);
             }
         }
         Ok(())
     }
 
-    /// A replica's position in the partition's list, and the broker that it has to move to.
-    fn necessary_move(&self, number: usize) -> Option<(usize, usize)> {
-        let replicas = &self.partitions[number].replicas;
-        let removed = replicas.iter().position(|broker| *broker == REMOVED_BROKER);
-        if removed.is_none() && self.rack_sizes.len() < 2 {
-            return None;
+    /// Moves replicas off removed brokers, and no others.
+    pub(super) fn drain_removed_brokers(&mut self) -> Result<(), RebalanceError> {
+        (0..self.partitions.len()).rev().try_for_each(|number| self.drain_partition(number))
+    }
+
+    fn drain_partition(&mut self, number: usize) -> Result<(), RebalanceError> {
+        let partition = self.partitions[number].index;
+        let (replicas, brokers) =
+            (self.partitions[number].replicas.len(), self.broker_totals.len());
+        if replicas > brokers {
+            return Err(RebalanceError::TooFewBrokers { partition, replicas, brokers });
         }
+        for slot in 0..replicas {
+            if self.partitions[number].replicas[slot] == REMOVED_BROKER {
+                let to = self.best_receiver(number, &self.replicas_in_racks(number));
+                self.put_replica(number, slot, to.ok_or(RebalanceError::NoReceiver { partition })?);
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of replicas of a partition in each rack.
+    fn replicas_in_racks(&self, number: usize) -> Vec<usize> {
         let mut in_rack = vec![0; self.rack_sizes.len()];
-        for broker in replicas.iter().filter(|broker| **broker != REMOVED_BROKER) {
+        for broker in self.partitions[number].replicas.iter().filter(|at| **at != REMOVED_BROKER) {
             in_rack[self.broker_racks[*broker]] += 1;
         }
-        let free = (0..self.broker_totals.len()).filter(|broker| !replicas.contains(broker));
-        let to = free.min_by_key(|to| {
-            let is_other = !self.is_receiver[*to];
-            (in_rack[self.broker_racks[*to]], is_other, self.loads.get(*to))
-        })?;
-        if let Some(slot) = removed {
-            return Some((slot, to));
+        in_rack
+    }
+
+    /// The least loaded receiver in the racks with the fewest replicas of a partition.
+    fn best_receiver(&self, number: usize, in_rack: &[usize]) -> Option<usize> {
+        let replicas = &self.partitions[number].replicas;
+        let brokers = 0..self.broker_totals.len();
+        let free = brokers.filter(|to| self.is_receiver[*to] && !replicas.contains(to));
+        free.min_by_key(|to| {
+            // Tiny replicas do not change which broker has the fewest bytes, so that one would get them all.
+            let is_tiny = number < self.first_relevant;
+            let replica_count = if is_tiny { self.broker_totals[*to].replicas } else { 0 };
+            (in_rack[self.broker_racks[*to]], replica_count, self.loads.get(*to))
+        })
+    }
+
+    /// A replica's position in the partition's list, and a broker in a rack that has at least two replicas fewer.
+    fn move_to_other_rack(&self, number: usize) -> Option<(usize, usize)> {
+        if self.rack_sizes.len() < 2 {
+            return None;
         }
+        let in_rack = self.replicas_in_racks(number);
+        let to = self.best_receiver(number, &in_rack)?;
+        let replicas = self.partitions[number].replicas.iter().enumerate();
         let key = |broker: usize| (in_rack[self.broker_racks[broker]], self.loads.get(broker));
-        let (slot, from) = replicas.iter().enumerate().max_by_key(|(_, broker)| key(**broker))?;
+        let (slot, from) = replicas.max_by_key(|(_, broker)| key(**broker))?;
         (in_rack[self.broker_racks[*from]] > in_rack[self.broker_racks[to]] + 1)
             .then_some((slot, to))
     }
@@ -194,17 +256,23 @@ impl ReplicaBalancer {
         if from != REMOVED_BROKER {
             self.partitions_on_broker[from].remove(&number);
             self.broker_totals[from].subtract(bytes);
-            self.loads.set_load(from, self.broker_totals[from].load(self.measure));
-            if let Some(count) = self.topic_replica_counts.get_mut(&(topic, from)) {
-                *count -= 1;
-            }
+            self.update_load(from);
+            self.topic_totals.entry((topic, from)).and_modify(|totals| totals.subtract(bytes));
         }
         self.partitions_on_broker[to].insert(number);
         self.broker_totals[to].add(bytes);
-        self.loads.set_load(to, self.broker_totals[to].load(self.measure));
-        *self.topic_replica_counts.entry((topic, to)).or_default() += 1;
+        self.update_load(to);
+        self.topic_totals.entry((topic, to)).or_default().add(bytes);
         self.has_moved[number] = true;
         self.move_count += 1;
+
+        // Other partitions of the topic may now be movable off `to`, or onto `from`.
+        if let Some(first) = self.spread_topics.as_ref().and_then(|first| first.get(&topic)) {
+            let lower = |cached: &mut usize| *cached = (*cached).min(*first);
+            self.first_movable_cache[to].iter_mut().for_each(lower);
+            self.first_movable_cache.iter_mut().filter_map(|row| row.get_mut(from)).for_each(lower);
+        }
+
         // The replicas of the partition may now be movable to other brokers than before.
         for slot in 0..self.partitions[number].replicas.len() {
             let from = self.partitions[number].replicas[slot];
@@ -218,12 +286,23 @@ impl ReplicaBalancer {
         }
     }
 
-    /// Whether a replica may move without making the distribution among racks less even.
+    /// Whether a replica may move without making the distribution among racks less even, nor that of a topic
+    /// that has to stay spread.
     fn is_movable(&self, number: usize, from: usize, to: usize) -> bool {
         let replicas = &self.partitions[number].replicas;
         if !self.is_receiver[to] || replicas.contains(&to) {
             return false;
         }
+        if self.spread_topics.is_some() {
+            let PlannedPartition { topic_number, replica_bytes, .. } = self.partitions[number];
+            let mut after = self.topic_totals(topic_number, to);
+            after.add(replica_bytes);
+            let before = self.topic_totals(topic_number, from);
+            if after.load(self.measure).0 > before.load(self.measure).0 {
+                return false;
+            }
+        }
+
         let (from, to) = (self.broker_racks[from], self.broker_racks[to]);
         if from == to {
             return true;
@@ -280,11 +359,9 @@ impl ReplicaBalancer {
             });
             smaller.chain(larger).chain(samples).min_by_key(|number| {
                 let partition = &self.partitions[*number];
-                let of_topic = |broker| {
-                    self.topic_replica_counts.get(&(partition.topic_number, broker)).copied()
-                };
+                let of_topic = |broker| self.topic_totals(partition.topic_number, broker).replicas;
                 // Negative if `from` has more replicas of the topic.
-                let surplus = of_topic(to).unwrap_or(0) as i64 - of_topic(from).unwrap_or(0) as i64;
+                let surplus = of_topic(to) as i64 - of_topic(from) as i64;
                 (surplus, partition.replica_bytes.abs_diff(best), *number)
             })
         };

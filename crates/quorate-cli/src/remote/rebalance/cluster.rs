@@ -1,19 +1,25 @@
 //! Reads the brokers, replicas and sizes of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
-use quorate::protocol::messages::describe_log_dirs::DescribableLogDirTopic;
+use anyhow::{Context, anyhow, bail};
+use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult;
+use quorate::protocol::messages::describe_log_dirs::{
+    DescribableLogDirTopic, DescribeLogDirsResult,
+};
 use quorate::protocol::messages::{
-    ApiRequest, DescribeConfigsRequest, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, MetadataRequest,
-    MetadataResponse,
+    ApiRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
+    DescribeLogDirsResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    MetadataRequest, MetadataResponse,
 };
 use quorate::types::ErrorCode;
 
 use super::super::{ClientArgs, RequestError, error_text, reject_retriable_error};
-use super::throttle::{BROKER_RESOURCE, THROTTLE_RATE_KEYS, UNLIMITED, describe_configs_resource};
+use super::throttle::{
+    BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
+};
 
 /// Larger clusters are rejected, since the planner compares all pairs of brokers.
 const BROKERS_MAX: usize = 10_000;
@@ -22,32 +28,55 @@ const BROKERS_MAX: usize = 10_000;
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 
 /// Most brokers learn of a change within this time.
-const METADATA_PROPAGATION_TIME: Duration = Duration::from_millis(500);
+pub const METADATA_PROPAGATION_TIME: Duration = Duration::from_millis(500);
 
 /// The cluster at one point in time.
+#[derive(Default)]
 pub struct ClusterLayout {
     /// The running brokers by id.
     pub brokers: BTreeMap<i32, Broker>,
+    /// Brokers that are registered but do not run, if [`ClusterLayout::read_fenced_brokers`] has been called.
+    pub fenced_brokers: BTreeSet<i32>,
     /// The sorted names of the topics.
     pub topics: Vec<String>,
     /// The partitions, sorted by topic and index.
     pub partitions: Vec<Partition>,
 }
 
+#[derive(Default)]
 pub struct Broker {
+    pub host: String,
     pub rack: Option<String>,
     /// The log directories that work.
     pub directories: Vec<LogDirectory>,
-    /// The limits of its replication in bytes per second, in the order of [`THROTTLE_RATE_KEYS`].
-    pub throttle_rates: [Option<u64>; 3],
+    pub has_failed_directory: bool,
+    /// The names of its replicas that Metadata does not list, usually because an ACL hides their topic.
+    pub hidden_replicas: Vec<String>,
+    /// The limits of its replication; `None` if the caller may not read the broker's configuration.
+    pub throttle_rates: Option<ThrottleRates>,
 }
 
 pub struct LogDirectory {
     pub path: String,
-    /// The free space, from Kafka 3.3 on.
-    pub free_bytes: Option<u64>,
+    /// The space of its volume, from Kafka 3.3 on.
+    pub space: Option<VolumeSpace>,
     /// Whether it gets no new replicas.
     pub is_cordoned: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct VolumeSpace {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl VolumeSpace {
+    pub fn of_directory(directory: &DescribeLogDirsResult) -> Option<VolumeSpace> {
+        Some(VolumeSpace {
+            total_bytes: u64::try_from(directory.total_bytes).ok()?,
+            free_bytes: u64::try_from(directory.usable_bytes).ok()?,
+        })
+    }
 }
 
 impl Broker {
@@ -57,6 +86,7 @@ impl Broker {
     }
 }
 
+#[derive(Default)]
 pub struct Partition {
     /// The index of the topic's name.
     pub topic: usize,
@@ -65,32 +95,73 @@ pub struct Partition {
     pub replicas: Vec<i32>,
     /// The current leader, or -1.
     pub leader: i32,
-    /// Whether it is being reassigned.
+    /// Whether it is being reassigned, or a replica is moving to another log directory.
     pub is_moving: bool,
     /// The brokers that get a replica by this reassignment.
     pub adding_replicas: Vec<i32>,
+    /// The brokers that lose their replica by this reassignment.
+    pub removing_replicas: Vec<i32>,
     /// The size of its largest replica.
     pub bytes: u64,
-    /// The brokers of the replicas, and the indices of their log directories.
-    pub directories: Vec<(i32, usize)>,
+    /// Its replicas in the log directories of the running brokers.
+    pub locations: Vec<ReplicaLocation>,
+}
+
+/// A replica in a log directory.
+pub struct ReplicaLocation {
+    pub broker: i32,
+    /// The index of the log directory.
+    pub directory: usize,
+    pub bytes: u64,
+    /// Whether it is the copy that will replace the replica in another directory of the broker.
+    pub is_future: bool,
 }
 
 impl Partition {
+    /// The brokers that have a replica until a reassignment in progress is complete.
+    pub fn current_replicas(&self) -> impl Iterator<Item = i32> {
+        self.replicas.iter().chain(&self.removing_replicas).copied()
+    }
+
+    /// Whether a reassignment in progress adds or removes replicas.
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding_replicas.is_empty() || !self.removing_replicas.is_empty()
+    }
+
+    /// Where a broker has its replica after a move between directories that is in progress.
+    pub fn location(&self, broker: i32) -> Option<&ReplicaLocation> {
+        self.locations.iter().filter(|it| it.broker == broker).max_by_key(|it| it.is_future)
+    }
+
     /// Whether a broker should have a replica, but none of its working log directories has it.
     pub fn is_offline(&self, broker: i32) -> bool {
-        self.replicas.contains(&broker) && !self.directories.iter().any(|(id, _)| *id == broker)
+        self.replicas.contains(&broker) && self.location(broker).is_none()
+    }
+
+    /// Changes it to the state after its reassignment is cancelled. The order of the replicas may be different then.
+    pub fn revert_reassignment(&mut self) {
+        let added = std::mem::take(&mut self.adding_replicas);
+        self.replicas.append(&mut self.removing_replicas);
+        self.replicas.retain(|id| !added.contains(id));
+        self.locations.retain(|location| !added.contains(&location.broker));
+        self.is_moving = self.locations.iter().any(|location| location.is_future);
     }
 }
 
 impl ClusterLayout {
     pub fn read_cluster(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
         let mut cluster = ClusterLayout::read_replicas(client)?;
-        cluster.read_directories(client)?;
+        let ids: Vec<i32> = cluster.brokers.keys().copied().collect();
+        for id in ids {
+            let configs = read_broker_configs(client, id)?;
+            let directories = describe_log_dirs(client, id, None)?.results;
+            cluster.add_directories(id, configs.as_deref(), directories);
+        }
         Ok(cluster)
     }
 
     /// Reads the cluster without the directories and sizes.
-    pub fn read_replicas(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
+    fn read_replicas(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
         let moving_before = list_reassignments(client)?.topics;
         let metadata = read_metadata(client)?;
         if metadata.brokers.len() > BROKERS_MAX {
@@ -104,11 +175,9 @@ impl ClusterLayout {
             }
             sorted.insert(name, topic.partitions);
         }
-        let mut cluster =
-            ClusterLayout { brokers: BTreeMap::new(), topics: Vec::new(), partitions: Vec::new() };
+        let mut cluster = ClusterLayout::default();
         for broker in metadata.brokers {
-            let described =
-                Broker { rack: broker.rack, directories: Vec::new(), throttle_rates: [None; 3] };
+            let described = Broker { host: broker.host, rack: broker.rack, ..Default::default() };
             cluster.brokers.insert(broker.node_id, described);
         }
         for (name, mut partitions) in sorted {
@@ -119,10 +188,7 @@ impl ClusterLayout {
                 index: partition.partition_index,
                 replicas: partition.replica_nodes,
                 leader: partition.leader_id,
-                is_moving: false,
-                adding_replicas: Vec::new(),
-                bytes: 0,
-                directories: Vec::new(),
+                ..Default::default()
             }));
             cluster.topics.push(name);
         }
@@ -161,51 +227,80 @@ impl ClusterLayout {
                     partition.replicas = ongoing.replicas;
                     partition.adding_replicas = ongoing.adding_replicas;
                     partition.replicas.retain(|id| !ongoing.removing_replicas.contains(id));
+                    partition.removing_replicas = ongoing.removing_replicas;
                 }
             }
         }
         Ok(())
     }
 
-    fn read_directories(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
-        let ids: Vec<i32> = self.brokers.keys().copied().collect();
-        for id in ids {
-            let configs = read_broker_configs(client, id)?;
-            let cordoned = configs.get(CORDONED_LOG_DIRS).map_or("", String::as_str);
-            let described = describe_log_dirs(client, id, None)?;
-            let mut directories = Vec::new();
-            for directory in described.results {
-                if directory.error_code != ErrorCode::None {
-                    continue;
-                }
-                let replicas = directory.topics.iter().flat_map(|topic| {
-                    let partitions = topic.partitions.iter();
-                    partitions.map(|replica| (topic.name.as_str(), replica))
-                });
-                for (topic, replica) in replicas.filter(|(_, replica)| !replica.is_future_key) {
-                    if let Some(at) = self.partition_position(topic, replica.partition_index) {
-                        let partition = &mut self.partitions[at];
-                        let bytes = u64::try_from(replica.partition_size).unwrap_or(0);
-                        partition.bytes = partition.bytes.max(bytes);
-                        partition.directories.push((id, directories.len()));
-                    }
-                }
-                let mut cordoned = cordoned.split(',').map(str::trim);
-                directories.push(LogDirectory {
-                    free_bytes: u64::try_from(directory.usable_bytes).ok(),
-                    is_cordoned: cordoned.any(|path| path == "*" || path == directory.log_dir),
-                    path: directory.log_dir,
-                });
+    /// Adds what a broker reports about itself.
+    pub fn add_directories(
+        &mut self,
+        id: i32,
+        configs: Option<&[DescribeConfigsResourceResult]>,
+        described: Vec<DescribeLogDirsResult>,
+    ) {
+        let Some(mut broker) = self.brokers.remove(&id) else { return };
+        broker.throttle_rates = configs.map(ThrottleRates::from_configs);
+        let cordoned = configs.into_iter().flatten().find(|it| it.name == CORDONED_LOG_DIRS);
+        let cordoned = cordoned.and_then(|config| config.value.as_deref()).unwrap_or("");
+
+        for directory in described {
+            if directory.error_code != ErrorCode::None {
+                broker.has_failed_directory = true;
+                continue;
             }
-            if let Some(broker) = self.brokers.get_mut(&id) {
-                broker.directories = directories;
-                broker.throttle_rates = THROTTLE_RATE_KEYS.map(|key| {
-                    let rate = configs.get(key).and_then(|value| value.parse().ok());
-                    rate.filter(|rate| *rate != UNLIMITED)
-                });
+            for topic in &directory.topics {
+                for replica in &topic.partitions {
+                    let index = replica.partition_index;
+                    let Some(at) = self.partition_position(&topic.name, index) else {
+                        broker.hidden_replicas.push(format!("{}-{index}", topic.name));
+                        continue;
+                    };
+                    let partition = &mut self.partitions[at];
+                    let bytes = u64::try_from(replica.partition_size).unwrap_or(0);
+                    partition.bytes = partition.bytes.max(bytes);
+                    partition.is_moving |= replica.is_future_key;
+                    partition.locations.push(ReplicaLocation {
+                        broker: id,
+                        directory: broker.directories.len(),
+                        bytes,
+                        is_future: replica.is_future_key,
+                    });
+                }
             }
+            broker.directories.push(LogDirectory {
+                space: VolumeSpace::of_directory(&directory),
+                is_cordoned: is_cordoned(cordoned, &directory.log_dir),
+                path: directory.log_dir,
+            });
         }
-        Ok(())
+        broker.hidden_replicas.sort_unstable();
+        broker.hidden_replicas.dedup();
+        self.brokers.insert(id, broker);
+    }
+
+    /// Reads which brokers are registered but do not run. Releases before 4.0 do not report them.
+    pub fn read_fenced_brokers(&mut self, client: &ClientArgs) {
+        let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
+        if let Ok(response) = client.send_with_retries(&request, |_| ErrorCode::None) {
+            let fenced = response.brokers.iter().filter(|broker| broker.is_fenced);
+            self.fenced_brokers = fenced.map(|broker| broker.broker_id).collect();
+        }
+    }
+
+    /// The names of the partitions that brokers have, but that Metadata does not list.
+    pub fn hidden_partitions(&self) -> BTreeSet<&str> {
+        let hidden = self.brokers.values().flat_map(|broker| &broker.hidden_replicas);
+        hidden.map(String::as_str).collect()
+    }
+
+    /// Whether a broker runs, has replicas, or is known to be registered.
+    pub fn has_broker(&self, id: i32) -> bool {
+        self.brokers.contains_key(&id)
+            || self.fenced_brokers.contains(&id)
+            || self.partitions.iter().flat_map(Partition::current_replicas).any(|it| it == id)
     }
 
     /// The brokers that have replicas but do not run.
@@ -213,6 +308,13 @@ impl ClusterLayout {
         let replicas = self.partitions.iter().flat_map(|partition| &partition.replicas);
         replicas.copied().filter(|id| !self.brokers.contains_key(id)).collect()
     }
+}
+
+/// Whether the value of `cordoned.log.dirs` names a directory. It has the spelling of `log.dirs`, which may be relative
+/// or end with a slash, and brokers report absolute paths.
+fn is_cordoned(cordoned: &str, directory: &str) -> bool {
+    let mut paths = cordoned.split(',').map(str::trim).filter(|path| !path.is_empty());
+    paths.any(|path| path == "*" || Path::new(directory).ends_with(path.trim_start_matches("./")))
 }
 
 /// The brokers and topics. A broker learns of changes later than the controller, which knows the reassignments. A
@@ -265,24 +367,35 @@ pub fn describe_log_dirs(
     topics: Option<Vec<DescribableLogDirTopic>>,
 ) -> anyhow::Result<DescribeLogDirsResponse> {
     let request = DescribeLogDirsRequest { topics, ..Default::default() };
-    let response = client.send_to_broker(broker, &request)?;
+    let response = client.send_to_broker(broker, &request);
+    let response = response.with_context(|| format!("broker {broker} does not respond"))?;
     match response.error_code {
         ErrorCode::None => Ok(response),
         code => Err(anyhow!("broker {broker}: {code}")),
     }
 }
 
-/// The values of some settings of a broker. Older releases do not have all of them.
-fn read_broker_configs(client: &ClientArgs, id: i32) -> anyhow::Result<BTreeMap<String, String>> {
+/// Some settings of a broker, or `None` if the caller may not read them. Older releases do not have all of them.
+pub fn read_broker_configs(
+    client: &ClientArgs,
+    id: i32,
+) -> anyhow::Result<Option<Vec<DescribeConfigsResourceResult>>> {
     let keys: Vec<&str> = THROTTLE_RATE_KEYS.into_iter().chain([CORDONED_LOG_DIRS]).collect();
     let request = DescribeConfigsRequest {
         resources: vec![describe_configs_resource(BROKER_RESOURCE, id.to_string(), &keys)],
         ..Default::default()
     };
-    let response = client.send_to_broker(id, &request)?;
-    let configs = response.results.into_iter().flat_map(|it| it.configs);
-    let with_value = configs.filter_map(|config| Some((config.name, config.value?)));
-    Ok(with_value.collect())
+    let response = client.send_to_broker(id, &request);
+    let response = response.with_context(|| format!("broker {id} does not respond"))?;
+    let result = response.results.into_iter().next().unwrap_or_default();
+    match result.error_code {
+        ErrorCode::None => Ok(Some(result.configs)),
+        ErrorCode::ClusterAuthorizationFailed => Ok(None),
+        code => bail!(
+            "cannot read the configuration of broker {id}: {}",
+            error_text(code, &result.error_message)
+        ),
+    }
 }
 
 /// Sends a request to the broker that is the controller of a ZooKeeper cluster. In other clusters, Metadata names any

@@ -1,19 +1,20 @@
 //! Runs a plan in batches.
 //!
-//! 1. Limit the replication rate of the moved replicas, if requested ([`throttle`](super::throttle)).
-//! 2. Wait for reassignments that an interrupted run has started.
-//! 3. For each batch: skip partitions that have changed, choose directories, reassign the partitions, wait until
-//!    all new replicas are in sync, and elect the preferred leaders. Kafka removes a replica only after its successor is
-//!    in sync, so no partition has fewer in-sync replicas than before.
-//! 4. Elect the preferred leaders of the other partitions, for example those of an interrupted run.
-//! 5. Remove the limits.
+//! 1. Cancel the reassignments that the plan replaces, and print each.
+//! 2. Limit the replication rate of the moved replicas, if requested ([`throttle`](super::throttle)).
+//! 3. Wait for the moves of the selected topics that are in progress, for example those of an interrupted run.
+//! 4. For each batch: wait for disk space, skip partitions that have changed, choose directories, reassign the
+//!    partitions, wait until all new replicas are in sync, check the result, and elect the preferred leaders. Kafka
+//!    removes a replica only after its successor is in sync, so no partition has fewer in-sync replicas than before.
+//! 5. Elect the preferred leaders of the other partitions, for example those of an interrupted run.
+//! 6. Remove the limits.
 //!
 //! The state is in the cluster only. A new run plans the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -32,83 +33,67 @@ use quorate::types::ErrorCode;
 use super::super::{ClientArgs, error_text};
 use super::cluster::{ClusterLayout, describe_log_dirs, list_reassignments, send_to_controller};
 use super::plan::RebalancePlan;
-use super::report::format_bytes;
+use super::progress::{CopyProgress, CopyState, PROGRESS_INTERVAL, advice_to_remove};
+use super::report::{cancellation_text, format_bytes, name_partitions};
 use super::throttle::{ReplicationThrottle, ThrottledReplicas};
+use super::volumes::Volumes;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time between two lines about the progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// After this time without progress, a line says so.
-const STALL_TIME: Duration = Duration::from_secs(20);
-
 /// How many partitions one request elects leaders for. Kafka rejects requests that lead to more than 10,000 records.
 const ELECTIONS_PER_REQUEST: usize = 1000;
 
+const LIMITS_ARE_SET: &str = "replication limits may still be set; run this command again to continue, which removes them in the end";
+
 pub struct PlanExecution<'a> {
-    client: &'a ClientArgs,
-    cluster: &'a ClusterLayout,
-    plan: &'a RebalancePlan,
-    batch_size: usize,
+    pub client: &'a ClientArgs,
+    pub cluster: &'a ClusterLayout,
+    pub plan: &'a RebalancePlan,
+    pub volumes: &'a Volumes<'a>,
+    /// How many partitions move at a time; at least 1.
+    pub batch_size: usize,
 }
 
-/// How much has been copied.
-struct CopyProgress {
-    started_at: Instant,
-    last_printed_at: Instant,
-    /// The partitions and bytes of complete batches.
-    completed_partitions: usize,
-    completed_bytes: u64,
-    total_partitions: usize,
-    total_bytes: u64,
-    /// The number of copied bytes in the last line, and the time of the last line with a larger number than before.
-    last_copied_bytes: u64,
-    last_progress_at: Instant,
-    /// Whether the replication is limited.
-    is_throttled: bool,
-}
+impl PlanExecution<'_> {
+    /// Returns whether all partitions have their planned replicas and directories. If not, the reasons are printed.
+    pub fn run(&self, rate: Option<u64>) -> anyhow::Result<bool> {
+        let Some(rate) = rate else {
+            self.cancel_reassignments()?;
+            return self.move_replicas(None);
+        };
 
-/// What the receivers of partitions have.
-struct CopyState {
-    /// The size of the new replicas.
-    copied_bytes: u64,
-    /// Whether no replica is moving to another directory.
-    has_no_future_replicas: bool,
-    /// A receiver with a failed log directory, which may be the one that a replica was copied to.
-    broker_with_failed_disk: Option<i32>,
-}
+        // This is the last check that can refuse the command. Nothing changes before it.
+        let batches = self.plan.changed_partitions.chunks(self.batch_size);
+        let batches = batches.chain([self.plan.moving_partitions.as_slice()]);
+        let batches = batches.map(|batch| self.replicas_to_throttle(batch));
+        let mut throttle = ReplicationThrottle::prepare(self.client, self.cluster, rate, batches)?;
 
-impl<'a> PlanExecution<'a> {
-    pub fn new(
-        client: &'a ClientArgs,
-        cluster: &'a ClusterLayout,
-        plan: &'a RebalancePlan,
-        batch_size: usize,
-    ) -> PlanExecution<'a> {
-        PlanExecution { client, cluster, plan, batch_size }
+        self.cancel_reassignments()?;
+        let result = self.move_replicas(Some(&mut throttle));
+        // After an error, the limits stay only for the sake of moves that continue.
+        if result.is_err() && self.may_be_moving() {
+            return result.context(LIMITS_ARE_SET);
+        }
+        match (result, throttle.remove_throttle()) {
+            (result, Ok(())) => result,
+            (Err(error), Err(_)) | (Ok(_), Err(error)) => Err(error.context(LIMITS_ARE_SET)),
+        }
     }
 
-    pub fn run(&self, throttle: Option<u64>) -> anyhow::Result<()> {
-        self.check_free_space()?;
-        let moving = |at: &usize| self.cluster.partitions[*at].is_moving;
-        let moving: Vec<usize> = (0..self.cluster.partitions.len()).filter(moving).collect();
-        let Some(rate) = throttle else {
-            return self.move_replicas(&moving, None);
+    fn may_be_moving(&self) -> bool {
+        let mut planned = self.plan.changed_partitions.iter().chain(&self.plan.moving_partitions);
+        self.read_reassigning().map_or(true, |moving| planned.any(|at| moving.contains(at)))
+    }
+
+    fn cancel_reassignments(&self) -> anyhow::Result<()> {
+        let cancelled: Vec<usize> = self.plan.cancelled_reassignments.keys().copied().collect();
+        let print = |at| {
+            let text = cancellation_text(self.cluster, self.plan, at);
+            output::print_progress(format_args!("cancelled {text}"));
         };
-        let replicas = self.replicas_to_throttle(&moving);
-        let mut limits =
-            ReplicationThrottle::set_throttle(self.client, self.cluster, rate, &replicas)?;
-        output::print_progress(format_args!(
-            "each broker copies at most {} per second; if this run is interrupted, run the command again to remove \
-             the limit",
-            format_bytes(rate)
-        ));
-        self.move_replicas(&moving, Some(&mut limits)).context(
-            "the replication limits are still set; run this command again to continue, which removes them in the end",
-        )?;
-        limits.remove_throttle()
+        let mut batches = cancelled.chunks(self.batch_size);
+        batches.try_for_each(|batch| self.alter_reassignments(batch, |_| None, print))
     }
 
     /// The replicas of partitions that are copied, and their sources.
@@ -129,85 +114,84 @@ impl<'a> PlanExecution<'a> {
         topics
     }
 
-    /// Checks that the disks have space for the new replicas of each batch.
-    fn check_free_space(&self) -> anyhow::Result<()> {
-        for (id, broker) in &self.cluster.brokers {
-            let mut free: Vec<Option<u64>> =
-                broker.directories.iter().map(|it| it.free_bytes).collect();
-            for batch in self.plan.changed_partitions.chunks(self.batch_size) {
-                let mut removed = vec![0_u64; free.len()];
-                for at in batch {
-                    let bytes = self.cluster.partitions[*at].bytes;
-                    let [old, new] = self.plan.old_and_new_directory(self.cluster, *at, *id);
-                    if old == new {
-                        continue;
-                    }
-                    if let Some(new) = new
-                        && let Some(Some(free)) = free.get_mut(new)
-                    {
-                        *free = free.checked_sub(bytes).with_context(|| {
-                            format!(
-                                "the disk of {} on broker {id} is too small for its new replicas. Delete data, \
-                                 choose other brokers with --add-brokers, or move fewer topics with --topics",
-                                broker.directories[new].path
-                            )
-                        })?;
-                    }
-                    if let Some(old) = old {
-                        removed[old] = removed[old].saturating_add(bytes);
-                    }
-                }
-                for (free, removed) in free.iter_mut().zip(removed) {
-                    *free = free.map(|free| free.saturating_add(removed));
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn move_replicas(
         &self,
-        moving: &[usize],
-        mut limits: Option<&mut ReplicationThrottle<'_>>,
-    ) -> anyhow::Result<()> {
-        let now = Instant::now();
-        let mut progress = CopyProgress {
-            started_at: now,
-            last_printed_at: now,
-            completed_partitions: 0,
-            completed_bytes: 0,
-            total_partitions: moving.len() + self.plan.changed_partitions.len(),
-            total_bytes: self.bytes_to_copy(moving)
-                + self.bytes_to_copy(&self.plan.changed_partitions),
-            last_copied_bytes: 0,
-            last_progress_at: now,
-            is_throttled: limits.is_some(),
-        };
+        mut throttle: Option<&mut ReplicationThrottle<'_>>,
+    ) -> anyhow::Result<bool> {
+        let (moving, changed) = (&self.plan.moving_partitions, &self.plan.changed_partitions);
+        let total_bytes = self.bytes_to_copy(moving).saturating_add(self.bytes_to_copy(changed));
+        let mut progress =
+            CopyProgress::new(moving.len() + changed.len(), total_bytes, throttle.is_some());
+
+        if let Some(throttle) = &mut throttle {
+            throttle.set_throttled_replicas(&self.replicas_to_throttle(moving))?;
+            throttle.set_rates()?;
+            output::print_progress(format_args!(
+                "each broker copies at most {} per second; if this run is interrupted, run the command again to \
+                 remove the limit",
+                format_bytes(throttle.rate())
+            ));
+        }
         if !moving.is_empty() {
             output::print_progress("waiting for reassignments in progress");
             self.wait_for_reassignments(moving, &mut progress)?;
-            progress.completed_partitions += moving.len();
-            progress.completed_bytes += self.bytes_to_copy(moving);
+            progress.complete_batch(moving.len(), self.bytes_to_copy(moving));
         }
-        for batch in self.plan.changed_partitions.chunks(self.batch_size) {
-            let unchanged = self.unchanged_partitions(batch)?;
-            if let Some(limits) = &mut limits {
-                limits.set_throttled_replicas(&self.replicas_to_throttle(&unchanged))?;
-            }
-            self.alter_replica_log_dirs(&unchanged)?;
-            self.reassign_partitions(&unchanged)?;
-            self.wait_for_reassignments(&unchanged, &mut progress)?;
-            self.elect_leaders(&unchanged)?;
-            progress.completed_partitions += batch.len();
-            progress.completed_bytes += self.bytes_to_copy(batch);
+
+        let mut is_complete = true;
+        for batch in changed.chunks(self.batch_size) {
+            let mut problems = PartitionProblems::default();
+            let result =
+                self.move_batch(batch, throttle.as_deref_mut(), &mut progress, &mut problems);
+            is_complete &= problems.0.is_empty();
+            problems.print_problems();
+            result?;
+            progress.complete_batch(batch.len(), self.bytes_to_copy(batch));
         }
         self.elect_leaders(&self.plan.without_preferred_leader)?;
-        let took = now.elapsed().as_secs();
-        output::print_progress(format_args!(
-            "done: {} partitions in {took} s",
-            progress.total_partitions
-        ));
-        Ok(())
+        if is_complete {
+            progress.print_done();
+        }
+        Ok(is_complete)
+    }
+
+    fn move_batch(
+        &self,
+        batch: &[usize],
+        throttle: Option<&mut ReplicationThrottle<'_>>,
+        progress: &mut CopyProgress,
+        problems: &mut PartitionProblems,
+    ) -> anyhow::Result<()> {
+        self.volumes.wait_for_space(self.client, batch)?;
+
+        // For a partition that has changed, the plan could remove replicas that were added since.
+        let is_unchanged = |at: usize, replicas: &[i32]| {
+            let expected = &self.cluster.partitions[at].replicas;
+            let is_reordered = self.plan.cancelled_reassignments.contains_key(&at)
+                && BTreeSet::from_iter(expected) == BTreeSet::from_iter(replicas);
+            expected == replicas || is_reordered
+        };
+        let [batch, skipped] = self.check_replicas(batch, is_unchanged)?;
+        for at in skipped {
+            let name = self.cluster.partition_name(at);
+            problems.add_problem("changed since it was planned, so it is skipped", name);
+        }
+
+        if let Some(throttle) = throttle {
+            throttle.set_throttled_replicas(&self.replicas_to_throttle(&batch))?;
+        }
+        self.alter_replica_log_dirs(&batch, problems)?;
+        self.reassign_partitions(&batch)?;
+        self.wait_for_reassignments(&batch, progress)?;
+
+        // A reassignment also ends if another tool cancels or replaces it.
+        let is_planned = |at: usize, replicas: &[i32]| self.plan.replicas[at] == replicas;
+        let [moved, others] = self.check_replicas(&batch, is_planned)?;
+        for at in others {
+            let name = self.cluster.partition_name(at);
+            problems.add_problem("another tool has cancelled or changed the reassignment", name);
+        }
+        self.elect_leaders(&moved)
     }
 
     /// The number of bytes to copy to other brokers.
@@ -236,10 +220,50 @@ impl<'a> PlanExecution<'a> {
         partitions.iter().map(|at| self.cluster.partitions[*at].index).collect()
     }
 
-    /// The partitions that still have the replicas that the plan starts from. For others, the plan could remove
-    /// replicas that were added since.
-    fn unchanged_partitions(&self, batch: &[usize]) -> anyhow::Result<Vec<usize>> {
-        let topics = self.group_by_topic(batch.iter().copied()).into_keys();
+    /// The partitions that are being reassigned now.
+    fn read_reassigning(&self) -> anyhow::Result<BTreeSet<usize>> {
+        let topics = list_reassignments(self.client)?.topics;
+        let moving = topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions
+                .filter_map(|it| self.cluster.partition_position(&topic.name, it.partition_index))
+        });
+        Ok(moving.collect())
+    }
+
+    /// Returns the partitions that have the expected replicas and are not being reassigned, and the others. Deleted
+    /// partitions are in neither list.
+    fn check_replicas(
+        &self,
+        batch: &[usize],
+        is_expected: impl Fn(usize, &[i32]) -> bool,
+    ) -> anyhow::Result<[Vec<usize>; 2]> {
+        let reassigning = self.read_reassigning()?;
+        let (mut others, mut open): (Vec<usize>, Vec<usize>) =
+            batch.iter().partition(|at| reassigning.contains(at));
+        let mut expected = Vec::new();
+
+        // Brokers learn of the last change later than the controller, so other replicas count only after a while.
+        let until = Instant::now() + self.client.timeout();
+        while !open.is_empty() {
+            let current = self.read_current_replicas(&open)?;
+            open.retain(|at| current.contains_key(at));
+            expected.extend(open.extract_if(.., |at| is_expected(*at, &current[at])));
+            if open.is_empty() || Instant::now() > until {
+                break;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        others.append(&mut open);
+        Ok([expected, others])
+    }
+
+    /// The replicas of the existing partitions of the same topics.
+    fn read_current_replicas(
+        &self,
+        partitions: &[usize],
+    ) -> anyhow::Result<BTreeMap<usize, Vec<i32>>> {
+        let topics = self.group_by_topic(partitions.iter().copied()).into_keys();
         let topics =
             topics.map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() });
         let request = MetadataRequest {
@@ -247,43 +271,38 @@ impl<'a> PlanExecution<'a> {
             allow_auto_topic_creation: false,
             ..Default::default()
         };
-        let metadata = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
-        let mut unchanged = BTreeSet::new();
-        for topic in metadata.topics {
+        let mut current = BTreeMap::new();
+        for topic in self.client.send_with_retries(&request, |_| ErrorCode::None)?.topics {
             let name = topic.name.unwrap_or_default();
+            match topic.error_code {
+                ErrorCode::None => {}
+                ErrorCode::UnknownTopicOrPartition => {
+                    output::print_error(format_args!("{name} no longer exists"));
+                }
+                code => bail!("topic {name}: {code}"),
+            }
             for partition in topic.partitions {
-                let at = self.cluster.partition_position(&name, partition.partition_index);
-                let planned = at.map(|at| (at, &self.cluster.partitions[at].replicas));
-                if let Some((at, replicas)) = planned
-                    && *replicas == partition.replica_nodes
+                if let Some(at) = self.cluster.partition_position(&name, partition.partition_index)
                 {
-                    unchanged.insert(at);
+                    current.insert(at, partition.replica_nodes);
                 }
             }
         }
-        let (kept, skipped): (Vec<usize>, Vec<usize>) =
-            batch.iter().partition(|at| unchanged.contains(at));
-        let mut problems = PartitionProblems::default();
-        for at in skipped {
-            problems.add_problem(
-                "changed since it was planned, so it is skipped",
-                self.cluster.partition_name(at),
-            );
-        }
-        problems.print_problems();
-        Ok(kept)
+        Ok(current)
     }
 
     /// Moves replicas to other directories of their broker, and tells brokers where to create new ones.
-    fn alter_replica_log_dirs(&self, batch: &[usize]) -> anyhow::Result<()> {
+    fn alter_replica_log_dirs(
+        &self,
+        batch: &[usize],
+        problems: &mut PartitionProblems,
+    ) -> anyhow::Result<()> {
         let mut chosen: BTreeMap<(i32, usize), Vec<usize>> = BTreeMap::new();
         for at in batch {
-            let on_brokers = self.plan.target_directories.range((*at, i32::MIN)..=(*at, i32::MAX));
-            for ((_, broker), directory) in on_brokers {
-                chosen.entry((*broker, *directory)).or_default().push(*at);
+            for directory in self.plan.directories_of(*at) {
+                chosen.entry(directory).or_default().push(*at);
             }
         }
-        let mut problems = PartitionProblems::default();
         for ((id, directory), partitions) in chosen {
             let broker = &self.cluster.brokers[&id];
             let topics = self.group_by_topic(partitions.into_iter()).into_iter();
@@ -317,30 +336,74 @@ impl<'a> PlanExecution<'a> {
                 }
             }
         }
-        problems.print_problems();
         Ok(())
     }
 
     fn reassign_partitions(&self, batch: &[usize]) -> anyhow::Result<()> {
-        let is_changed =
-            |at: &usize| self.cluster.partitions[*at].replicas != self.plan.replicas[*at];
-        let topics = self.group_by_topic(batch.iter().copied().filter(is_changed));
-        if topics.is_empty() {
+        let is_changed = |at: &usize| {
+            self.cluster.partitions[*at].replicas != self.plan.replicas[*at]
+                || self.plan.cancelled_reassignments.contains_key(at)
+        };
+        let changed: Vec<usize> = batch.iter().copied().filter(is_changed).collect();
+        self.alter_reassignments(&changed, |at| Some(self.plan.replicas[at].clone()), |_| {})
+    }
+
+    /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls `on_success` for each
+    /// partition that has changed, also if another one has an error.
+    fn alter_reassignments(
+        &self,
+        partitions: &[usize],
+        replicas: impl Fn(usize) -> Option<Vec<i32>>,
+        on_success: impl Fn(usize),
+    ) -> anyhow::Result<()> {
+        if partitions.is_empty() {
             return Ok(());
         }
-        let topics = topics.into_iter().map(|(name, partitions)| ReassignableTopic {
+        let partition = |at: usize| ReassignablePartition {
+            partition_index: self.cluster.partitions[at].index,
+            replicas: replicas(at),
+            ..Default::default()
+        };
+        let topics = self.group_by_topic(partitions.iter().copied()).into_iter();
+        let topics = topics.map(|(name, partitions)| ReassignableTopic {
             name,
-            partitions: partitions
-                .into_iter()
-                .map(|at| ReassignablePartition {
-                    partition_index: self.cluster.partitions[at].index,
-                    replicas: Some(self.plan.replicas[at].clone()),
-                    ..Default::default()
-                })
-                .collect(),
+            partitions: partitions.into_iter().map(partition).collect(),
             ..Default::default()
         });
-        alter_reassignments(self.client, topics.collect())
+        let request = AlterPartitionReassignmentsRequest {
+            timeout_ms: self.client.timeout_ms(),
+            topics: topics.collect(),
+            ..Default::default()
+        };
+        let response = send_to_controller(self.client, &request, |response| response.error_code)?;
+        if response.error_code != ErrorCode::None {
+            bail!(
+                "cannot reassign partitions: {}",
+                error_text(response.error_code, &response.error_message)
+            );
+        }
+
+        let mut result = Ok(());
+        for topic in response.responses {
+            for partition in topic.partitions {
+                let index = partition.partition_index;
+                let Some(at) = self.cluster.partition_position(&topic.name, index) else {
+                    continue;
+                };
+                match partition.error_code {
+                    ErrorCode::None => on_success(at),
+                    // The next check of the replicas shows what has happened.
+                    ErrorCode::UnknownTopicOrPartition | ErrorCode::NoReassignmentInProgress => {}
+                    code => {
+                        let (name, error) =
+                            (&topic.name, error_text(code, &partition.error_message));
+                        result =
+                            result.and(Err(anyhow!("cannot reassign {name}-{index}: {error}")));
+                    }
+                }
+            }
+        }
+        result
     }
 
     /// Waits until no partition of a batch moves any more.
@@ -353,8 +416,9 @@ impl<'a> PlanExecution<'a> {
         let mut receivers: BTreeSet<i32> = BTreeSet::new();
         for at in batch {
             receivers.extend(self.plan.receiving_brokers(self.cluster, *at));
-            let on_brokers = self.plan.target_directories.range((*at, i32::MIN)..=(*at, i32::MAX));
-            receivers.extend(on_brokers.map(|((_, broker), _)| *broker));
+            receivers.extend(self.plan.directories_of(*at).map(|(broker, _)| broker));
+            let future = self.cluster.partitions[*at].locations.iter().filter(|it| it.is_future);
+            receivers.extend(future.map(|location| location.broker));
         }
         loop {
             let pause = match self.check_reassignments(&partitions, &receivers, progress) {
@@ -378,14 +442,8 @@ impl<'a> PlanExecution<'a> {
         receivers: &BTreeSet<i32>,
         progress: &mut CopyProgress,
     ) -> anyhow::Result<bool> {
-        let topics = list_reassignments(self.client)?.topics;
-        let moving = topics.iter().flat_map(|topic| {
-            let partitions = topic.partitions.iter();
-            partitions
-                .filter_map(|it| self.cluster.partition_position(&topic.name, it.partition_index))
-        });
-        let moving = moving.filter(|at| partitions.contains(at)).count();
-        let is_due = progress.last_printed_at.elapsed() >= PROGRESS_INTERVAL;
+        let moving = self.read_reassigning()?.intersection(partitions).count();
+        let is_due = progress.is_due();
         if moving > 0 && !is_due {
             return Ok(false);
         }
@@ -421,10 +479,9 @@ impl<'a> PlanExecution<'a> {
                 continue;
             }
             let described = describe_log_dirs(self.client, *id, Some(topics.clone()));
-            let described = described.with_context(|| {
-                format!(
-                    "broker {id} does not respond. Start it, or stop this command and run it with --remove-brokers {id}"
-                )
+            let described = described.map_err(|error| {
+                let error = output::error_with_causes(&error);
+                anyhow!("{error}. Start the broker, or {}", advice_to_remove(*id))
             })?;
             let mut directories = described.results.iter();
             if directories.any(|directory| directory.error_code != ErrorCode::None) {
@@ -499,111 +556,7 @@ impl PartitionProblems {
 
     fn print_problems(self) {
         for (problem, partitions) in self.0 {
-            match partitions.as_slice() {
-                [] => {}
-                [partition] => output::print_error(format_args!("{partition}: {problem}")),
-                [first, others @ ..] => output::print_error(format_args!(
-                    "{first} and {} other partitions: {problem}",
-                    others.len()
-                )),
-            }
+            output::print_error(format_args!("{}: {problem}", name_partitions(&partitions)));
         }
     }
-}
-
-impl CopyProgress {
-    fn print_copy_progress(&mut self, state: &CopyState, complete: usize) {
-        self.last_printed_at = Instant::now();
-        let copied = self.completed_bytes.saturating_add(state.copied_bytes);
-        let copied = copied.min(self.total_bytes);
-        let mut line = format!("{complete} of {} partitions", self.total_partitions);
-        if self.total_bytes > 0 {
-            let [copied, total] = [copied, self.total_bytes].map(format_bytes);
-            line += &format!(", {copied} of {total}");
-        }
-        if copied > self.last_copied_bytes {
-            self.last_copied_bytes = copied;
-            self.last_progress_at = self.last_printed_at;
-        }
-        let unchanged = self.last_progress_at.elapsed();
-        if copied == self.total_bytes {
-            line += ", waiting until the new replicas are in sync";
-        } else if unchanged >= STALL_TIME {
-            line += &format!(", nothing copied for {} s", unchanged.as_secs());
-            if let Some(id) = state.broker_with_failed_disk {
-                line += &format!(
-                    ". Broker {id} has a failed log directory: replace the disk, or stop, and run the command with \
-                     --remove-brokers {id}"
-                );
-            } else if self.is_throttled {
-                line += ". The limit may be lower than what producers write to these partitions: stop, and run the \
-                         command again with a larger --throttle";
-            }
-        } else if copied > 0 {
-            let remaining = (self.total_bytes - copied) as f64 / copied as f64;
-            let seconds = (self.started_at.elapsed().as_secs_f64() * remaining).ceil() as u64;
-            line += &match seconds {
-                0..120 => format!(", {seconds} s left"),
-                _ => format!(", {} min left", seconds.div_ceil(60)),
-            };
-        }
-        output::print_progress(line);
-    }
-}
-
-/// Cancels reassignments that move replicas to these brokers, for example to a broker that has failed meanwhile.
-/// Returns whether there were any.
-pub fn cancel_reassignments_to(
-    client: &ClientArgs,
-    cluster: &ClusterLayout,
-    brokers: &[i32],
-) -> anyhow::Result<bool> {
-    let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
-    for partition in cluster.partitions.iter().filter(|it| it.is_moving) {
-        if partition.replicas.iter().any(|id| brokers.contains(id)) {
-            let cancelled = ReassignablePartition {
-                partition_index: partition.index,
-                replicas: None,
-                ..Default::default()
-            };
-            let topic = &cluster.topics[partition.topic];
-            topics.entry(topic).or_default().push(cancelled);
-        }
-    }
-    if topics.is_empty() {
-        return Ok(false);
-    }
-    let topics = topics.into_iter().map(|(name, partitions)| ReassignableTopic {
-        name: name.to_owned(),
-        partitions,
-        ..Default::default()
-    });
-    alter_reassignments(client, topics.collect())?;
-    Ok(true)
-}
-
-fn alter_reassignments(client: &ClientArgs, topics: Vec<ReassignableTopic>) -> anyhow::Result<()> {
-    let request = AlterPartitionReassignmentsRequest {
-        timeout_ms: client.timeout_ms(),
-        topics,
-        ..Default::default()
-    };
-    let response = send_to_controller(client, &request, |response| response.error_code)?;
-    if response.error_code != ErrorCode::None {
-        bail!(error_text(response.error_code, &response.error_message));
-    }
-    for topic in response.responses {
-        for partition in topic.partitions {
-            let error = error_text(partition.error_code, &partition.error_message);
-            let name = format!("{}-{}", topic.name, partition.partition_index);
-            match partition.error_code {
-                ErrorCode::None => {}
-                ErrorCode::UnknownTopicOrPartition => {
-                    output::print_error(format_args!("{name} no longer exists"));
-                }
-                _ => bail!("cannot reassign {name}: {error}"),
-            }
-        }
-    }
-    Ok(())
 }

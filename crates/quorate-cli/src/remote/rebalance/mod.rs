@@ -3,13 +3,22 @@
 //! 1. [`cluster`] reads brokers, replicas and sizes.
 //! 2. [`plan`] computes the new replicas and writes them in the format of `kafka-reassign-partitions`.
 //! 3. [`report`] shows the brokers before and after.
-//! 4. [`execute`] runs the plan in batches.
+//! 4. [`volumes`] checks the free space.
+//! 5. [`execute`] runs the plan in batches.
+//! 6. [`removal`] checks that removed brokers are empty.
+//!
+//! Everything that can refuse the command comes before the first change.
 
 mod cluster;
 mod execute;
 mod plan;
+mod progress;
+mod removal;
 mod report;
+#[cfg(test)]
+mod tests;
 mod throttle;
+mod volumes;
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,8 +29,9 @@ use quorate::placement::rebalance::Measure;
 use regex::Regex;
 
 use self::cluster::ClusterLayout;
-use self::execute::{PlanExecution, cancel_reassignments_to};
-use self::plan::RebalancePlan;
+use self::execute::PlanExecution;
+use self::plan::{PlanOptions, RebalancePlan};
+use self::volumes::Volumes;
 use super::ClientArgs;
 use crate::output;
 
@@ -39,10 +49,10 @@ pub struct Rebalance {
     /// Move replicas only to these brokers, such as new ones.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     add_brokers: Vec<i32>,
-    /// Move all replicas off these brokers, so they can be switched off.
+    /// Move all replicas off these brokers, so they can be switched off. With --add-brokers, nothing else moves.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     remove_brokers: Vec<i32>,
-    /// Move only replicas of topics whose whole name matches.
+    /// Move only replicas of topics whose whole name matches, and distribute each of them evenly.
     #[arg(long, value_name = "REGEX", value_parser = compile_topic_pattern)]
     topics: Option<Regex>,
     /// What the brokers should have the same amount of.
@@ -57,12 +67,15 @@ pub struct Rebalance {
     /// Run the plan, and wait until it is complete.
     #[arg(long)]
     execute: bool,
-    /// Limit the replication of moved replicas for each broker, in bytes per second, such as 50MB.
+    /// Limit the replication of moved replicas for each broker, in bytes per second, such as 50MB or 50MiB.
     #[arg(long, value_name = "RATE", value_parser = report::parse_bytes, requires = "execute")]
     throttle: Option<u64>,
     /// How many partitions are moved at the same time.
-    #[arg(long, value_name = "COUNT", default_value_t = 100, requires = "execute")]
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
     batch_size: usize,
+    /// Each log directory has a disk of its own, also if several report the same free space.
+    #[arg(long)]
+    separate_disks: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -81,58 +94,55 @@ impl Rebalance {
             BalanceBy::Replicas => Measure::Replicas,
             BalanceBy::Bytes => Measure::Bytes,
         };
-        let mut cluster = ClusterLayout::read_cluster(&self.client)?;
-        if self.execute && cancel_reassignments_to(&self.client, &cluster, &self.remove_brokers)? {
-            cluster = ClusterLayout::read_cluster(&self.client)?;
-        }
-        let is_selected =
-            |topic: &str| self.topics.as_ref().is_none_or(|pattern| pattern.is_match(topic));
-        let plan = RebalancePlan::new(
-            &cluster,
+        let options = PlanOptions {
             measure,
-            &self.add_brokers,
-            &self.remove_brokers,
-            is_selected,
-        )?;
-        if !cluster.topics.iter().any(|topic| is_selected(topic)) {
+            added: &self.add_brokers,
+            removed: &self.remove_brokers,
+            topics: self.topics.as_ref(),
+        };
+        let batch_size = self.batch_size.max(1);
+
+        let mut cluster = ClusterLayout::read_cluster(&self.client)?;
+        // An earlier run may have drained a stopped broker already.
+        if options.removed.iter().any(|id| !cluster.has_broker(*id)) {
+            cluster.read_fenced_brokers(&self.client);
+        }
+        let plan = RebalancePlan::new(&mut cluster, &options)?;
+        if !cluster.topics.iter().any(|topic| options.is_selected(topic)) {
             output::print_error("no topic is selected, so no replica moves");
         }
-        if let Some(path) = &self.output {
+
+        // A plan that does not fit is shown, but not written for another tool to run.
+        let volumes = Volumes::new(&cluster, &plan, self.separate_disks);
+        let fits = volumes.check_plan(batch_size);
+        if let (Some(path), Ok(())) = (&self.output, &fits) {
             let text = plan.to_json(&cluster).to_string();
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        match self.json {
-            true => output::print_line(format_args!("{:#}", report::plan_json(&cluster, &plan))),
-            false => output::print_text(report::plan_text(&cluster, &plan, measure)),
+        let text = match self.json {
+            true => format!("{:#}", report::plan_json(&cluster, &plan, &options)),
+            false => report::plan_text(&cluster, &plan, &options),
+        };
+        // `print_line` exits with code 0 if nobody reads, which would promise that the plan fits and has run.
+        match self.execute || fits.is_err() {
+            true => output::print_progress(text.trim_end()),
+            false => output::print_line(text.trim_end()),
         }
-        if self.execute {
-            PlanExecution::new(&self.client, &cluster, &plan, self.batch_size.max(1))
-                .run(self.throttle)?;
-            self.check_removed_brokers()?;
+        fits?;
+        if !self.execute {
+            return Ok(true);
+        }
+
+        let (client, cluster, plan, volumes) = (&self.client, &cluster, &plan, &volumes);
+        let is_complete =
+            PlanExecution { client, cluster, plan, volumes, batch_size }.run(self.throttle)?;
+        removal::check_removed_brokers(client, &options)?;
+        if !is_complete {
+            bail!(
+                "some partitions are not moved as planned. Run the command again to plan the rest"
+            );
         }
         Ok(true)
-    }
-
-    /// Checks that the removed brokers can be switched off.
-    fn check_removed_brokers(&self) -> anyhow::Result<()> {
-        if self.remove_brokers.is_empty() {
-            return Ok(());
-        }
-        let cluster = ClusterLayout::read_replicas(&self.client)?;
-        let partitions = 0..cluster.partitions.len();
-        let remaining = partitions.filter(|at| {
-            let mut replicas = cluster.partitions[*at].replicas.iter();
-            replicas.any(|id| self.remove_brokers.contains(id))
-        });
-        let remaining: Vec<String> = remaining.map(|at| cluster.partition_name(at)).collect();
-        match remaining.first() {
-            Some(name) => bail!(
-                "{} partitions, such as {name}, still have a replica on a removed broker. Run the command again \
-                 before you switch it off",
-                remaining.len()
-            ),
-            None => Ok(()),
-        }
     }
 }
 

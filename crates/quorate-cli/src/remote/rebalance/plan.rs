@@ -1,11 +1,14 @@
 //! Computes the new replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use quorate::placement::UsableBroker;
-use quorate::placement::rebalance::{AssignedPartition, Measure, RebalanceError, rebalance};
+use quorate::placement::rebalance::{
+    AssignedPartition, Goal, Measure, RebalanceError, RebalanceOptions, rebalance,
+};
 use quorate::types::NodeId;
+use regex::Regex;
 use serde_json::{Value, json};
 
 use super::cluster::{ClusterLayout, Partition};
@@ -13,12 +16,108 @@ use super::cluster::{ClusterLayout, Partition};
 /// The place of a replica that its broker does not have yet. It is none of the directories, so the planner chooses one.
 const NO_DIRECTORY: NodeId = NodeId(-1);
 
+/// What the command was asked to do.
+#[derive(Default)]
+pub struct PlanOptions<'a> {
+    pub measure: Measure,
+    /// If there are any, replicas are moved to these brokers only.
+    pub added: &'a [i32],
+    /// The brokers to drain.
+    pub removed: &'a [i32],
+    /// The topics that may change; `None` for all.
+    pub topics: Option<&'a Regex>,
+}
+
+impl PlanOptions<'_> {
+    pub fn is_selected(&self, topic: &str) -> bool {
+        self.topics.is_none_or(|pattern| pattern.is_match(topic))
+    }
+
+    /// Whether brokers are replaced by others, so that nothing else changes.
+    pub fn is_replacement(&self) -> bool {
+        !self.added.is_empty() && !self.removed.is_empty()
+    }
+
+    fn goal(&self) -> Goal {
+        if self.is_replacement() {
+            Goal::DrainOnly
+        } else if self.topics.is_some() {
+            Goal::EachTopic
+        } else {
+            Goal::Totals
+        }
+    }
+
+    /// Whether a broker is one of those that replicas should be moved to.
+    fn is_target(&self, broker: i32) -> bool {
+        !self.removed.contains(&broker) && (self.added.is_empty() || self.added.contains(&broker))
+    }
+
+    /// Refuses brokers that do not exist, or cannot do what the options ask for.
+    fn validate(&self, cluster: &ClusterLayout) -> anyhow::Result<()> {
+        for id in self.added {
+            match cluster.brokers.get(id) {
+                _ if self.removed.contains(id) => bail!("broker {id} cannot be added and removed"),
+                None => bail!("broker {id} is not running, so it cannot be added"),
+                Some(broker) if broker.is_cordoned() => bail!(
+                    "broker {id} is cordoned, so it cannot be added. Change its cordoned.log.dirs first"
+                ),
+                Some(_) => {}
+            }
+        }
+        if let Some(id) = self.removed.iter().find(|id| !cluster.has_broker(**id)) {
+            bail!("there is no broker {id}: it does not run, and no partition has a replica on it");
+        }
+
+        let stopped = cluster.stopped_brokers();
+        if let Some(id) = stopped.iter().find(|id| !self.removed.contains(id)) {
+            bail!(
+                "broker {id} is not running. Start it, or move its replicas with --remove-brokers {}",
+                join_ids(self.removed.iter().chain(&stopped))
+            );
+        }
+        let used = cluster.brokers.iter().filter(|(id, _)| !self.removed.contains(id));
+        let (with_rack, without_rack): (Vec<_>, Vec<_>) =
+            used.partition(|(_, broker)| broker.rack.is_some());
+        if let (Some(_), Some((id, _))) = (with_rack.first(), without_rack.first()) {
+            bail!(
+                "broker {id} has no broker.rack, but others have one. Set it on all brokers, or on none"
+            );
+        }
+        Ok(())
+    }
+
+    /// What to do so that a broker that is no receiver gets replicas.
+    fn advice_for(&self, cluster: &ClusterLayout, id: i32) -> String {
+        match cluster.brokers[&id].is_cordoned() {
+            true => {
+                format!("Broker {id} could take it, but is cordoned: change its cordoned.log.dirs")
+            }
+            false => format!(
+                "Broker {id} could take it: use --add-brokers {}",
+                join_ids(self.added.iter().chain([&id]))
+            ),
+        }
+    }
+}
+
+/// Ids as the value of an option.
+pub fn join_ids<'a>(ids: impl IntoIterator<Item = &'a i32>) -> String {
+    let ids: BTreeSet<&i32> = ids.into_iter().collect();
+    ids.iter().map(ToString::to_string).collect::<Vec<String>>().join(",")
+}
+
 /// The replicas of a balanced cluster.
+#[derive(Default)]
 pub struct RebalancePlan {
     /// The brokers of each partition, in the order of the cluster's partitions.
     pub replicas: Vec<Vec<i32>>,
     /// The directories that replicas should be in, by partition and broker. Others keep theirs.
     pub target_directories: BTreeMap<(usize, i32), usize>,
+    /// The partitions whose reassignment is cancelled first, and the brokers that they were moving to.
+    pub cancelled_reassignments: BTreeMap<usize, Vec<i32>>,
+    /// The selected partitions that are moving already. The plan starts after that.
+    pub moving_partitions: Vec<usize>,
     /// The partitions that change.
     pub changed_partitions: Vec<usize>,
     /// Other partitions that are not led by their preferred leader.
@@ -26,99 +125,93 @@ pub struct RebalancePlan {
 }
 
 impl RebalancePlan {
-    /// Balances the cluster without the brokers in `removed`. If `added` is not empty, replicas are moved to
-    /// these brokers only.
+    /// Plans the changes. `cluster` gets the state after the plan's cancellations; the real cluster does not change.
     pub fn new(
-        cluster: &ClusterLayout,
-        measure: Measure,
-        added: &[i32],
-        removed: &[i32],
-        is_selected: impl Fn(&str) -> bool,
+        cluster: &mut ClusterLayout,
+        options: &PlanOptions<'_>,
     ) -> anyhow::Result<RebalancePlan> {
-        let stopped = cluster.stopped_brokers();
-        if let Some(id) = added.iter().find(|id| !cluster.brokers.contains_key(id)) {
-            bail!("broker {id} is not running");
-        }
-        if let Some(id) = added.iter().find(|id| removed.contains(id)) {
-            bail!("broker {id} cannot be added and removed");
-        }
-        let is_known = |id: &i32| cluster.brokers.contains_key(id) || stopped.contains(id);
-        if let Some(id) = removed.iter().find(|id| !is_known(id)) {
-            bail!("there is no broker {id}");
-        }
-        if let Some(id) = stopped.iter().find(|id| !removed.contains(id)) {
-            bail!(
-                "broker {id} is not running. Start it, or move its replicas with --remove-brokers {id}"
-            );
-        }
-        let used = cluster.brokers.iter().filter(|(id, _)| !removed.contains(id));
-        let (with_rack, without_rack): (Vec<_>, Vec<_>) =
-            used.clone().partition(|(_, broker)| broker.rack.is_some());
-        if let (Some(_), Some((id, _))) = (with_rack.first(), without_rack.first()) {
-            bail!(
-                "broker {id} has no broker.rack, but others have one. Set it on all brokers, or on none"
-            );
-        }
-        let brokers: Vec<UsableBroker> = used
-            .clone()
-            .map(|(id, broker)| UsableBroker::new(*id, broker.rack.as_deref()))
-            .collect();
-        let selected: Vec<bool> = cluster.topics.iter().map(|topic| is_selected(topic)).collect();
-        // Without a leader, new replicas cannot be filled.
+        options.validate(cluster)?;
+        let selected: Vec<bool> = cluster.topics.iter().map(|it| options.is_selected(it)).collect();
+        let mut plan = RebalancePlan::default();
+        plan.cancel_reassignments(cluster, options.removed, &selected);
+        let cluster = &*cluster;
+
         let is_movable = |partition: &Partition| {
-            selected[partition.topic] && !partition.is_moving && partition.leader >= 0
-        };
-        let assigned = cluster.partitions.iter().map(|partition| AssignedPartition {
-            topic_number: partition.topic,
-            replicas: partition.replicas.iter().map(|id| NodeId(*id)).collect(),
-            replica_bytes: partition.bytes,
-            is_movable: is_movable(partition),
-        });
-        let assigned: Vec<AssignedPartition> = assigned.collect();
-        let receivers: Vec<NodeId> = used
-            .filter(|(id, broker)| match added.is_empty() {
-                true => !broker.is_cordoned(),
-                false => added.contains(id),
-            })
-            .map(|(id, _)| NodeId(*id))
-            .collect();
-        let balanced = rebalance(&brokers, &assigned, measure, Some(&receivers));
-        let balanced = balanced.map_err(|error| {
-            let partition = match error {
-                RebalanceError::TooFewBrokers { partition, .. } => {
-                    cluster.partition_name(partition)
-                }
-                _ => "the cluster".into(),
-            };
-            anyhow::Error::from(error).context(format!("cannot balance {partition}"))
-        })?;
-        let replicas = balanced.into_iter().map(|ids| ids.into_iter().map(|id| id.0).collect());
-        let mut plan = RebalancePlan {
-            replicas: replicas.collect(),
-            target_directories: BTreeMap::new(),
-            changed_partitions: Vec::new(),
-            without_preferred_leader: Vec::new(),
-        };
-        plan.balance_directories(cluster, measure, is_movable)?;
-        let moved = plan.target_directories.keys().map(|(partition, _)| *partition);
-        let mut changed: Vec<usize> = (0..cluster.partitions.len())
-            .filter(|at| cluster.partitions[*at].replicas != plan.replicas[*at])
-            .chain(moved)
-            .collect();
-        changed.sort_unstable();
-        changed.dedup();
-        let others = (0..cluster.partitions.len()).filter(|at| changed.binary_search(at).is_err());
-        let to_elect = others.filter(|at| {
-            let partition = &cluster.partitions[*at];
+            // A reassignment in progress is left alone, and continued if it keeps a removed broker.
+            let is_continued = partition.is_reassigning()
+                && partition.replicas.iter().any(|id| options.removed.contains(id));
+            // Without a leader, new replicas cannot be filled.
             selected[partition.topic]
                 && partition.leader >= 0
-                && partition.replicas.first().is_some_and(|preferred| {
-                    *preferred != partition.leader && !partition.is_offline(*preferred)
-                })
-        });
-        plan.without_preferred_leader = to_elect.collect();
-        plan.changed_partitions = changed;
+                && (!partition.is_moving || is_continued)
+        };
+        plan.replicas = balance_brokers(cluster, options, is_movable)?;
+        plan.check_racks(cluster, options)?;
+        plan.balance_directories(cluster, options, is_movable)?;
+
+        for (at, partition) in cluster.partitions.iter().enumerate() {
+            if !selected[partition.topic] {
+                continue;
+            }
+            if partition.is_moving {
+                plan.moving_partitions.push(at);
+            }
+            if partition.replicas != plan.replicas[at] || plan.directories_of(at).next().is_some() {
+                plan.changed_partitions.push(at);
+            } else if needs_election(partition, options) {
+                plan.without_preferred_leader.push(at);
+            }
+        }
         Ok(plan)
+    }
+
+    /// Plans to cancel the reassignments that copy to a removed broker, or may wait forever for a stopped one.
+    fn cancel_reassignments(
+        &mut self,
+        cluster: &mut ClusterLayout,
+        removed: &[i32],
+        selected: &[bool],
+    ) {
+        for (at, partition) in cluster.partitions.iter_mut().enumerate() {
+            let is_obstacle = |id: &i32| {
+                removed.contains(id)
+                    && (partition.adding_replicas.contains(id) || !cluster.brokers.contains_key(id))
+            };
+            if selected[partition.topic]
+                && partition.is_reassigning()
+                && partition.replicas.iter().any(is_obstacle)
+            {
+                self.cancelled_reassignments.insert(at, partition.replicas.clone());
+                partition.revert_reassignment();
+            }
+        }
+    }
+
+    /// Refuses a plan that puts a partition into fewer racks because a broker in another rack gets no replicas.
+    fn check_racks(
+        &self,
+        cluster: &ClusterLayout,
+        options: &PlanOptions<'_>,
+    ) -> anyhow::Result<()> {
+        // The rack of a stopped broker is not known. It counts as a rack of its own.
+        let rack = |id: &i32| cluster.brokers.get(id).map(|it| it.rack.as_deref()).ok_or(*id);
+        for (at, new) in self.replicas.iter().enumerate() {
+            let old = &cluster.partitions[at].replicas;
+            let [before, after] =
+                [old, new].map(|ids| ids.iter().map(rack).collect::<BTreeSet<_>>());
+            if after.len() >= before.len() {
+                continue;
+            }
+            let mut remaining = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
+            if let Some(id) = remaining.find(|id| !after.contains(&rack(id))) {
+                bail!(
+                    "a replica of {} would move to a rack that has one already. {}",
+                    cluster.partition_name(at),
+                    options.advice_for(cluster, *id)
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Distributes the replicas of each broker among its directories.
@@ -127,7 +220,7 @@ impl RebalancePlan {
     fn balance_directories(
         &mut self,
         cluster: &ClusterLayout,
-        measure: Measure,
+        options: &PlanOptions<'_>,
         is_movable: impl Fn(&Partition) -> bool,
     ) -> anyhow::Result<()> {
         let mut on_broker: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
@@ -136,31 +229,37 @@ impl RebalancePlan {
                 on_broker.entry(*id).or_default().push(at);
             }
         }
+
+        let brokers = cluster.brokers.iter();
         for (id, broker) in
-            cluster.brokers.iter().filter(|(_, broker)| broker.directories.len() > 1)
+            brokers.filter(|(id, it)| it.directories.len() > 1 && options.is_target(**id))
         {
             let held = on_broker.remove(id).unwrap_or_default();
-            let directory = |at: &usize| {
-                let mut directories = cluster.partitions[*at].directories.iter();
-                let known = directories.find(|(holder, _)| holder == id);
-                known.map_or(NO_DIRECTORY, |(_, directory)| NodeId(*directory as i32))
-            };
-            let replicas = held.iter().map(|at| AssignedPartition {
-                topic_number: cluster.partitions[*at].topic,
-                replicas: vec![directory(at)],
-                replica_bytes: cluster.partitions[*at].bytes,
-                is_movable: is_movable(&cluster.partitions[*at])
-                    && !cluster.partitions[*at].is_offline(*id),
+            let replicas = held.iter().map(|at| {
+                let partition = &cluster.partitions[*at];
+                let is_new = !partition.replicas.contains(id);
+                let location = partition.location(*id).filter(|_| !is_new);
+                AssignedPartition {
+                    topic_number: partition.topic,
+                    replicas: vec![location.map_or(NO_DIRECTORY, |it| NodeId(it.directory as i32))],
+                    replica_bytes: partition.bytes,
+                    is_movable: is_new
+                        || is_movable(partition) && !partition.is_moving && location.is_some(),
+                }
             });
             let replicas: Vec<AssignedPartition> = replicas.collect();
+
             let as_brokers: Vec<UsableBroker> = (0..broker.directories.len() as i32)
                 .map(|index| UsableBroker::new(index, None))
                 .collect();
             let receivers = as_brokers.iter().zip(&broker.directories);
             let receivers = receivers.filter(|(_, directory)| !directory.is_cordoned);
             let receivers: Vec<NodeId> = receivers.map(|(as_broker, _)| as_broker.id).collect();
-            let balanced = rebalance(&as_brokers, &replicas, measure, Some(&receivers))
+            let (measure, goal) = (options.measure, options.goal());
+            let options = RebalanceOptions { measure, goal, receivers: Some(&receivers) };
+            let balanced = rebalance(&as_brokers, &replicas, options)
                 .with_context(|| format!("cannot balance the directories of broker {id}"))?;
+
             for ((at, old), new) in held.into_iter().zip(&replicas).zip(balanced) {
                 if new != old.replicas
                     && let Some(directory) = new.first()
@@ -170,6 +269,12 @@ impl RebalancePlan {
             }
         }
         Ok(())
+    }
+
+    /// The brokers and the directories that the plan chooses for replicas of a partition.
+    pub fn directories_of(&self, partition: usize) -> impl Iterator<Item = (i32, usize)> {
+        let chosen = self.target_directories.range((partition, i32::MIN)..=(partition, i32::MAX));
+        chosen.map(|((_, broker), directory)| (*broker, *directory))
     }
 
     /// The brokers that get a replica of a partition, by this plan or by a reassignment in progress.
@@ -192,13 +297,16 @@ impl RebalancePlan {
         partition: usize,
         broker: i32,
     ) -> [Option<usize>; 2] {
-        let mut directories = cluster.partitions[partition].directories.iter();
-        let old = directories.find(|(id, _)| *id == broker);
-        let old = old.map(|(_, directory)| *directory);
-        let new = self.replicas[partition].contains(&broker).then(|| {
-            let planned = self.target_directories.get(&(partition, broker)).copied();
-            planned.or(old).unwrap_or(0)
-        });
+        let before = &cluster.partitions[partition];
+        let is_new = !before.replicas.contains(&broker);
+        let old = before.location(broker).filter(|_| !is_new).map(|it| it.directory);
+        let new = match self.target_directories.get(&(partition, broker)) {
+            Some(planned) => Some(*planned),
+            None if !self.replicas[partition].contains(&broker) => None,
+            // The broker has only one directory.
+            None if is_new => Some(0),
+            None => old,
+        };
         [old, new]
     }
 
@@ -222,150 +330,58 @@ impl RebalancePlan {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::super::cluster::{Broker, LogDirectory};
-    use super::*;
+/// The new brokers of each partition.
+fn balance_brokers(
+    cluster: &ClusterLayout,
+    options: &PlanOptions<'_>,
+    is_movable: impl Fn(&Partition) -> bool,
+) -> anyhow::Result<Vec<Vec<i32>>> {
+    let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
+    let brokers: Vec<UsableBroker> =
+        used.clone().map(|(id, broker)| UsableBroker::new(*id, broker.rack.as_deref())).collect();
+    let receivers = used.filter(|(id, broker)| options.is_target(**id) && !broker.is_cordoned());
+    let receivers: Vec<NodeId> = receivers.map(|(id, _)| NodeId(*id)).collect();
+    let assigned = cluster.partitions.iter().map(|partition| AssignedPartition {
+        topic_number: partition.topic,
+        replicas: partition.replicas.iter().map(|id| NodeId(*id)).collect(),
+        replica_bytes: partition.bytes,
+        is_movable: is_movable(partition),
+    });
+    let assigned: Vec<AssignedPartition> = assigned.collect();
 
-    /// Brokers with two directories each, and partitions of the topics `a` and `b` on brokers 1 and 2.
-    fn cluster(brokers: &[i32]) -> ClusterLayout {
-        let directory =
-            |path: &str| LogDirectory { path: path.into(), free_bytes: None, is_cordoned: false };
-        let broker = || Broker {
-            rack: None,
-            directories: ["/data/1", "/data/2"].map(directory).into(),
-            throttle_rates: [None; 3],
-        };
-        let partitions = (0..12).map(|at| Partition {
-            topic: at / 6,
-            index: at as i32 % 6,
-            replicas: if at % 2 == 0 { vec![1, 2] } else { vec![2, 1] },
-            leader: 1,
-            is_moving: false,
-            adding_replicas: Vec::new(),
-            bytes: 1000,
-            directories: vec![(1, at % 2), (2, at % 2)],
-        });
-        ClusterLayout {
-            brokers: brokers.iter().map(|id| (*id, broker())).collect(),
-            topics: vec!["a".into(), "b".into()],
-            partitions: partitions.collect(),
+    let (measure, goal) = (options.measure, options.goal());
+    let balanced = rebalance(
+        &brokers,
+        &assigned,
+        RebalanceOptions { measure, goal, receivers: Some(&receivers) },
+    );
+    let balanced = balanced.map_err(|error| match error {
+        RebalanceError::TooFewBrokers { partition, .. } => anyhow!(
+            "cannot balance {}: {error}. Add a broker, or lower the replication factor",
+            cluster.partition_name(partition)
+        ),
+        RebalanceError::NoReceiver { partition } => {
+            let mut others = brokers.iter().map(|broker| broker.id);
+            let other = others
+                .find(|id| !receivers.contains(id) && !assigned[partition].replicas.contains(id));
+            anyhow!(
+                "there is no broker for a replica of {}. {}",
+                cluster.partition_name(partition),
+                other.map_or_else(String::new, |id| options.advice_for(cluster, id.0))
+            )
         }
-    }
+        _ => anyhow::Error::from(error).context("cannot balance the cluster"),
+    })?;
+    Ok(balanced.into_iter().map(|ids| ids.into_iter().map(|id| id.0).collect()).collect())
+}
 
-    fn plan(
-        cluster: &ClusterLayout,
-        removed: &[i32],
-        topic: &str,
-    ) -> anyhow::Result<RebalancePlan> {
-        let is_selected = |name: &str| topic.is_empty() || name == topic;
-        RebalancePlan::new(cluster, Measure::Replicas, &[], removed, is_selected)
-    }
-
-    #[test]
-    fn a_balanced_cluster_does_not_change() -> anyhow::Result<()> {
-        let cluster = cluster(&[1, 2]);
-        let plan = plan(&cluster, &[], "")?;
-        assert!(plan.changed_partitions.is_empty());
-        assert_eq!(plan.without_preferred_leader, [1, 3, 5, 7, 9, 11]);
-        let expected = json!({ "version": 1, "partitions": [] });
-        assert_eq!(plan.to_json(&cluster), expected);
-        Ok(())
-    }
-
-    #[test]
-    fn new_replicas_are_distributed_among_directories() -> anyhow::Result<()> {
-        let cluster = cluster(&[1, 2, 3]);
-        let plan = plan(&cluster, &[], "")?;
-        let on_new = plan.target_directories.iter().filter(|((_, broker), _)| *broker == 3);
-        let directories: Vec<usize> = on_new.map(|(_, directory)| *directory).collect();
-        assert_eq!(directories.len(), 8);
-        assert_eq!(directories.iter().sum::<usize>(), 4);
-        let json = plan.to_json(&cluster);
-        let entries = json["partitions"].as_array().into_iter().flatten();
-        for entry in entries {
-            let replicas = entry["replicas"].as_array().into_iter().flatten();
-            let paths = entry["log_dirs"].as_array().into_iter().flatten();
-            for (replica, path) in replicas.zip(paths).filter(|(replica, _)| **replica == 3) {
-                assert_ne!(path, "any", "replica on {replica}");
-            }
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn only_selected_topics_change() -> anyhow::Result<()> {
-        let mut cluster = cluster(&[1, 2, 3]);
-        cluster.partitions[6].is_moving = true;
-        let plan = plan(&cluster, &[], "b")?;
-        assert!(!plan.changed_partitions.is_empty());
-        assert!(plan.changed_partitions.iter().all(|at| *at > 6), "{:?}", plan.changed_partitions);
-        Ok(())
-    }
-
-    #[test]
-    fn a_stopped_broker_must_be_removed_explicitly() -> anyhow::Result<()> {
-        let cluster = cluster(&[1, 3, 4]);
-        let error = plan(&cluster, &[], "").err().map(|error| error.to_string());
-        assert!(error.is_some_and(|error| error.starts_with("broker 2 is not running")));
-        let plan = plan(&cluster, &[2], "")?;
-        assert!(plan.replicas.iter().all(|replicas| !replicas.contains(&2)));
-        Ok(())
-    }
-
-    #[test]
-    fn racks_are_set_on_all_brokers_or_on_none() {
-        let mut cluster = cluster(&[1, 2, 3]);
-        if let Some(broker) = cluster.brokers.get_mut(&3) {
-            broker.rack = Some("a".into());
-        }
-        let error = plan(&cluster, &[], "").err().map(|error| error.to_string());
-        assert!(error.is_some_and(|error| error.starts_with("broker 1 has no broker.rack")));
-    }
-
-    #[test]
-    fn replicas_in_failed_directories_stay() -> anyhow::Result<()> {
-        let mut cluster = cluster(&[1, 2]);
-        for partition in &mut cluster.partitions {
-            partition.directories.retain(|held| *held != (2, 1));
-        }
-        let plan = plan(&cluster, &[], "")?;
-        assert!(
-            plan.changed_partitions.iter().all(|at| at % 2 == 0),
-            "{:?}",
-            plan.changed_partitions
-        );
-        assert!(plan.without_preferred_leader.is_empty(), "{:?}", plan.without_preferred_leader);
-        Ok(())
-    }
-
-    #[test]
-    fn cordoned_directories_get_no_replicas() -> anyhow::Result<()> {
-        let mut cluster = cluster(&[1, 2, 3]);
-        for broker in cluster.brokers.values_mut() {
-            broker.directories[1].is_cordoned = true;
-        }
-        let plan = plan(&cluster, &[], "")?;
-        assert!(!plan.changed_partitions.is_empty());
-        let mut directories = plan.target_directories.values();
-        assert!(directories.all(|directory| *directory == 0));
-        Ok(())
-    }
-
-    #[test]
-    fn cordoned_brokers_get_no_replicas_and_leaderless_partitions_stay() -> anyhow::Result<()> {
-        let mut cluster = cluster(&[1, 2, 3, 4]);
-        if let Some(broker) = cluster.brokers.get_mut(&3) {
-            let directories = broker.directories.iter_mut();
-            directories.for_each(|directory| directory.is_cordoned = true);
-        }
-        cluster.partitions[5].leader = -1;
-        let plan = plan(&cluster, &[], "")?;
-        assert!(plan.replicas.iter().all(|replicas| !replicas.contains(&3)));
-        assert!(plan.replicas.iter().any(|replicas| replicas.contains(&4)));
-        assert!(
-            !plan.changed_partitions.contains(&5) && !plan.without_preferred_leader.contains(&5)
-        );
-        Ok(())
-    }
+/// Whether a partition that keeps its replicas should get its preferred leader.
+fn needs_election(partition: &Partition, options: &PlanOptions<'_>) -> bool {
+    let Some(&preferred) = partition.replicas.first() else { return false };
+    // A replacement only completes the elections of an interrupted run.
+    let is_asked = !options.is_replacement() || options.added.contains(&preferred);
+    is_asked
+        && partition.leader >= 0
+        && preferred != partition.leader
+        && !partition.is_offline(preferred)
 }

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use bytesize::ByteSize;
 use quorate::placement::rebalance::Measure;
 use serde_json::{Value, json};
 
 use super::super::format_table;
-use super::cluster::ClusterLayout;
-use super::plan::RebalancePlan;
+use super::cluster::{Broker, ClusterLayout};
+use super::plan::{PlanOptions, RebalancePlan, join_ids};
+use super::removal::RemainingReplicas;
+use super::throttle::ThrottleRates;
 
 /// The width of the longest bar in characters.
 const BAR_WIDTH: u64 = 20;
-
-const UNITS: [(&str, u64); 5] =
-    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000), ("B", 1)];
 
 /// What a broker has.
 #[derive(Clone, Copy, Default)]
@@ -77,7 +77,12 @@ impl PlanSummary {
 }
 
 /// The brokers with bars, and a summary.
-pub fn plan_text(cluster: &ClusterLayout, plan: &RebalancePlan, measure: Measure) -> String {
+pub fn plan_text(
+    cluster: &ClusterLayout,
+    plan: &RebalancePlan,
+    options: &PlanOptions<'_>,
+) -> String {
+    let measure = options.measure;
     let loads = broker_loads(cluster, plan);
     let amount = |load: &BrokerLoad| match measure {
         Measure::Replicas => load.replicas,
@@ -115,38 +120,21 @@ pub fn plan_text(cluster: &ClusterLayout, plan: &RebalancePlan, measure: Measure
     }));
     let summary = PlanSummary::new(cluster, plan);
     let mut text = format_table(&rows) + "\n";
-    let moving = cluster.partitions.iter().filter(|partition| partition.is_moving).count();
-    if moving > 0 {
-        text += &format!("{moving} partitions are being reassigned; the plan starts after that.\n");
-    }
-    let limited = cluster.brokers.iter();
-    let limited = limited.filter(|(_, broker)| broker.throttle_rates.iter().any(Option::is_some));
-    let limited: Vec<String> = limited.map(|(id, _)| id.to_string()).collect();
-    if !limited.is_empty() {
-        text += &format!(
-            "The replication of these brokers is limited: {}. If no other reassignment is in progress, --execute with \
-             --throttle removes the limit at the end.\n",
-            limited.join(", ")
-        );
-    }
-    for id in cluster.brokers.keys() {
-        let partitions = cluster.partitions.iter();
-        let offline = partitions.filter(|partition| partition.is_offline(*id)).count();
-        if offline > 0 {
-            text += &format!(
-                "{offline} replicas on broker {id} are offline, probably because a disk has failed. Replace it, or \
-                 move all replicas with --remove-brokers {id}.\n"
-            );
-        }
-    }
-    if !plan.without_preferred_leader.is_empty() {
-        let count = plan.without_preferred_leader.len();
-        text += &format!(
-            "Partitions that are not led by their preferred leader: {count}. --execute elects it.\n"
-        );
+    for note in notes(cluster, plan, options) {
+        text += &(note + "\n");
     }
     if plan.changed_partitions.is_empty() {
-        return text + "The cluster is balanced.\n";
+        let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
+        let amounts: Vec<u64> = remaining.map(|(_, [_, after])| amount(after)).collect();
+        let is_drained =
+            RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
+        return text
+            + match is_drained && is_balanced(&amounts, measure) {
+                true => "The cluster is balanced.\n",
+                false => {
+                    "No replica moves. With these options, racks and sizes, no move improves the balance.\n"
+                }
+            };
     }
     text += &format!(
         "{} of {} replicas move to other brokers ({}), {} to other directories; {} preferred leaders change.\n",
@@ -159,8 +147,98 @@ pub fn plan_text(cluster: &ClusterLayout, plan: &RebalancePlan, measure: Measure
     text
 }
 
+/// Whether the amounts of the brokers are as equal as the measure demands.
+fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
+    let difference = amounts.iter().max().unwrap_or(&0) - amounts.iter().min().unwrap_or(&0);
+    let total = amounts.iter().copied().fold(0, u64::saturating_add);
+    match measure {
+        Measure::Replicas => difference <= 1,
+        Measure::Bytes => difference <= total / (10 * amounts.len().max(1) as u64),
+    }
+}
+
+/// What else the plan does, and what it cannot do.
+fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for at in plan.cancelled_reassignments.keys() {
+        notes.push(format!("--execute cancels {}.", cancellation_text(cluster, plan, *at)));
+    }
+    if !plan.moving_partitions.is_empty() {
+        let moving = plan.moving_partitions.len();
+        notes
+            .push(format!("{moving} partitions are being reassigned; the plan starts after that."));
+    }
+    if !plan.without_preferred_leader.is_empty() {
+        let count = plan.without_preferred_leader.len();
+        notes.push(format!(
+            "Partitions that are not led by their preferred leader: {count}. --execute elects it."
+        ));
+    }
+
+    let mut note_brokers = |fits: fn(&Broker) -> bool, note: &str| {
+        let ids = join_ids(cluster.brokers.iter().filter(|(_, it)| fits(it)).map(|(id, _)| id));
+        notes.extend((!ids.is_empty()).then(|| format!("Brokers {ids}: {note}.")));
+    };
+    note_brokers(
+        |broker| broker.throttle_rates.is_some_and(ThrottleRates::is_own),
+        "another run of this command has limited the replication. --execute with --throttle removes the limit at the end",
+    );
+    note_brokers(
+        |broker| broker.throttle_rates.is_some_and(ThrottleRates::is_foreign),
+        "another tool has limited the replication",
+    );
+    note_brokers(
+        |broker| broker.throttle_rates.is_none(),
+        "this user may not read the configuration, so cordoned log directories are not known",
+    );
+
+    for id in cluster.brokers.keys().filter(|id| !options.removed.contains(id)) {
+        let partitions = cluster.partitions.iter().filter(|partition| !partition.is_moving);
+        let offline = partitions.filter(|partition| partition.is_offline(*id)).count();
+        if offline > 0 {
+            notes.push(format!(
+                "{offline} replicas on broker {id} are offline, probably because a disk has failed. Replace it, or \
+                 move all replicas with --remove-brokers {}.",
+                join_ids(options.removed.iter().chain([id]))
+            ));
+        }
+    }
+    let hidden = Vec::from_iter(cluster.hidden_partitions());
+    if !hidden.is_empty() {
+        notes.push(format!(
+            "Not counted, because this user cannot see the topic: {}.",
+            name_partitions(&hidden)
+        ));
+    }
+    notes.extend(RemainingReplicas::after_plan(cluster, options, &plan.replicas).lines());
+    notes
+}
+
+/// Names a reassignment that the plan cancels.
+pub fn cancellation_text(
+    cluster: &ClusterLayout,
+    plan: &RebalancePlan,
+    partition: usize,
+) -> String {
+    let target = &plan.cancelled_reassignments[&partition];
+    format!("the reassignment of {} to brokers {target:?}", cluster.partition_name(partition))
+}
+
+/// Names the first partition, and counts the others. There may be thousands.
+pub fn name_partitions(names: &[impl AsRef<str>]) -> String {
+    match names {
+        [] => "no partition".into(),
+        [name] => name.as_ref().into(),
+        [first, others @ ..] => format!("{} and {} more", first.as_ref(), others.len()),
+    }
+}
+
 /// The same as JSON, with the plan.
-pub fn plan_json(cluster: &ClusterLayout, plan: &RebalancePlan) -> Value {
+pub fn plan_json(
+    cluster: &ClusterLayout,
+    plan: &RebalancePlan,
+    options: &PlanOptions<'_>,
+) -> Value {
     let load = |load: &BrokerLoad| json!({ "replicas": load.replicas, "leaders": load.leaders, "bytes": load.bytes });
     let brokers = broker_loads(cluster, plan).into_iter().map(|(id, [before, after])| {
         json!({
@@ -178,36 +256,24 @@ pub fn plan_json(cluster: &ClusterLayout, plan: &RebalancePlan) -> Value {
         "movedBytes": summary.moved_bytes,
         "movedBetweenDirectories": summary.moved_between_directories,
         "movedLeaders": summary.moved_leaders,
+        "notes": notes(cluster, plan, options),
         "plan": plan.to_json(cluster),
     })
 }
 
 /// A size with a unit, such as `1.5 GB`.
 pub fn format_bytes(bytes: u64) -> String {
-    let unit = UNITS.iter().find(|(_, size)| bytes >= *size);
-    match unit {
-        Some((name, size)) if *size > 1 => format!("{:.1} {name}", bytes as f64 / *size as f64),
-        _ => format!("{bytes} B"),
-    }
+    ByteSize(bytes).display().si().to_string()
 }
 
-/// Reads a size such as `50MB`, `1.5 GB` or `1000`.
+/// Reads a size such as `50MB`, `50MiB`, `1.5 GB` or `1000`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
+    // `ByteSize` needs a unit after a fraction.
     let text = text.trim();
-    let end = text.find(|character: char| !character.is_ascii_digit() && character != '.');
-    let (number, unit) = text.split_at(end.unwrap_or(text.len()));
-    let unit = unit.trim();
-    let size = match unit.is_empty() {
-        true => Some(1),
-        false => {
-            let mut units = UNITS.iter();
-            units.find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|(_, size)| *size)
-        }
-    };
-    let number = number.parse::<f64>().ok();
-    match number.zip(size).map(|(number, size)| number * size as f64) {
-        Some(bytes) if (1.0..1e18).contains(&bytes) => Ok(bytes as u64),
-        _ => Err("write it as a number with the unit B, kB, MB, GB or TB, such as 50MB".into()),
+    let unit = if text.ends_with(char::is_alphabetic) { "" } else { "B" };
+    match format!("{text}{unit}").parse() {
+        Ok(ByteSize(bytes @ 1..1_000_000_000_000_000_000)) => Ok(bytes),
+        _ => Err("write it as a positive number with a unit, such as 500kB, 50MB or 50MiB".into()),
     }
 }
 
@@ -217,7 +283,17 @@ mod tests {
 
     #[test]
     fn sizes_have_units() {
-        for (text, bytes) in [("50MB", 50_000_000), ("1.5 gb", 1_500_000_000), ("7", 7)] {
+        for (text, bytes) in [
+            ("50MB", 50_000_000),
+            ("1.5 gb", 1_500_000_000),
+            ("7", 7),
+            ("7.5", 7),
+            (" .5KB ", 500),
+            ("2b", 2),
+            ("1TB", 1_000_000_000_000),
+            ("50MiB", 50 << 20),
+            ("1.5 kib", 1536),
+        ] {
             assert_eq!(parse_bytes(text), Ok(bytes));
         }
         for invalid in ["", "MB", "0", "-1MB", "5 apples", "1e400", "9999999TB"] {
@@ -225,5 +301,6 @@ mod tests {
         }
         assert_eq!(format_bytes(0), "0 B");
         assert_eq!(format_bytes(1_540_000_000), "1.5 GB");
+        assert_eq!(format_bytes(50_000), "50.0 kB");
     }
 }

@@ -3,13 +3,18 @@
 //! A limit has two parts: a rate for each broker, and a list of the limited replicas for each topic. Kafka counts all
 //! traffic of the listed replicas, also what producers write, so only replicas that are being moved are listed.
 //!
-//! Kafka has separate lists for leaders and followers. This command sets both to the same value, and other tools set
-//! different values, so a later run recognizes its limits. The same holds for the rates of a broker.
+//! Other tools and operators use the same settings, and an interrupted run leaves no state but the settings. So this
+//! command marks its own, and changes no others:
+//! - Its entries of a list are between two entries that match no broker. The rest of the list stays.
+//! - Its rate for moves between log directories is 1 higher than the other two. It does not replace other rates of a
+//!   broker, since a later run could not restore them. Defaults for all brokers apply again when its rates are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{anyhow, bail};
-use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use anyhow::{Context, anyhow, bail};
+use quorate::protocol::messages::describe_configs::{
+    DescribeConfigsResource, DescribeConfigsResourceResult,
+};
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -19,7 +24,7 @@ use quorate::protocol::messages::{
 use quorate::types::ErrorCode;
 
 use super::super::{ClientArgs, error_text};
-use super::cluster::{Broker, ClusterLayout};
+use super::cluster::{ClusterLayout, read_broker_configs};
 use crate::output;
 
 const TOPIC_RESOURCE: i8 = 2;
@@ -39,11 +44,14 @@ const THROTTLED_REPLICAS_KEYS: [&str; 2] =
 
 const ALL_REPLICAS: &str = "*";
 
+/// The entries before and after those of this command.
+const MARKERS: [&str; 2] = ["0:2147483647", "1:2147483647"];
+
+/// The source of a value that is set for one broker.
+const DYNAMIC_BROKER_CONFIG: i8 = 2;
+
 /// Kafka rejects longer values.
 const VALUE_LENGTH_MAX: usize = 32_767;
-
-/// The value of a rate that is not limited.
-pub const UNLIMITED: u64 = i64::MAX as u64;
 
 /// Kafka rejects requests that lead to more than 10,000 records.
 const TOPICS_PER_REQUEST: usize = 1000;
@@ -51,152 +59,302 @@ const TOPICS_PER_REQUEST: usize = 1000;
 /// The replicas to limit by topic, as partition and broker.
 pub type ThrottledReplicas = BTreeMap<String, Vec<(i32, i32)>>;
 
+/// The lists of a topic, in the order of [`THROTTLED_REPLICAS_KEYS`].
+type ReplicaLists = [String; 2];
+
+/// The rates that are set for one broker, in the order of [`THROTTLE_RATE_KEYS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ThrottleRates(pub [Option<u64>; 3]);
+
+impl ThrottleRates {
+    /// The rates that this command sets for a limit.
+    fn own(rate: u64) -> ThrottleRates {
+        ThrottleRates([Some(rate), Some(rate), Some(rate.saturating_add(1))])
+    }
+
+    /// Reads the rates of a broker, without defaults.
+    pub fn from_configs(configs: &[DescribeConfigsResourceResult]) -> ThrottleRates {
+        ThrottleRates(THROTTLE_RATE_KEYS.map(|key| {
+            let mut configs = configs.iter().filter(|it| it.config_source == DYNAMIC_BROKER_CONFIG);
+            configs.find(|config| config.name == key)?.value.as_ref()?.trim().parse().ok()
+        }))
+    }
+
+    /// Whether this command has set them.
+    pub fn is_own(self) -> bool {
+        self.0[0].is_some_and(|rate| self == ThrottleRates::own(rate))
+    }
+
+    /// Whether another tool or an operator has set one.
+    pub fn is_foreign(self) -> bool {
+        self != ThrottleRates::default() && !self.is_own()
+    }
+}
+
 /// The replication limits of a cluster.
 pub struct ReplicationThrottle<'a> {
     client: &'a ClientArgs,
     cluster: &'a ClusterLayout,
-    /// The topics that have lists of this command.
+    rate: u64,
+    /// The topics whose lists have entries of this command.
     throttled_topics: BTreeSet<String>,
+    /// The topics whose lists had entries of others at the start.
+    foreign_topics: BTreeSet<String>,
 }
 
 impl<'a> ReplicationThrottle<'a> {
-    /// Limits the replication of these replicas, unless another tool limits replication.
-    pub fn set_throttle(
+    /// Checks that the replicas of each batch can be limited. This changes nothing.
+    pub fn prepare(
         client: &'a ClientArgs,
         cluster: &'a ClusterLayout,
         rate: u64,
-        replicas: &ThrottledReplicas,
+        batches: impl Iterator<Item = ThrottledReplicas>,
     ) -> anyhow::Result<ReplicationThrottle<'a>> {
-        let mut limits = ReplicationThrottle { client, cluster, throttled_topics: BTreeSet::new() };
-        let (own, others) = limits.read_throttled_topics()?;
-        if let Some(topic) = others.first() {
-            bail!(
-                "another tool limits the replication of {topic}. Wait until it has finished. If it no longer runs, \
-                 remove its limits with kafka-reassign-partitions --verify"
-            );
+        check_no_foreign_rates(client, cluster)?;
+        let lists = read_lists(client, cluster.topics.iter())?;
+        let [throttled_topics, foreign_topics] = own_and_foreign_topics(&lists);
+        let throttle =
+            ReplicationThrottle { client, cluster, rate, throttled_topics, foreign_topics };
+
+        // The brokers check the permissions.
+        let mut changes = BTreeMap::new();
+        for (topic, replicas) in batches.flatten() {
+            let Some(current) = lists.get(&topic) else {
+                bail!(
+                    "cannot read the configuration of topic {topic}, which --throttle has to change"
+                );
+            };
+            let changed = with_own_entries(current, &replicas);
+            if changed.iter().any(|list| list.len() > VALUE_LENGTH_MAX) {
+                bail!(
+                    "Kafka cannot limit so many replicas of {topic} at a time. Use a smaller --batch-size, and wait \
+                     for reassignments in progress"
+                );
+            }
+            changes.insert(topic, changed);
         }
-        let mut brokers = cluster.brokers.iter();
-        if let Some((id, broker)) = brokers.find(|(_, broker)| is_throttled_by_others(broker)) {
-            let keys = THROTTLE_RATE_KEYS.into_iter().zip(broker.throttle_rates);
-            let keys: Vec<&str> = keys.filter_map(|(key, rate)| rate.map(|_| key)).collect();
-            bail!(
-                "another tool limits the replication of broker {id}. Run without --throttle to keep this limit, or \
-                 remove it with: kafka-configs --entity-type brokers --entity-name {id} --alter --delete-config {}",
-                keys.join(",")
-            );
-        }
-        limits.throttled_topics = own;
-        limits.set_throttled_replicas(replicas)?;
-        let errors = limits.set_throttle_rates(Some(rate));
-        errors.into_iter().next().map_or(Ok(limits), Err)
+        throttle.write_lists(changes, AlterMode::Validate)?;
+        cluster.brokers.keys().try_for_each(|id| throttle.write_rates(*id, AlterMode::Validate))?;
+        Ok(throttle)
+    }
+
+    pub fn rate(&self) -> u64 {
+        self.rate
+    }
+
+    /// Sets the rates of all brokers.
+    pub fn set_rates(&self) -> anyhow::Result<()> {
+        self.cluster.brokers.keys().try_for_each(|id| self.write_rates(*id, AlterMode::Apply))
     }
 
     /// Limits these replicas instead of the previous ones.
     pub fn set_throttled_replicas(&mut self, replicas: &ThrottledReplicas) -> anyhow::Result<()> {
-        let lists = replicas.iter().map(|(topic, replicas)| {
-            let replicas = replicas.iter();
-            let replicas = replicas.map(|(partition, broker)| format!("{partition}:{broker}"));
-            let list = replicas.collect::<Vec<String>>().join(",");
-            let is_valid = list.len() <= VALUE_LENGTH_MAX;
-            let list = if is_valid { list } else { ALL_REPLICAS.into() };
-            (topic.clone(), Some(list))
-        });
-        let previous = self.throttled_topics.iter();
-        let previous = previous.filter(|topic| !replicas.contains_key(*topic));
-        let lists = lists.chain(previous.map(|topic| (topic.clone(), None)));
-        self.alter_throttled_replicas_configs(&lists.collect::<Vec<_>>())?;
+        // If a request fails, any of these topics may have entries.
+        self.throttled_topics.extend(replicas.keys().cloned());
+
+        // Others may have changed their entries since the last batch.
+        let mut lists = read_lists(self.client, self.throttled_topics.iter())?;
+        for (topic, lists) in &mut lists {
+            *lists = with_own_entries(lists, replicas.get(topic).map_or(&[], Vec::as_slice));
+        }
+        self.write_lists(lists, AlterMode::Apply)?;
         self.throttled_topics = replicas.keys().cloned().collect();
         Ok(())
     }
 
-    /// Removes the limits.
+    /// Removes the limits of this command. After an error it removes the others that it can.
     pub fn remove_throttle(mut self) -> anyhow::Result<()> {
-        let (own, others) = self.read_throttled_topics()?;
-        self.throttled_topics = own;
-        if let Some(topic) = others.first() {
+        let lists = read_lists(self.client, self.cluster.topics.iter())?;
+        let [own, foreign] = own_and_foreign_topics(&lists);
+        self.throttled_topics.extend(own);
+        let mut result = self.set_throttled_replicas(&ThrottledReplicas::new());
+
+        // A tool that has started meanwhile may have set the same rate, which cannot be told from ours.
+        let new_topic = foreign.difference(&self.foreign_topics).next();
+        if let Some(topic) = new_topic {
             output::print_error(format_args!(
                 "another tool limits the replication of {topic} now, so the limits of the brokers stay"
             ));
-        } else if let Some(error) = self.set_throttle_rates(None).into_iter().next() {
-            return Err(error.context(
-                "a replication limit is not removed; run this command again with --execute and --throttle",
-            ));
         }
-        self.set_throttled_replicas(&ThrottledReplicas::new())
+        for id in self.cluster.brokers.keys() {
+            result = result.and(self.remove_rates(*id, new_topic.is_some()));
+        }
+        result
     }
 
-    /// The topics that this command limits, and those that others limit.
-    fn read_throttled_topics(&self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
-        let (mut own, mut others) = (BTreeSet::new(), BTreeSet::new());
-        for topics in self.cluster.topics.chunks(TOPICS_PER_REQUEST) {
-            let resources = topics.iter().map(|name| {
-                describe_configs_resource(TOPIC_RESOURCE, name.clone(), &THROTTLED_REPLICAS_KEYS)
-            });
-            let request =
-                DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-            for topic in self.client.send_with_retries(&request, |_| ErrorCode::None)?.results {
-                let mut values = topic.configs.iter().map(|config| &config.value);
-                let leaders = values.next().cloned().flatten().unwrap_or_default();
-                let followers = values.next().cloned().flatten().unwrap_or_default();
-                match (leaders.is_empty() && followers.is_empty(), leaders == followers) {
-                    (true, _) => false,
-                    (false, true) => own.insert(topic.resource_name),
-                    (false, false) => others.insert(topic.resource_name),
-                };
-            }
-        }
-        Ok((own, others))
+    fn remove_rates(&self, id: i32, keeps_replication_rates: bool) -> anyhow::Result<()> {
+        let configs = read_broker_configs(self.client, id)?.unwrap_or_default();
+        let keys = keys_to_remove(ThrottleRates::from_configs(&configs), self.rate);
+        let keys = keys.filter(|key| !keeps_replication_rates || *key == THROTTLE_RATE_KEYS[2]);
+        self.alter_broker(id, keys.map(|key| (key, None)), AlterMode::Apply)
     }
 
-    /// Sets or removes the lists of topics. Deleted topics are ignored.
-    fn alter_throttled_replicas_configs(
+    fn write_rates(&self, id: i32, mode: AlterMode) -> anyhow::Result<()> {
+        let values = ThrottleRates::own(self.rate).0.map(|rate| rate.map(|it| it.to_string()));
+        self.alter_broker(id, THROTTLE_RATE_KEYS.into_iter().zip(values), mode)
+    }
+
+    /// Each broker accepts only its own configuration.
+    fn alter_broker(
         &self,
-        lists: &[(String, Option<String>)],
+        id: i32,
+        values: impl Iterator<Item = (&'static str, Option<String>)>,
+        mode: AlterMode,
     ) -> anyhow::Result<()> {
-        for lists in lists.chunks(TOPICS_PER_REQUEST) {
-            let resources = lists.iter().map(|(topic, list)| {
-                alter_configs_resource(
-                    TOPIC_RESOURCE,
-                    topic.clone(),
-                    &THROTTLED_REPLICAS_KEYS,
-                    list.as_deref(),
-                )
-            });
-            let request = IncrementalAlterConfigsRequest {
-                resources: resources.collect(),
-                ..Default::default()
-            };
-            check_alter_configs_response(
-                &self.client.send_with_retries(&request, |_| ErrorCode::None)?,
-            )?;
+        let request =
+            mode.request(vec![alter_configs_resource(BROKER_RESOURCE, id.to_string(), values)]);
+        let response = self.client.send_to_broker(id, &request);
+        check_alter_configs_response(
+            &response.with_context(|| format!("broker {id} does not respond"))?,
+        )
+    }
+
+    /// Sets the lists of topics, and removes empty ones. Deleted topics are ignored.
+    fn write_lists(
+        &self,
+        lists: BTreeMap<String, ReplicaLists>,
+        mode: AlterMode,
+    ) -> anyhow::Result<()> {
+        let resources = lists.into_iter().map(|(topic, lists)| {
+            let values = lists.map(|list| Some(list).filter(|list| !list.is_empty()));
+            alter_configs_resource(
+                TOPIC_RESOURCE,
+                topic,
+                THROTTLED_REPLICAS_KEYS.into_iter().zip(values),
+            )
+        });
+        for resources in resources.collect::<Vec<_>>().chunks(TOPICS_PER_REQUEST) {
+            let request = mode.request(resources.to_vec());
+            let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+            check_alter_configs_response(&response)?;
         }
         Ok(())
     }
+}
 
-    /// Sets or removes the limits of all brokers, and returns the errors. Each broker accepts only its own
-    /// configuration.
-    fn set_throttle_rates(&self, rate: Option<u64>) -> Vec<anyhow::Error> {
-        let value = rate.map(|rate| rate.to_string());
-        let set_rate = |id: &i32| {
-            let resource = alter_configs_resource(
-                BROKER_RESOURCE,
-                id.to_string(),
-                &THROTTLE_RATE_KEYS,
-                value.as_deref(),
-            );
-            let request =
-                IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-            let response = self.client.send_to_broker(*id, &request);
-            response.and_then(|it| check_alter_configs_response(&it)).err()
-        };
-        self.cluster.brokers.keys().filter_map(set_rate).collect()
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AlterMode {
+    Validate,
+    Apply,
+}
+
+impl AlterMode {
+    fn request(self, resources: Vec<AlterConfigsResource>) -> IncrementalAlterConfigsRequest {
+        let validate_only = self == AlterMode::Validate;
+        IncrementalAlterConfigsRequest { resources, validate_only, ..Default::default() }
     }
 }
 
-/// Whether another tool has limited the replication of a broker. This command sets all rates to the same value.
-fn is_throttled_by_others(broker: &Broker) -> bool {
-    let [first, others @ ..] = broker.throttle_rates;
-    others.iter().any(|rate| *rate != first)
+/// Refuses to replace the rates of others, and prints the commands that remove them.
+fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyhow::Result<()> {
+    let mut commands = String::new();
+    for (id, broker) in &cluster.brokers {
+        let Some(rates) = broker.throttle_rates else {
+            bail!("--throttle needs the permission DescribeConfigs on the cluster");
+        };
+        if rates.is_foreign() {
+            let keys = THROTTLE_RATE_KEYS.into_iter().zip(rates.0);
+            let keys: Vec<&str> = keys.filter_map(|(key, rate)| rate.map(|_| key)).collect();
+            commands += &format!(
+                "\n  kafka-configs {} --entity-type brokers --entity-name {id} --alter --delete-config {}",
+                client.kafka_tool_arguments(),
+                keys.join(",")
+            );
+        }
+    }
+    if !commands.is_empty() {
+        bail!(
+            "another tool limits the replication of brokers, and --throttle would replace its rates. Wait until it \
+             has finished, or run without --throttle. If its rates are not needed, remove them with:{commands}"
+        );
+    }
+    Ok(())
+}
+
+/// The rates of a broker that no other tool has changed since this command has set them to `rate`.
+fn keys_to_remove(current: ThrottleRates, rate: u64) -> impl Iterator<Item = &'static str> {
+    // The broker may not know of the last change yet. Then it reports no rates, or those of an earlier run.
+    let is_own = move |at: &usize| {
+        !current.is_foreign() || current.0[*at] == ThrottleRates::own(rate).0[*at]
+    };
+    (0..THROTTLE_RATE_KEYS.len()).filter(is_own).map(|at| THROTTLE_RATE_KEYS[at])
+}
+
+/// The lists of topics, except those that are deleted or that the caller may not read.
+fn read_lists<'t>(
+    client: &ClientArgs,
+    topics: impl Iterator<Item = &'t String>,
+) -> anyhow::Result<BTreeMap<String, ReplicaLists>> {
+    let resources = topics.map(|name| {
+        describe_configs_resource(TOPIC_RESOURCE, name.clone(), &THROTTLED_REPLICAS_KEYS)
+    });
+    let mut lists = BTreeMap::new();
+    for resources in resources.collect::<Vec<_>>().chunks(TOPICS_PER_REQUEST) {
+        let request =
+            DescribeConfigsRequest { resources: resources.to_vec(), ..Default::default() };
+        for topic in client.send_with_retries(&request, |_| ErrorCode::None)?.results {
+            match topic.error_code {
+                ErrorCode::None => {}
+                ErrorCode::UnknownTopicOrPartition | ErrorCode::TopicAuthorizationFailed => {
+                    continue;
+                }
+                code => bail!(
+                    "cannot read the configuration of {}: {}",
+                    topic.resource_name,
+                    error_text(code, &topic.error_message)
+                ),
+            }
+            let values = THROTTLED_REPLICAS_KEYS.map(|key| {
+                let config = topic.configs.iter().find(|config| config.name == key);
+                config.and_then(|config| config.value.clone()).unwrap_or_default()
+            });
+            lists.insert(topic.resource_name, values);
+        }
+    }
+    Ok(lists)
+}
+
+/// The topics with entries of this command, and those with other entries.
+fn own_and_foreign_topics(lists: &BTreeMap<String, ReplicaLists>) -> [BTreeSet<String>; 2] {
+    let topics_with = |fits: &dyn Fn(&String) -> bool| {
+        let fitting = lists.iter().filter(|(_, lists)| lists.iter().any(fits));
+        fitting.map(|(topic, _)| topic.clone()).collect()
+    };
+    [
+        topics_with(&|list| entries(list).any(|entry| MARKERS.contains(&entry))),
+        topics_with(&|list| !foreign_entries(list).is_empty()),
+    ]
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
+}
+
+/// The entries of a list that are not from this command.
+fn foreign_entries(list: &str) -> Vec<&str> {
+    let mut entries: Vec<&str> = entries(list).collect();
+    if let [Some(first), Some(last)] =
+        MARKERS.map(|marker| entries.iter().position(|it| *it == marker))
+        && first < last
+    {
+        entries.drain(first..last);
+    }
+    entries.retain(|entry| !MARKERS.contains(entry));
+    entries
+}
+
+/// The lists of a topic with these replicas in place of the earlier entries of this command.
+fn with_own_entries(lists: &ReplicaLists, replicas: &[(i32, i32)]) -> ReplicaLists {
+    lists.each_ref().map(|list| {
+        let foreign = foreign_entries(list);
+        let listed: BTreeSet<&str> = foreign.iter().copied().collect();
+        let own = replicas.iter().map(|(partition, broker)| format!("{partition}:{broker}"));
+        let own: Vec<String> = own.filter(|entry| !listed.contains(entry.as_str())).collect();
+        if own.is_empty() || foreign == [ALL_REPLICAS] {
+            return foreign.join(",");
+        }
+        [foreign, vec![MARKERS[0], &own.join(","), MARKERS[1]]].concat().join(",")
+    })
 }
 
 /// Requests the values of these configurations.
@@ -210,19 +368,18 @@ pub fn describe_configs_resource(kind: i8, name: String, keys: &[&str]) -> Descr
     }
 }
 
-/// Sets configurations to a value, or removes them.
+/// Sets configurations to their values, and removes those without one.
 fn alter_configs_resource(
     kind: i8,
     name: String,
-    keys: &[&str],
-    value: Option<&str>,
+    values: impl Iterator<Item = (&'static str, Option<String>)>,
 ) -> AlterConfigsResource {
     const SET: i8 = 0;
     const DELETE: i8 = 1;
-    let configs = keys.iter().map(|key| AlterableConfig {
-        name: (*key).to_owned(),
+    let configs = values.map(|(key, value)| AlterableConfig {
+        name: key.to_owned(),
         config_operation: if value.is_some() { SET } else { DELETE },
-        value: value.map(str::to_owned),
+        value,
         ..Default::default()
     });
     AlterConfigsResource {
@@ -251,16 +408,54 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_other_tools_are_recognized() {
-        let is_limited_by_others = |rates| {
-            is_throttled_by_others(&Broker {
-                rack: None,
-                directories: Vec::new(),
-                throttle_rates: rates,
-            })
+    fn rates_of_other_tools_are_recognized() {
+        assert!(!ThrottleRates::default().is_foreign());
+        assert!(!ThrottleRates::own(5).is_foreign());
+        assert!(ThrottleRates([Some(5), Some(5), None]).is_foreign());
+        assert!(ThrottleRates([Some(5); 3]).is_foreign());
+    }
+
+    #[test]
+    fn default_rates_are_not_rates_of_the_broker() {
+        let config = |key: &str, config_source| DescribeConfigsResourceResult {
+            name: key.into(),
+            value: Some("5".into()),
+            config_source,
+            ..Default::default()
         };
-        assert!(!is_limited_by_others([None; 3]));
-        assert!(!is_limited_by_others([Some(5); 3]));
-        assert!(is_limited_by_others([Some(5), Some(5), None]));
+        let configs = [config(THROTTLE_RATE_KEYS[0], 3), config(THROTTLE_RATE_KEYS[1], 2)];
+        assert_eq!(ThrottleRates::from_configs(&configs), ThrottleRates([None, Some(5), None]));
+    }
+
+    #[test]
+    fn rates_that_another_tool_has_changed_are_not_removed() {
+        let removed = |current| keys_to_remove(current, 5).collect::<Vec<_>>();
+        for current in [ThrottleRates::own(5), ThrottleRates::own(9), ThrottleRates::default()] {
+            assert_eq!(removed(current), THROTTLE_RATE_KEYS);
+        }
+        assert_eq!(removed(ThrottleRates([Some(8), Some(8), Some(6)])), THROTTLE_RATE_KEYS[2..]);
+    }
+
+    #[test]
+    fn the_entries_of_others_are_as_before_afterwards() {
+        for before in [["", ""], ["*", "*"], ["*", ""], ["3:4,0:7", "3:4,0:7"], ["3:4", "3:5"]] {
+            let before = before.map(str::to_owned);
+            let first = with_own_entries(&before, &[(0, 7), (0, 4)]);
+            let second = with_own_entries(&first, &[(1, 7)]);
+            for (list, before) in second.iter().zip(&before) {
+                let has = |entry| entries(list).any(|it| it == entry);
+                assert!(
+                    entries(before).all(has) && (has("1:7") || has("*")) && !has("0:4"),
+                    "{list}"
+                );
+            }
+            assert_eq!(with_own_entries(&second, &[]), before);
+        }
+    }
+
+    #[test]
+    fn entries_that_are_appended_meanwhile_stay() {
+        let lists = with_own_entries(&ReplicaLists::default(), &[(0, 7)]).map(|list| list + ",2:5");
+        assert_eq!(with_own_entries(&lists, &[]), ["2:5", "2:5"]);
     }
 }
