@@ -73,6 +73,7 @@ pub(crate) fn plan_recovery(vfs: &dyn Vfs, log_dir: &Path) -> Result<RecoveryPla
         repair_notes: Vec::new(),
         repair_actions: Vec::new(),
     };
+
     recovery.find_latest_snapshot()?;
     recovery.forget_scanned_batches();
     recovery.read_segments()?;
@@ -102,6 +103,7 @@ impl PartitionDirEntries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(result),
             entries => entries.context("list", dir)?,
         };
+
         for entry in entries.into_iter().filter(|entry| !entry.is_dir) {
             match file_names::parse_file_name(&entry.name) {
                 Some(LogFileKind::Segment(base)) => {
@@ -153,6 +155,8 @@ impl Recovery<'_> {
                     self.snapshot = Some((id, header));
                     break;
                 }
+                // An earlier snapshot will do if it reaches the log's start, which is checked
+                // later.
                 Err(error) if is_invalid_snapshot(&error) => {
                     let problem = match error {
                         StorageError::InvalidSnapshot { error, .. } => error.to_string(),
@@ -173,8 +177,10 @@ impl Recovery<'_> {
         self.epochs = EpochStarts::default();
         self.control_records.clear();
 
-        let headers = self.snapshot.iter().map(|(_, header)| header);
-        self.history = headers.flat_map(|header| header.epochs.iter().copied()).collect();
+        self.history = match &self.snapshot {
+            Some((_, header)) => header.epochs.iter().copied().collect(),
+            None => EpochHistory::default(),
+        };
     }
 
     fn read_segments(&mut self) -> Result<(), StorageError> {
@@ -184,6 +190,7 @@ impl Recovery<'_> {
                 self.remove_segments_from_end(&bases[index..]);
                 return Ok(());
             }
+
             let scanned = self.read_segment(base)?;
             if let Some(error) = scanned.error {
                 let later = &bases[index + 1..];
@@ -206,11 +213,15 @@ impl Recovery<'_> {
         if end == base {
             return Ok(true);
         }
+
         let (expected, found) = (end.0, base.0);
         let gap = BatchError::Gap { expected, found };
         if self.remove_covered_segments(base, base, &gap) {
             return Ok(true);
         }
+
+        // Kafka truncates by renaming segments to `.deleted`. Such a segment at the gap shows that
+        // the later ones were about to follow.
         if self.entries.deleted_segments.contains(&end) && end < base {
             return Ok(false);
         }
@@ -231,17 +242,20 @@ impl Recovery<'_> {
         if snapshot.offset < base {
             return false;
         }
+
         self.repair_notes.push(RepairNote::DamageBeforeSnapshot {
             path: self.segment_path(damaged),
             found: found.clone(),
             snapshot,
             first: self.segment_path(base),
         });
+
         for segment in std::mem::take(&mut self.segments) {
             let path = self.segment_path(segment.base);
             self.repair_actions.push(RepairAction::Remove(path.clone()));
             self.repair_notes.push(RepairNote::CoveredSegment { path, snapshot });
         }
+
         self.forget_scanned_batches();
         self.end = Some(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
         true
@@ -251,6 +265,7 @@ impl Recovery<'_> {
         let path = self.segment_path(base);
         let file = self.open_file(&path)?;
         let len = file.len().context("read", &path)?;
+
         let mut index = SparseIndex::default();
         let start = self.end.unwrap_or(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
         let scanned = scan_batches(&*file, 0, len, start, |position, batch| {
@@ -261,6 +276,7 @@ impl Recovery<'_> {
                 .map_err(|error| ScanError::Batch { position, error })
         })
         .map_err(|error| error.with_path(&path))?;
+
         self.end = Some(scanned.end);
         self.segments.push(ScannedSegment { base, size: scanned.position, index });
         Ok(scanned)
@@ -281,19 +297,26 @@ impl Recovery<'_> {
         {
             return Ok(true);
         }
+
         let path = self.segment_path(base);
         let file = self.open_file(&path)?;
         let len = file.len().context("read", &path)?;
+
+        // A crash tears only the unsynced end of the log. Valid data after the damage may have been
+        // acknowledged, and dropping it could lose committed records.
         let next_valid = find_valid_batch(&*file, position, len, end).context("read", &path)?;
         let mut is_followed = next_valid.is_some();
         for base in later {
+            if is_followed {
+                break;
+            }
             let later_path = self.segment_path(*base);
-            is_followed =
-                is_followed || self.open_file(&later_path)?.len().context("read", &later_path)? > 0;
+            is_followed = self.open_file(&later_path)?.len().context("read", &later_path)? > 0;
         }
         if is_followed {
             return Err(StorageError::CorruptLog { path, position, error, next_valid });
         }
+
         self.remove_segments_from_end(later);
         self.repair_actions.push(RepairAction::Truncate(path.clone(), position));
         self.repair_notes.push(RepairNote::TornTail {
@@ -320,19 +343,23 @@ impl Recovery<'_> {
         let Some((snapshot, _)) = self.snapshot else {
             return;
         };
+
         let end = self.end.unwrap_or_default().offset;
         let last = OffsetAndEpoch { offset: end, epoch: self.epochs.last().unwrap_or_default() };
         let is_at_snapshot = self.epochs.last().is_none() && end == snapshot.offset;
         if is_at_snapshot || snapshot <= last {
             return;
         }
+
         for segment in std::mem::take(&mut self.segments) {
             self.repair_actions.push(RepairAction::Remove(self.segment_path(segment.base)));
         }
-        self.repair_notes.push(match self.entries.segments.is_empty() {
-            false => RepairNote::ClearedLog { snapshot, end },
-            true => RepairNote::NoSegments { snapshot },
-        });
+        if self.entries.segments.is_empty() {
+            self.repair_notes.push(RepairNote::NoSegments { snapshot });
+        } else {
+            self.repair_notes.push(RepairNote::ClearedLog { snapshot, end });
+        }
+
         self.forget_scanned_batches();
         self.end = Some(snapshot);
     }
@@ -344,6 +371,7 @@ impl Recovery<'_> {
         if self.entries.segments.is_empty() && self.entries.has_quorum_state && !is_replaced {
             return Err(StorageError::MissingLog { dir: self.partition_dir.to_path_buf() });
         }
+
         if self.segments.is_empty() {
             let base = self.end.unwrap_or_default().offset;
             self.segments.push(ScannedSegment { base, size: 0, index: SparseIndex::default() });
@@ -354,6 +382,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Checks that a snapshot has the records before the log's start. Without them the node would
+    /// apply the log to an incomplete state.
     fn check_snapshot_reaches_start(&mut self) -> Result<(), StorageError> {
         let start = self.log_start();
         let latest = self.snapshot.as_ref().map(|(id, _)| *id);
@@ -373,9 +403,12 @@ impl Recovery<'_> {
             self.repair_actions.push(RepairAction::Remove(path.clone()));
             self.repair_notes.push(RepairNote::TemporaryFile { path });
         }
+
+        // A producer snapshot is written at the log's end, so one beyond it is evidence of lost
+        // records.
         let (start, end) = (self.log_start(), self.log_end());
-        let has_no_segments = |note: &RepairNote| matches!(note, RepairNote::NoSegments { .. });
-        let is_reported = self.repair_notes.iter().any(has_no_segments);
+        let is_reported =
+            self.repair_notes.iter().any(|note| matches!(note, RepairNote::NoSegments { .. }));
         for previous_end in self.entries.producer_snapshots.iter().copied().filter(|at| *at > end) {
             let path =
                 self.partition_dir.join(file_names::segment_file_name(previous_end, "snapshot"));
@@ -384,6 +417,9 @@ impl Recovery<'_> {
                 self.repair_notes.push(RepairNote::LostTail { path, end, previous_end });
             }
         }
+
+        // The records between such a snapshot and the log's start are gone, so nobody can continue
+        // from it.
         for id in self.entries.snapshots.clone() {
             if id.offset < start {
                 let path = self.partition_dir.join(file_names::snapshot_file_name(id));
@@ -401,6 +437,7 @@ impl Recovery<'_> {
             let size = self.open_file(&path)?.len().context("read", &path)?;
             snapshots.push(SnapshotInfo { id: *id, size });
         }
+
         let (start, end) = (self.log_start(), self.log_end());
         let mut recovered = RecoveredState {
             log_start: start,
@@ -412,6 +449,7 @@ impl Recovery<'_> {
             vote: RecoveredVote::NeverVoted,
             notes: std::mem::take(&mut self.repair_notes),
         };
+
         let epoch = recovered.last_epoch();
         recovered.vote = vote_marker::read_vote(self.vfs, self.log_dir, end, epoch)?;
         Ok(RecoveryPlan {
@@ -422,6 +460,8 @@ impl Recovery<'_> {
         })
     }
 
+    /// The voters and `kraft.version` of the latest snapshot, followed by their changes in the log
+    /// after it.
     fn current_control_records(&self) -> Vec<(Offset, ControlRecord)> {
         let mut control = Vec::new();
         let mut start = Offset(i64::MIN);
@@ -435,8 +475,8 @@ impl Recovery<'_> {
                 }
             }
         }
-        let later = self.control_records.iter().filter(|(at, _)| *at >= start);
-        control.extend(later.cloned());
+
+        control.extend(self.control_records.iter().filter(|(at, _)| *at >= start).cloned());
         control
     }
 

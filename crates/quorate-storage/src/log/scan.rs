@@ -38,11 +38,13 @@ pub(crate) fn scan_batches<E: From<io::Error>>(
         if position >= len {
             break None;
         }
+
         let requested = read_bytes.min(len - position);
         let chunk = read_chunk(file, position, requested)?;
         if (chunk.len() as u64) < requested {
             break Some(trailing_bytes_error(chunk.len() as u64));
         }
+
         let start = position;
         let mut batch_error = None;
         for batch in split_batches(chunk.clone()) {
@@ -63,9 +65,11 @@ pub(crate) fn scan_batches<E: From<io::Error>>(
                 }
             }
         }
+
         if batch_error.is_some() {
             break batch_error;
         }
+
         if position == start {
             // No complete batch was read: it is larger than a chunk, or the file ends within it.
             let left = len - position;
@@ -80,6 +84,7 @@ pub(crate) fn scan_batches<E: From<io::Error>>(
             read_bytes = SCAN_CHUNK_BYTES;
         }
     };
+
     Ok(ScanResult { position, end, error })
 }
 
@@ -98,6 +103,7 @@ pub(crate) fn find_valid_batch(
         if chunk.len() < BATCH_HEADER_BYTES {
             break;
         }
+
         let candidates = chunk.len() - BATCH_HEADER_BYTES + 1;
         for at in 0..candidates {
             let position = window + at as u64;
@@ -111,6 +117,8 @@ pub(crate) fn find_valid_batch(
                 return Ok(Some(position));
             }
         }
+
+        // The next window starts at the first position whose header did not fit into this one.
         window += candidates as u64;
     }
     Ok(None)
@@ -122,8 +130,11 @@ fn parse_plausible_header(bytes: &[u8], min_offset: Offset) -> Option<BatchHeade
     if bytes.get(MAGIC_OFFSET) != Some(&2) {
         return None;
     }
-    let header = BatchHeader::parse(bytes).ok()??;
-    (header.base_offset >= min_offset).then_some(header)
+    let header = BatchHeader::parse(bytes).ok().flatten()?;
+    if header.base_offset < min_offset {
+        return None;
+    }
+    Some(header)
 }
 
 fn is_valid_batch(file: &dyn VfsFile, position: u64, size: u64) -> io::Result<bool> {
