@@ -72,6 +72,7 @@ pub mod founding;
 pub mod io;
 pub mod metrics;
 pub mod quorum;
+mod quorum_log;
 pub mod replica;
 pub mod responder;
 mod snapshot_files;

@@ -9,14 +9,13 @@
 //! The state is published before the responses that depend on it.
 
 use std::collections::VecDeque;
-use std::marker::PhantomData;
 
 use bytes::Bytes;
 use quorate_engine::{
-    self as engine, AppendError, Batch, CommandError, CommandId, Controller, Engine, EngineConfig,
-    EngineError, Log, Priority, StateMachine,
+    self as engine, Batch, CommandError, CommandId, Controller, Engine, EngineConfig, EngineError,
+    Priority, StateMachine,
 };
-use quorate_protocol::batch::{BatchView, MAX_BATCH_BYTES, data_batch_size};
+use quorate_protocol::batch::BatchView;
 use quorate_protocol::messages::Response;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
@@ -26,6 +25,7 @@ use crate::batch_cache::EncodedBatch;
 use crate::connection_pool::ConnIdAllocator;
 use crate::io::Now;
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
+use crate::quorum_log::QuorumLog;
 use crate::snapshots::SnapshotContent;
 use crate::unconfirmed_responses::UnconfirmedResponses;
 
@@ -220,17 +220,21 @@ impl<C: Codec> Replica<C> {
 
     /// Continues the round. Returns whether to handle the events and call it again.
     pub fn continue_round(&mut self, now: Now) -> bool {
-        let mut any = self.process_quorum_events(now);
-        // One round of the engine, so that Raft is not delayed.
-        if !std::mem::replace(&mut self.engine_has_run, true) {
+        let mut has_progressed = self.process_quorum_events(now);
+
+        // The engine runs only once in a round, so that Raft is not delayed.
+        if !self.engine_has_run {
+            self.engine_has_run = true;
             self.has_more_committed = self.apply_committed();
-            any |= self.has_more_committed;
+            has_progressed |= self.has_more_committed;
+
             let mut log = QuorumLog::<C>::new(&mut self.quorum, now);
             self.engine.process(now.mono, now.wall, &mut log);
         }
-        any |= self.process_engine_outputs(now);
+        has_progressed |= self.process_engine_outputs(now);
+
         // Followers get the appended batches at once, before this node has synced them.
-        any || !self.quorum.has_no_events()
+        has_progressed || !self.quorum.has_no_events()
     }
 
     /// The next event.
@@ -243,8 +247,7 @@ impl<C: Codec> Replica<C> {
         if self.has_more_committed {
             return Some(MonoTime::ZERO);
         }
-        let deadlines = [self.quorum.deadline(), self.engine.deadline()];
-        deadlines.into_iter().flatten().min()
+        [self.quorum.deadline(), self.engine.deadline()].into_iter().flatten().min()
     }
 
     /// Whether everything is published that was committed when this node started.
@@ -274,12 +277,16 @@ impl<C: Codec> Replica<C> {
                     ReplicaEvent::HighWatermark(offset)
                 }
                 QuorumEvent::Leader { epoch, leader, epoch_start } => {
+                    // A leading engine takes each high watermark for the commit of its own records.
+                    // So it has to step down before it sees one of another leader.
                     match epoch_start {
                         // The engine waits until the first record of the epoch is committed, as in Kafka.
                         // A data record thus proves that commit (`EpochHistory::committed_end`).
                         Some(start) => self.engine.become_leader(epoch, start + 1),
                         None => self.engine.step_down(),
                     }
+
+                    // The reads that would confirm these responses have failed with the epoch.
                     for id in self.unconfirmed_responses.drain() {
                         let result = Err(CommandError::NotActive);
                         self.events.push_back(ReplicaEvent::CommandResponse { id, result });
@@ -315,6 +322,7 @@ impl<C: Codec> Replica<C> {
         let Some(from) = self.engine.next_apply_offset() else {
             return false;
         };
+
         let applied = match self.quorum.read_committed(from, APPLY_BYTES) {
             CommittedRead::Pending => return false,
             CommittedRead::Batches(batches) if batches.is_empty() => return false,
@@ -323,6 +331,7 @@ impl<C: Codec> Replica<C> {
             }
             CommittedRead::Snapshot { id, chunk } => self.load_snapshot_chunk(id, chunk),
         };
+
         if let Err(reason) = applied {
             self.events.push_back(ReplicaEvent::Fatal(reason));
         }
@@ -330,11 +339,12 @@ impl<C: Codec> Replica<C> {
     }
 
     fn load_snapshot_chunk(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), String> {
-        let loaded = catch_panic(|| C::load_snapshot_chunk(&mut self.snapshot_loader, id, chunk));
-        let loaded = loaded.unwrap_or_else(|panic| Err(format!("snapshot {id}: {panic}")));
-        let Some(loaded) = loaded? else {
+        let loaded = catch_panic(|| C::load_snapshot_chunk(&mut self.snapshot_loader, id, chunk))
+            .unwrap_or_else(|panic| Err(format!("snapshot {id}: {panic}")))?;
+        let Some(loaded) = loaded else {
             return Ok(());
         };
+
         if let Some(warning) = loaded.warning {
             self.events.push_back(ReplicaEvent::Warning(warning));
         }
@@ -376,14 +386,17 @@ impl<C: Codec> Replica<C> {
         if end == self.published_end {
             return;
         }
+
         self.published_end = end;
         let state = self.engine.state().clone();
         self.events.push_back(ReplicaEvent::Published { state, end });
+
         let committed = self.quorum.raft().high_watermark();
         self.is_loaded |= committed.is_some_and(|committed| end >= committed);
+
         // A snapshot while the log is still being loaded would slow that down, and soon be followed
         // by another.
-        let snapshot = self.engine.snapshot().filter(|_| self.is_loaded);
+        let snapshot = if self.is_loaded { self.engine.snapshot() } else { None };
         self.quorum.on_state_published(now, end, snapshot, |state, header, id| {
             C::snapshot_content(state.clone(), header, id, now.wall)
         });
@@ -401,267 +414,7 @@ pub fn decode_batches<C: Codec>(
         let view = BatchView::new(batch.bytes).map_err(|error| error.to_string())?;
         C::decode_batch(&view)
     };
-    let decoded = catch_panic(|| batches.into_iter().map(decode).collect());
-    decoded.unwrap_or_else(|panic| Err(format!("a record cannot be decoded: {panic}")))
-}
 
-/// The log of the engine: encodes records and appends those of one round to Raft together.
-struct QuorumLog<'a, C> {
-    quorum: &'a mut Quorum,
-    now: Now,
-    /// The end of Raft's log at the last flush.
-    base: Offset,
-    batches: Vec<Vec<Bytes>>,
-    codec: PhantomData<C>,
-}
-
-impl<'a, C> QuorumLog<'a, C> {
-    fn new(quorum: &'a mut Quorum, now: Now) -> QuorumLog<'a, C> {
-        QuorumLog {
-            base: quorum.raft().log_end(),
-            quorum,
-            now,
-            batches: Vec::new(),
-            codec: PhantomData,
-        }
-    }
-}
-
-impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
-    fn end(&self) -> Offset {
-        let collected: usize = self.batches.iter().map(Vec::len).sum();
-        self.base + collected as i64
-    }
-
-    fn is_full(&self) -> bool {
-        self.quorum.raft().is_full()
-    }
-
-    fn append(
-        &mut self,
-        _epoch: Epoch,
-        base: Offset,
-        batches: &[&[RecordOf<C>]],
-    ) -> Result<(), AppendError> {
-        if base != self.end() {
-            return Err(AppendError::NotLeader);
-        }
-        let mut encoded = Vec::with_capacity(batches.len());
-        for records in batches {
-            let values = C::encode_records(records).map_err(|_| AppendError::TooLarge)?;
-            if data_batch_size(values.iter().map(Bytes::len)) > MAX_BATCH_BYTES {
-                return Err(AppendError::TooLarge);
-            }
-            encoded.push(values);
-        }
-        self.batches.extend(encoded);
-        Ok(())
-    }
-
-    fn flush(&mut self, epoch: Epoch) -> Result<(), AppendError> {
-        let batches = std::mem::take(&mut self.batches);
-        let appended = self.quorum.append(self.now, epoch, self.base, &batches);
-        self.base = self.quorum.raft().log_end();
-        appended.map_err(|_| AppendError::NotLeader)
-    }
-
-    fn resign(&mut self, epoch: Epoch) {
-        self.quorum.resign(self.now, epoch);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
-    use quorate_engine::conformance::log::LogUnderTest;
-    use quorate_engine::{EarlyReturn, Proposal};
-    use quorate_raft::{Config, Role};
-    use quorate_storage::vfs::MemVfs;
-    use quorate_storage::{LogConfig, MetadataLog};
-    use quorate_types::{ReplicaKey, VoterSet};
-
-    use super::*;
-    use crate::disk::{DiskJob, DiskWorker};
-    use crate::io::{Input, Output};
-    use crate::snapshots::SnapshotConfig;
-    use crate::startup;
-
-    quorate_engine::log_tests!(SingleVoter::new());
-
-    /// A controller without a state, whose records are bytes.
-    struct BytesController;
-
-    impl StateMachine for BytesController {
-        type State = ();
-        type Record = Bytes;
-        type Error = std::convert::Infallible;
-
-        fn apply((): &mut (), _: &Bytes, _: Offset) -> Result<(), Self::Error> {
-            Ok(())
-        }
-    }
-
-    impl Controller for BytesController {
-        type Command = ();
-        type Response = ();
-        type SoftState = ();
-        type Task = ();
-
-        fn new_soft_state(&self, (): &(), _: MonoTime) {}
-
-        fn handle(
-            &self,
-            _: &mut Proposal<'_, BytesController>,
-            (): &(),
-        ) -> Result<(), EarlyReturn> {
-            Ok(())
-        }
-    }
-
-    impl Codec for BytesController {
-        type Controller = BytesController;
-        type SnapshotLoader = ();
-
-        fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, String> {
-            Ok(records.to_vec())
-        }
-
-        fn decode_batch(batch: &BatchView) -> Result<Batch<Bytes>, String> {
-            let (base, epoch, at) = (batch.base_offset(), batch.epoch(), batch.timestamp());
-            if batch.is_control() {
-                return Ok(Batch::control(base, batch.end_offset(), epoch, at));
-            }
-            let records: Result<Vec<Bytes>, _> = batch.record_values().collect();
-            let records = records.map_err(|error| error.to_string())?;
-            Ok(Batch::data(base, epoch, at, records))
-        }
-
-        fn snapshot_content(
-            (): (),
-            _: &SnapshotHeader,
-            _: OffsetAndEpoch,
-            _: WallTime,
-        ) -> Result<Box<dyn SnapshotContent>, String> {
-            Err("there are no snapshots".to_owned())
-        }
-
-        fn load_snapshot_chunk(
-            _: &mut Option<()>,
-            _: OffsetAndEpoch,
-            _: Bytes,
-        ) -> Result<Option<LoadedState<()>>, String> {
-            Ok(None)
-        }
-    }
-
-    /// A quorum of one node, whose disk works only during elections and commits.
-    struct SingleVoter {
-        quorum: Quorum,
-        disk: DiskWorker,
-        now: Now,
-        /// The last epoch.
-        epoch: Epoch,
-    }
-
-    impl SingleVoter {
-        fn new() -> SingleVoter {
-            let vfs = Arc::new(MemVfs::new());
-            let opened = MetadataLog::open(vfs, Path::new("/data"), LogConfig::default());
-            let (log, recovered) = opened.unwrap();
-            let voters = VoterSet::of_ids([1]);
-            let state = startup::initial_raft_state(&recovered, Some(voters), true).unwrap();
-            let config = QuorumConfig {
-                raft: Config {
-                    max_unflushed_appends: 20,
-                    ..Config::new(ReplicaKey::new(NodeId(1), None))
-                },
-                cluster_id: "cluster".to_owned(),
-                listener: "CONTROLLER".to_owned(),
-                bootstrap_servers: Vec::new(),
-                batch_cache_bytes: 1 << 20,
-                snapshots: SnapshotConfig::default(),
-            };
-            let now = Now { mono: MonoTime(1), wall: WallTime(1) };
-            let quorum = Quorum::new(config, state, Rng::new(1), now, ConnIdAllocator::default());
-            SingleVoter {
-                quorum: quorum.unwrap(),
-                disk: DiskWorker::new(log),
-                now,
-                epoch: Epoch(0),
-            }
-        }
-
-        fn run_disk_jobs(&mut self) {
-            let mut outputs = Vec::new();
-            loop {
-                self.quorum.drain_outputs(&mut outputs);
-                let jobs = outputs.drain(..).filter_map(|output| match output {
-                    Output::Disk(job) => Some(job),
-                    _ => None,
-                });
-                let jobs: Vec<DiskJob> = jobs.collect();
-                if jobs.is_empty() {
-                    return;
-                }
-                for done in self.disk.execute_jobs(jobs) {
-                    self.quorum.handle(self.now, Input::Disk(done));
-                }
-            }
-        }
-    }
-
-    impl LogUnderTest for SingleVoter {
-        type Record = Bytes;
-
-        fn log(&mut self) -> impl Log<Bytes> {
-            QuorumLog::<BytesController>::new(&mut self.quorum, self.now)
-        }
-
-        fn record(&self, number: u64) -> Bytes {
-            number.to_string().into()
-        }
-
-        fn oversized_batch(&self) -> Option<Vec<Bytes>> {
-            Some(vec![vec![0; MAX_BATCH_BYTES].into()])
-        }
-
-        fn become_leader(&mut self) -> (Epoch, Offset) {
-            let raft = self.quorum.raft();
-            if raft.role() == Role::Leader && raft.epoch() == self.epoch {
-                self.quorum.resign(self.now, self.epoch);
-            }
-            loop {
-                self.run_disk_jobs();
-                while let Some(event) = self.quorum.poll() {
-                    if let QuorumEvent::Leader { epoch, epoch_start: Some(start), .. } = event
-                        && epoch > self.epoch
-                    {
-                        self.epoch = epoch;
-                        return (epoch, start);
-                    }
-                }
-                let due = self.quorum.deadline().unwrap();
-                self.now.mono = self.now.mono.max(due);
-                self.quorum.tick(self.now);
-            }
-        }
-
-        fn commit(&mut self) -> Vec<Batch<Bytes>> {
-            let mut committed: Vec<Batch<Bytes>> = Vec::new();
-            loop {
-                self.run_disk_jobs();
-                let from = committed.last().map_or(Offset::ZERO, |batch| batch.end);
-                match self.quorum.read_committed(from, APPLY_BYTES) {
-                    CommittedRead::Pending => {}
-                    CommittedRead::Batches(batches) if batches.is_empty() => return committed,
-                    CommittedRead::Batches(batches) => {
-                        committed.extend(decode_batches::<BytesController>(batches).unwrap());
-                    }
-                    CommittedRead::Snapshot { .. } => panic!("there is no snapshot"),
-                }
-            }
-        }
-    }
+    catch_panic(|| batches.into_iter().map(decode).collect())
+        .unwrap_or_else(|panic| Err(format!("a record cannot be decoded: {panic}")))
 }

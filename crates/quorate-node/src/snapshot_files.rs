@@ -49,6 +49,7 @@ impl SnapshotFileWriter {
             Some(writing) if writing.file.id() == id => writing,
             _ => return Ok(SnapshotProgress::Obsolete),
         };
+
         let appended = writing.write_next_batch();
         if appended.is_err() {
             self.discard_snapshot();
@@ -71,15 +72,17 @@ impl SnapshotFileWriter {
         content: Box<dyn SnapshotContent>,
     ) -> Result<SnapshotProgress, StorageError> {
         self.discard_snapshot();
-        if id.offset > log.start()
-            && id.offset <= log.end()
-            && let Some(file) = log.create_snapshot(id)?
-        {
-            let content = Some(content);
-            self.in_progress = Some(SnapshotInProgress { file, content });
-            return Ok(SnapshotProgress::Written);
+
+        // A snapshot from the leader, or a cleanup, may have moved the log since the job was queued.
+        if id.offset <= log.start() || id.offset > log.end() {
+            return Ok(SnapshotProgress::Obsolete);
         }
-        Ok(SnapshotProgress::Obsolete)
+        let Some(file) = log.create_snapshot(id)? else {
+            return Ok(SnapshotProgress::Obsolete);
+        };
+
+        self.in_progress = Some(SnapshotInProgress { file, content: Some(content) });
+        Ok(SnapshotProgress::Written)
     }
 
     fn finish_snapshot(
@@ -90,6 +93,7 @@ impl SnapshotFileWriter {
         let Some(writing) = self.in_progress.take_if(|writing| writing.file.id() == id) else {
             return Ok(SnapshotProgress::Obsolete);
         };
+
         // After a power failure the snapshot must not be ahead of the log.
         log.sync()?;
         let (info, _) = log.publish_snapshot(writing.file)?;
@@ -103,17 +107,17 @@ impl SnapshotInProgress {
             Some(content) => content.next_batch()?,
             None => None,
         };
-        if let Some(batch) = &batch {
-            self.file.append(batch).map_err(|error| error.to_string())?;
-        }
-        if batch.is_none() || self.file.unsynced_bytes() >= SYNC_INTERVAL_BYTES {
+        let Some(batch) = batch else {
+            self.file.sync().map_err(|error| error.to_string())?;
+            // This may take a while, because it frees the parts that only this image uses.
+            self.content = None;
+            return Ok(SnapshotProgress::Complete);
+        };
+
+        self.file.append(&batch).map_err(|error| error.to_string())?;
+        if self.file.unsynced_bytes() >= SYNC_INTERVAL_BYTES {
             self.file.sync().map_err(|error| error.to_string())?;
         }
-        if batch.is_some() {
-            return Ok(SnapshotProgress::Written);
-        }
-        // This may take a while, because it frees the parts that only this image uses.
-        self.content = None;
-        Ok(SnapshotProgress::Complete)
+        Ok(SnapshotProgress::Written)
     }
 }

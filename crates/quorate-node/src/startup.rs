@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_raft::{ElectionState, LogSummary, PersistentState};
 use quorate_storage::{RecoveredState, RecoveredVote, VoteLoss};
-use quorate_types::{
-    ControlRecord, DirectoryId, Epoch, Offset, OffsetAndEpoch, ReplicaKey, VoterSet,
-};
+use quorate_types::{ControlRecord, DirectoryId, Epoch, OffsetAndEpoch, ReplicaKey, VoterSet};
 
 /// The file with the node's vote is lost, so it could vote twice.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -40,6 +38,7 @@ pub fn initial_raft_state(
         RecoveredVote::Known(state) => {
             Some(ElectionState { epoch: state.epoch, leader: state.leader, voted: state.voted })
         }
+        // A second vote in one epoch could elect a second leader (Raft, section 5.2).
         RecoveredVote::Lost { path, problem, min_epoch } if votes => {
             return Err(VoteLost {
                 quorum_state_path: path.display().to_string(),
@@ -51,12 +50,16 @@ pub fn initial_raft_state(
             Some(ElectionState { epoch: *min_epoch, leader: None, voted: None })
         }
     };
+
+    // The initial snapshot `0-0` holds only the first voters. As in Kafka, it is not served to
+    // peers.
     let snapshots: BTreeMap<OffsetAndEpoch, u64> = recovered
         .snapshots
         .iter()
         .filter(|snapshot| snapshot.id != OffsetAndEpoch::default())
         .map(|snapshot| (snapshot.id, snapshot.size))
         .collect();
+
     let log = LogSummary {
         start: recovered.log_start,
         end: recovered.end,
@@ -74,11 +77,11 @@ pub fn conflicting_directory_id(
     recovered: &RecoveredState,
     local: ReplicaKey,
 ) -> Option<DirectoryId> {
-    let voters = |(_, record): &(Offset, ControlRecord)| match record {
-        ControlRecord::Voters(voters) => Some(voters.clone()),
+    let voters = recovered.control.iter().rev().find_map(|(_, record)| match record {
+        ControlRecord::Voters(voters) => Some(voters),
         _ => None,
-    };
-    let voters = recovered.control.iter().rev().find_map(voters)?;
+    })?;
+
     let known = voters.get(local.id)?.directory?;
-    (Some(known) != local.directory).then_some(known)
+    if local.directory == Some(known) { None } else { Some(known) }
 }

@@ -4,24 +4,26 @@
 //!   [`BatchCache`].
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
-//! - Committed batches are read from the cache, or from disk if the reader is too far behind.
+//! - Committed batches are read from the cache, or from disk if the reader is too far behind
+//!   (`log_reads.rs`).
 //! - No fetch is sent to a leader before its log is known to be of the same history (`history_check.rs`).
 
 mod conversions;
 mod disk_reads;
 mod history_check;
 mod history_conflict;
+mod log_reads;
 mod metrics;
 mod outbound_requests;
 mod peer_connections;
 mod peer_errors;
+mod request_messages;
 mod requests;
 mod responses;
 mod snapshot_verifier;
 mod snapshots;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,7 +37,7 @@ use quorate_types::{
     Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
 };
 
-use self::disk_reads::{DiskReads, PendingRead, READ_AHEAD_BYTES, ReadAhead};
+use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 use self::history_check::HistoryChecks;
 use self::peer_errors::PeerErrors;
 use self::snapshot_verifier::SnapshotVerifier;
@@ -175,6 +177,7 @@ impl Quorum {
         let snapshots =
             SnapshotScheduler::new(config.snapshots.clone(), end, now.mono, &mut rng.clone());
         let raft = Raft::new(config.raft.clone(), boot, rng, now.mono)?;
+
         let mut quorum = Quorum {
             pool: ConnectionPool::new(client_id, config.raft.retry_backoff, conn_ids),
             batch_cache: BatchCache::new(end, config.batch_cache_bytes),
@@ -199,6 +202,7 @@ impl Quorum {
             events: VecDeque::new(),
             outputs: Vec::new(),
         };
+
         quorum.plan_startup_checks(now);
         quorum.process_raft_outputs(now);
         Ok(quorum)
@@ -210,6 +214,7 @@ impl Quorum {
         self.continue_startup(now);
         self.pool.tick(now.mono);
         self.process_pool_events(now);
+
         if self.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.step_raft(now, Input::Tick);
         }
@@ -277,6 +282,7 @@ impl Quorum {
             next = batch.end;
             encoded.push(batch);
         }
+
         self.raft.append(now.mono, epoch, base, encoded)?;
         self.process_raft_outputs(now);
         Ok(())
@@ -307,37 +313,11 @@ impl Quorum {
         if self.raft.role() != Role::Leader {
             return None;
         }
+
         self.last_read_id = ReadId(self.last_read_id.0 + 1);
         let id = self.last_read_id;
         self.step_raft(now, Input::Read { id });
         Some(id)
-    }
-
-    /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
-    /// batches from `from` on. These are about `max_bytes`, but at least one batch if there is one.
-    pub fn read_committed(&mut self, from: Offset, max_bytes: usize) -> CommittedRead {
-        if self.snapshot_load.is_some() {
-            return self.next_snapshot_chunk();
-        }
-        let limit = self.raft.high_watermark().unwrap_or(Offset::ZERO);
-        if from >= limit {
-            return CommittedRead::Batches(Vec::new());
-        }
-        if let Some(batches) = self.batch_cache.read(from, limit, max_bytes) {
-            self.count_applied_batches(&batches);
-            return CommittedRead::Batches(batches);
-        }
-        if let Some(mut ahead) = self.read_ahead.take_if(|ahead| ahead.from == from) {
-            let batches = ahead.take_committed_batches(limit, max_bytes);
-            self.count_applied_batches(&batches);
-            self.read_ahead = (!ahead.batches.is_empty()).then_some(ahead);
-            return CommittedRead::Batches(batches);
-        }
-        if !self.disk_reads.is_reading_committed(from) {
-            let max_bytes = max_bytes.max(READ_AHEAD_BYTES);
-            self.read_from_disk(from..limit, max_bytes, PendingRead::Committed { from });
-        }
-        CommittedRead::Pending
     }
 
     /// The Raft state machine.
@@ -354,13 +334,19 @@ impl Quorum {
     pub fn leader_address(&self) -> Option<(NodeId, Address)> {
         let leader = self.raft.leader()?;
         let listener = &self.config.listener;
-        let voter = self.raft.voters().get(leader);
-        let address =
-            match voter.and_then(|voter| conversions::pick_endpoint(&voter.endpoints, listener)) {
-                Some(endpoint) => Address::from(endpoint),
-                None => conversions::pick_endpoint(&self.raft.leader_endpoints(), listener)?.into(),
-            };
-        Some((leader, address))
+        let in_voter_set = self
+            .raft
+            .voters()
+            .get(leader)
+            .and_then(|voter| conversions::pick_endpoint(&voter.endpoints, listener));
+        if let Some(endpoint) = in_voter_set {
+            return Some((leader, Address::from(endpoint)));
+        }
+
+        // An observer may know the leader before it has fetched the voter set.
+        let endpoints = self.raft.leader_endpoints();
+        let endpoint = conversions::pick_endpoint(&endpoints, listener)?;
+        Some((leader, Address::from(endpoint)))
     }
 
     fn on_disk_done(&mut self, now: Now, done: DiskDone) {
@@ -397,91 +383,27 @@ impl Quorum {
         }
     }
 
-    fn on_batches_read(&mut self, now: Now, token: u64, result: Result<Vec<Bytes>, String>) {
-        let read = self.disk_reads.finish_read(token);
-        let batches = match result {
-            Ok(batches) => batches,
-            // This node lost its leadership, and the log was truncated during the read.
-            Err(_) if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
-            // The disk has lost written batches, so this node must stop.
-            Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(error));
-                return;
-            }
-        };
-        let batches: Vec<EncodedBatch> = batches
-            .into_iter()
-            .filter_map(|bytes| BatchView::new(bytes).ok())
-            .map(to_encoded_batch)
-            .collect();
-        match read {
-            Some(PendingRead::Fetch { request, response }) => {
-                let records = drop_later_epochs(batches, response.leadership.epoch);
-                self.complete_fetch(request, &response, &records);
-            }
-            Some(PendingRead::Committed { from }) => {
-                let batches = batches.into();
-                self.read_ahead = Some(ReadAhead { from, batches });
-                self.events.push_back(QuorumEvent::ReadReady);
-            }
-            Some(PendingRead::HistoryCheck { id }) => {
-                self.on_own_batch_read(now, id, batches.first().map(|batch| &batch.bytes));
-            }
-            Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
-        }
-        self.start_queued_reads();
-    }
-
-    /// Whether the log may have been truncated during the read, so that an error means nothing.
-    fn is_outdated_read(&self, read: &PendingRead) -> bool {
-        let leads = self.raft.leader() == Some(self.config.raft.local.id);
-        match read {
-            PendingRead::Fetch { response, .. } => {
-                !leads || response.leadership.epoch < self.raft.epoch()
-            }
-            // A check that is not current any more does not keep the log from being truncated.
-            PendingRead::HistoryCheck { id } => !self.is_check_running_and_current(*id),
-            PendingRead::Snapshot { .. }
-            | PendingRead::Committed { .. }
-            | PendingRead::Load { .. } => false,
-        }
-    }
-
-    fn read_from_disk(&mut self, range: Range<Offset>, max_bytes: usize, read: PendingRead) {
-        // Cached batches may not be on disk yet.
-        let end = range.end.min(self.batch_cache.start_offset());
-        let job = self.disk_reads.start_read(read, |token| DiskJob::Read {
-            token,
-            from: range.start,
-            end,
-            max_bytes,
-        });
-        self.outputs.extend(job.map(Output::Disk));
-    }
-
-    fn start_queued_reads(&mut self) {
-        while let Some(job) = self.disk_reads.start_next_read() {
-            self.outputs.push(Output::Disk(job));
-        }
-    }
-
     /// Reports progress, but not before the first contact with a leader.
     fn report_progress(&mut self, event: QuorumEvent) {
-        if !self.has_contacted_leader {
-            return self.deferred_events.push_back(event);
+        if self.has_contacted_leader {
+            self.events.push_back(event);
+        } else {
+            self.deferred_events.push_back(event);
         }
-        self.events.push_back(event);
     }
 
     /// This node leads or has received a response of a leader. Reports the deferred progress.
     fn on_leader_contact(&mut self) {
-        if !std::mem::replace(&mut self.has_contacted_leader, true) && self.snapshot_load.is_some()
-        {
+        if self.has_contacted_leader {
+            return;
+        }
+        self.has_contacted_leader = true;
+
+        // The last chunk of a snapshot may have been held back.
+        if self.snapshot_load.is_some() {
             self.events.push_back(QuorumEvent::ReadReady);
         }
-        for event in std::mem::take(&mut self.deferred_events) {
-            self.report_progress(event);
-        }
+        self.events.append(&mut self.deferred_events);
     }
 
     /// Passes an input to Raft and processes the outputs.
@@ -493,6 +415,7 @@ impl Quorum {
     fn process_raft_outputs(&mut self, now: Now) {
         let mut to_observers = Vec::new();
         self.counts.record_role_change(now.mono, self.raft.role());
+
         while let Some(output) = self.raft.poll() {
             use quorate_raft::Output as Raft;
             match output {
@@ -531,6 +454,7 @@ impl Quorum {
                 Raft::Stopped => self.events.push_back(QuorumEvent::Stopped),
             }
         }
+
         for (to, body) in to_observers {
             self.send_response(now, to, body);
         }
@@ -552,6 +476,7 @@ impl Quorum {
                 } else {
                     self.counts.record_fetch(now.mono, base, end);
                 }
+
                 let batches = batches.into_iter().map(|batch| EncodedBatch {
                     base: batch.base,
                     end: batch.end,
@@ -570,6 +495,8 @@ impl Quorum {
                 self.append_to_cache([batch])
             }
             DiskOp::Truncate { end } => {
+                // Fetches are served from the cache, so it must lose the batches before the disk
+                // does.
                 self.batch_cache.truncate(end);
                 self.epoch_history.truncate(end);
                 self.snapshot_scheduler.on_log_truncated(end);
@@ -582,6 +509,7 @@ impl Quorum {
             DiskOp::InstallSnapshot { id } => disk::DiskWrite::InstallSnapshot { id },
             DiskOp::DropSnapshot { id } => disk::DiskWrite::DropSnapshot { id },
         };
+
         self.outputs.push(Output::Disk(DiskJob::Write { seq, op }));
     }
 
@@ -590,17 +518,16 @@ impl Quorum {
         &mut self,
         batches: impl IntoIterator<Item = EncodedBatch>,
     ) -> disk::DiskWrite {
-        let append = |batch: EncodedBatch| {
-            let bytes = batch.bytes.clone();
-            if let Ok(view) = BatchView::new(bytes.clone()) {
+        let mut encoded = Vec::new();
+        for batch in batches {
+            if let Ok(view) = BatchView::new(batch.bytes.clone()) {
                 view.add_to_history(&mut self.epoch_history);
             }
-            self.snapshot_scheduler.on_batch_appended(batch.end, bytes.len());
+            encoded.push(batch.bytes.clone());
+            self.snapshot_scheduler.on_batch_appended(batch.end, batch.bytes.len());
             self.batch_cache.push(batch);
-            bytes
-        };
-        let batches = batches.into_iter().map(append).collect();
-        disk::DiskWrite::Append { batches }
+        }
+        disk::DiskWrite::Append { batches: encoded }
     }
 }
 
@@ -619,18 +546,3 @@ pub enum AppendError {
 /// The supported levels of `kraft.version`.
 pub const KRAFT_VERSIONS: quorate_types::VersionRange =
     quorate_types::VersionRange { min: KRaftVersion::STATIC.0, max: KRaftVersion::LATEST.0 };
-
-fn to_encoded_batch(view: BatchView) -> EncodedBatch {
-    EncodedBatch {
-        base: view.base_offset(),
-        end: view.end_offset(),
-        epoch: view.epoch(),
-        bytes: view.into_bytes(),
-    }
-}
-
-/// Drops the batches from the first later epoch on: the log may have been truncated and extended
-/// during the read.
-fn drop_later_epochs(batches: Vec<EncodedBatch>, epoch: Epoch) -> Vec<EncodedBatch> {
-    batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect()
-}

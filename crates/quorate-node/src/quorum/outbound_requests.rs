@@ -1,24 +1,16 @@
-//! Requests to peers: converts Raft's requests to Kafka's messages, and the responses back.
+//! Requests to peers: sends Raft's requests, and converts their responses from Kafka's messages.
+//! `request_messages.rs` converts the requests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
-use quorate_protocol::messages::{
-    self, AddRaftVoterRequest, ApiVersionsRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest,
-    FetchRequest, FetchResponse, FetchSnapshotRequest, FetchSnapshotResponse,
-    RemoveRaftVoterRequest, Request, Response, UpdateRaftVoterRequest, VoteRequest,
-};
+use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_raft::{Batch, Destination, Input, OutboundId, RpcError};
-use quorate_types::{
-    Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Uuid, VersionRange,
-};
+use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, VersionRange};
 
-use super::conversions::{
-    METADATA_TOPIC, directory_to_wire, endpoints_to_wire, pick_endpoint, port_from_wire,
-    single_item,
-};
+use super::conversions::{pick_endpoint, port_from_wire, single_item};
 use super::history_check::HistoryChecks;
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::RequestError;
@@ -69,8 +61,7 @@ impl Quorum {
     ) {
         let address = match to {
             Destination::Node { id, endpoints } => {
-                let endpoint = pick_endpoint(endpoints, &self.config.listener);
-                let address = endpoint.map(Address::from);
+                let address = pick_endpoint(endpoints, &self.config.listener).map(Address::from);
                 if let Some(address) = &address {
                     self.node_ids.insert(address.clone(), *id);
                 }
@@ -101,50 +92,6 @@ impl Quorum {
         self.outbound_requests.insert(id, OutboundRequest { to: Some(to), fetch_offset, is_check });
     }
 
-    fn request_to_wire(&self, body: &rpc::Request) -> Request {
-        let cluster_id = Some(self.config.cluster_id.clone());
-        match body {
-            rpc::Request::Vote(vote) => Request::Vote(vote_request_to_wire(cluster_id, vote)),
-            rpc::Request::BeginQuorumEpoch(begin) => {
-                Request::BeginQuorumEpoch(begin_quorum_epoch_request_to_wire(cluster_id, begin))
-            }
-            rpc::Request::EndQuorumEpoch(end) => {
-                Request::EndQuorumEpoch(end_quorum_epoch_request_to_wire(cluster_id, end))
-            }
-            rpc::Request::Fetch(fetch) => {
-                let max_bytes = self.config.raft.max_fetch_bytes;
-                Request::Fetch(fetch_request_to_wire(cluster_id, fetch, max_bytes))
-            }
-            rpc::Request::FetchSnapshot(fetch) => {
-                Request::FetchSnapshot(fetch_snapshot_request_to_wire(cluster_id, fetch))
-            }
-            rpc::Request::AddVoter(add) => Request::AddRaftVoter(AddRaftVoterRequest {
-                cluster_id,
-                timeout_ms: i32::try_from(self.config.raft.request_timeout.as_millis())
-                    .unwrap_or(i32::MAX),
-                voter_id: add.voter.id.0,
-                voter_directory_id: directory_to_wire(add.voter),
-                listeners: endpoints_to_wire(&add.endpoints),
-                ack_when_committed: add.ack_when_committed,
-                ..Default::default()
-            }),
-            rpc::Request::RemoveVoter(remove) => Request::RemoveRaftVoter(RemoveRaftVoterRequest {
-                cluster_id,
-                voter_id: remove.voter.id.0,
-                voter_directory_id: directory_to_wire(remove.voter),
-                ..Default::default()
-            }),
-            rpc::Request::UpdateVoter(update) => {
-                Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))
-            }
-            rpc::Request::DescribeQuorum | rpc::Request::ApiVersions => {
-                // The pool has requested this when it connected, but keeps only the versions. Raft
-                // needs the features.
-                Request::ApiVersions(ApiVersionsRequest::from_quorate())
-            }
-        }
-    }
-
     /// Passes the result of a request to Raft.
     pub(super) fn on_response(
         &mut self,
@@ -155,6 +102,7 @@ impl Quorum {
         let Some(sent) = self.outbound_requests.remove(&request) else {
             return;
         };
+
         let result = match result {
             Ok(response) => self.peer_response_from_wire(&sent, response),
             Err(RequestError::TimedOut) => Err(RpcError::TimedOut),
@@ -162,11 +110,13 @@ impl Quorum {
             Err(RequestError::Unsupported) => Err(RpcError::Unsupported),
             Err(RequestError::Malformed) => Err(RpcError::Malformed),
         };
+
         if let (Some(to), Some(error)) = (&sent.to, request_level_error(&result))
             && let Some(text) = self.peer_errors.record_error(to, error)
         {
             self.events.push_back(QuorumEvent::Warning(text));
         }
+
         if sent.is_check {
             return self.on_check_response(now, request, result);
         }
@@ -177,6 +127,7 @@ impl Quorum {
         {
             self.on_fetch_of_empty_log(leader, fetch.leadership.epoch);
         }
+
         let is_from_leader = matches!(
             &result,
             Ok(rpc::PeerResponse::Fetch(fetch)) if fetch.error.is_none() && fetch.high_watermark.is_some()
@@ -269,9 +220,10 @@ impl Quorum {
             .first()
             .and_then(|node| Some((node.host.clone(), port_from_wire(node.port)?)));
         let partition = single_partition(response.responses, |topic| topic.partitions)?;
+
         let diverging = &partition.diverging_epoch;
         let snapshot = &partition.snapshot_id;
-        let mut damaged = false;
+        let mut has_damaged_batch = false;
         let body = if diverging.epoch >= 0 {
             FetchResult::Diverging(OffsetAndEpoch::new(diverging.end_offset, diverging.epoch))
         } else if snapshot.epoch >= 0 || snapshot.end_offset >= 0 {
@@ -286,12 +238,10 @@ impl Quorum {
                 from = first.base_offset();
             }
             let (batches, all_valid) = decode_valid_batches(bytes, from);
-            damaged = !all_valid;
-            match batches.is_empty() {
-                true => FetchResult::Nothing,
-                false => FetchResult::Records(batches),
-            }
+            has_damaged_batch = !all_valid;
+            if batches.is_empty() { FetchResult::Nothing } else { FetchResult::Records(batches) }
         };
+
         let leader = &partition.current_leader;
         Ok(rpc::PeerResponse::Fetch(rpc::PeerFetchResponse {
             error: partition.error_code,
@@ -302,7 +252,7 @@ impl Quorum {
             ),
             high_watermark: Offset::from_wire(partition.high_watermark),
             body,
-            has_damaged_batch: damaged,
+            has_damaged_batch,
         }))
     }
 
@@ -312,22 +262,25 @@ impl Quorum {
         response: FetchSnapshotResponse,
     ) -> Result<rpc::PeerResponse<Bytes>, RpcError> {
         check_response_error(response.error_code)?;
-        let endpoints = &response.node_endpoints;
-        let endpoint = endpoints.first().map(|one| (one.host.clone(), one.port));
+        let endpoint = response.node_endpoints.first().map(|node| (node.host.clone(), node.port));
         let partition = single_partition(response.topics, |topic| topic.partitions)?;
         let leader = &partition.current_leader;
         let leadership =
             self.leader_and_epoch_from_wire(leader.leader_epoch, leader.leader_id, endpoint);
-        let id = partition.snapshot_id;
-        let id = OffsetAndEpoch::new(id.end_offset, id.epoch);
+
+        let id = OffsetAndEpoch::new(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
         let (size, position) = (partition.size, partition.position);
         let chunk = partition.unaligned_records;
+
+        // The disk worker would also find the damage, but as a failed write, which stops this node.
         let mut error = partition.error_code;
         if error.is_none()
             && !sent.is_check
             && let Err(corrupt) = self.snapshot_verifier.verify_chunk(id, position, size, &chunk)
         {
-            if let (Some(peer), false) = (&sent.to, corrupt.is_known) {
+            if let Some(peer) = &sent.to
+                && !corrupt.is_known
+            {
                 let problem = corrupt.problem;
                 let text = format!(
                     "snapshot {id} is damaged at {peer} ({problem}); this node cannot catch up until \
@@ -339,6 +292,7 @@ impl Quorum {
             // Raft drops the received chunks and fetches from the leader again.
             error = ErrorCode::SnapshotNotFound;
         }
+
         Ok(rpc::PeerResponse::FetchSnapshot(rpc::PeerFetchSnapshotResponse {
             error,
             leadership,
@@ -372,11 +326,12 @@ impl Quorum {
 }
 
 /// The valid batches of a fetch response that continue a log ending at `from`, and whether all of
-/// them are valid.
+/// them are valid. Nothing after an invalid batch is kept, because the log must have no gap.
 fn decode_valid_batches(bytes: Bytes, from: Offset) -> (Vec<Batch<Bytes>>, bool) {
     let found = valid_prefix(bytes, from);
     let mut all_valid = found.error.is_none();
     let mut batches = Vec::new();
+
     for view in found.batches {
         let control = if view.is_control() {
             match view.control_records() {
@@ -389,6 +344,7 @@ fn decode_valid_batches(bytes: Bytes, from: Offset) -> (Vec<Batch<Bytes>>, bool)
         } else {
             Vec::new()
         };
+
         batches.push(Batch {
             base: view.base_offset(),
             end: view.end_offset(),
@@ -421,157 +377,4 @@ fn single_partition<T, P>(
     partitions: impl FnOnce(T) -> Vec<P>,
 ) -> Result<P, RpcError> {
     single_item(topics).and_then(|topic| single_item(partitions(topic))).ok_or(RpcError::Malformed)
-}
-
-fn replica_key_to_wire(voter: Option<ReplicaKey>) -> (i32, Uuid) {
-    voter.map_or((-1, Uuid::ZERO), |key| (key.id.0, directory_to_wire(key)))
-}
-
-fn vote_request_to_wire(cluster_id: Option<String>, vote: &rpc::VoteRequest) -> VoteRequest {
-    use messages::vote::{RequestPartitionData, RequestTopicData};
-    let (voter_id, voter_directory_id) = replica_key_to_wire(vote.voter);
-    VoteRequest {
-        cluster_id,
-        voter_id,
-        topics: vec![RequestTopicData {
-            topic_name: METADATA_TOPIC.into(),
-            partitions: vec![RequestPartitionData {
-                replica_epoch: vote.epoch.0,
-                replica_id: vote.candidate.id.0,
-                replica_directory_id: directory_to_wire(vote.candidate),
-                voter_directory_id,
-                last_offset_epoch: vote.last.epoch.0,
-                last_offset: vote.last.offset.0,
-                pre_vote: vote.pre_vote,
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
-}
-
-fn begin_quorum_epoch_request_to_wire(
-    cluster_id: Option<String>,
-    begin: &rpc::BeginQuorumEpochRequest,
-) -> BeginQuorumEpochRequest {
-    use messages::begin_quorum_epoch::{RequestPartitionData, RequestTopicData};
-    let (voter_id, voter_directory_id) = replica_key_to_wire(begin.voter);
-    BeginQuorumEpochRequest {
-        cluster_id,
-        voter_id,
-        topics: vec![RequestTopicData {
-            topic_name: METADATA_TOPIC.into(),
-            partitions: vec![RequestPartitionData {
-                voter_directory_id,
-                leader_id: begin.leader.0,
-                leader_epoch: begin.epoch.0,
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        leader_endpoints: endpoints_to_wire(&begin.endpoints),
-        ..Default::default()
-    }
-}
-
-fn end_quorum_epoch_request_to_wire(
-    cluster_id: Option<String>,
-    end: &rpc::EndQuorumEpochRequest,
-) -> EndQuorumEpochRequest {
-    use messages::end_quorum_epoch::{ReplicaInfo, RequestPartitionData, RequestTopicData};
-    let candidate = |key: &ReplicaKey| ReplicaInfo {
-        candidate_id: key.id.0,
-        candidate_directory_id: directory_to_wire(*key),
-        ..Default::default()
-    };
-    EndQuorumEpochRequest {
-        cluster_id,
-        topics: vec![RequestTopicData {
-            topic_name: METADATA_TOPIC.into(),
-            partitions: vec![RequestPartitionData {
-                leader_id: end.leader.0,
-                leader_epoch: end.epoch.0,
-                preferred_successors: end.successors.iter().map(|key| key.id.0).collect(),
-                preferred_candidates: end.successors.iter().map(candidate).collect(),
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
-}
-
-fn fetch_request_to_wire(
-    cluster_id: Option<String>,
-    fetch: &rpc::FetchRequest,
-    max_bytes: u32,
-) -> FetchRequest {
-    use messages::fetch::{FetchPartition, FetchTopic};
-    let (replica_id, replica_directory_id) = replica_key_to_wire(fetch.replica);
-    let mut request = FetchRequest {
-        cluster_id,
-        max_wait_ms: fetch.max_wait_ms,
-        max_bytes: i32::try_from(max_bytes).unwrap_or(i32::MAX),
-        topics: vec![FetchTopic {
-            topic: METADATA_TOPIC.into(),
-            topic_id: Uuid::METADATA_TOPIC,
-            partitions: vec![FetchPartition {
-                current_leader_epoch: fetch.epoch.0,
-                fetch_offset: fetch.offset.0,
-                last_fetched_epoch: fetch.last_epoch.0,
-                replica_directory_id,
-                high_watermark: fetch.high_watermark.0,
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
-    request.replica_state.replica_id = replica_id;
-    request
-}
-
-fn fetch_snapshot_request_to_wire(
-    cluster_id: Option<String>,
-    fetch: &rpc::FetchSnapshotRequest,
-) -> FetchSnapshotRequest {
-    use messages::fetch_snapshot::{RequestPartitionSnapshot, RequestTopicSnapshot};
-    let (replica_id, replica_directory_id) = replica_key_to_wire(fetch.replica);
-    let mut partition = RequestPartitionSnapshot {
-        current_leader_epoch: fetch.epoch.0,
-        position: fetch.position,
-        replica_directory_id,
-        ..Default::default()
-    };
-    partition.snapshot_id.end_offset = fetch.id.offset.0;
-    partition.snapshot_id.epoch = fetch.id.epoch.0;
-    FetchSnapshotRequest {
-        cluster_id,
-        replica_id,
-        max_bytes: fetch.max_bytes,
-        topics: vec![RequestTopicSnapshot {
-            name: METADATA_TOPIC.into(),
-            partitions: vec![partition],
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
-}
-
-fn update_voter_request_to_wire(
-    cluster_id: Option<String>,
-    update: &rpc::UpdateVoterRequest,
-) -> UpdateRaftVoterRequest {
-    let mut request = UpdateRaftVoterRequest {
-        cluster_id,
-        current_leader_epoch: update.epoch.0,
-        voter_id: update.voter.id.0,
-        voter_directory_id: directory_to_wire(update.voter),
-        listeners: endpoints_to_wire(&update.endpoints),
-        ..Default::default()
-    };
-    request.kraft_version_feature.min_supported_version = update.kraft_versions.min;
-    request.kraft_version_feature.max_supported_version = update.kraft_versions.max;
-    request
 }

@@ -14,7 +14,8 @@ use super::conversions::{
     METADATA_TOPIC, concat_batches, default_error_message, directory_to_wire, endpoints_to_wire,
     pick_endpoint,
 };
-use super::{PendingRead, Quorum, drop_later_epochs};
+use super::log_reads::drop_later_epochs;
+use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::DiskJob;
 use crate::io::{Now, Output};

@@ -49,16 +49,23 @@ impl Quorum {
         let Some(StateSnapshot { state, end: id, last_append_time }) = snapshot else {
             return;
         };
+
+        // While a snapshot is loaded, the published state is one that it is about to replace.
         if self.snapshot_load.is_some() || !self.raft.is_valid_snapshot_id(id) {
             return;
         }
+
+        // The snapshot will replace the log's control records, so it has to carry the voters as of
+        // its end (KIP-853). A static quorum has none in its log.
         let (version, voters) = self.raft.version_and_voters_before(id.offset);
-        let has_quorum = version > KRaftVersion::STATIC;
+        let quorum =
+            if version > KRaftVersion::STATIC { Some((version, voters.clone())) } else { None };
         let header = SnapshotHeader {
             last_contained_log_timestamp: last_append_time,
-            quorum: has_quorum.then(|| (version, voters.clone())),
+            quorum,
             epochs: self.epoch_history.starts_before(id.offset).to_vec(),
         };
+
         let content = content(state, &header, id);
         let first = self.snapshot_scheduler.begin_snapshot(now.mono, id, content);
         self.continue_snapshot(first.map(Some));
@@ -76,6 +83,7 @@ impl Quorum {
             self.step_raft(now, Input::SnapshotAdded { id, size });
             self.events.push_back(QuorumEvent::SnapshotWritten(id));
         }
+
         let next = self.snapshot_scheduler.on_snapshot_step_done(id, result);
         self.continue_snapshot(next);
     }
@@ -92,11 +100,13 @@ impl Quorum {
             return CommittedRead::Pending;
         };
         let id = loading.id;
+
         // The last chunk completes the state, which is not shown before the first contact with a leader.
         let is_available = |chunk: &mut Bytes| !chunk.is_empty() || self.has_contacted_leader;
         let Some(chunk) = loading.chunk.take_if(is_available) else {
             return CommittedRead::Pending;
         };
+
         if chunk.is_empty() {
             self.snapshot_load = None;
             self.counts.snapshots_loaded += 1;
@@ -160,9 +170,7 @@ impl Quorum {
         match result {
             Ok(None) => {}
             Ok(Some(earliest)) => {
-                let log_start = earliest.offset;
-                let moved = Input::LogStartMoved { log_start, earliest };
-                self.step_raft(now, moved);
+                self.step_raft(now, Input::LogStartMoved { log_start: earliest.offset, earliest });
             }
             Err(error) => {
                 let text = format!("cannot delete old snapshots: {error}");

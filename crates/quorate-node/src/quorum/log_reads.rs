@@ -1,0 +1,146 @@
+//! Reads batches of the log: committed ones for this node, and from disk those that are not cached.
+//!
+//! A read from disk is not ordered with writes, so the log may be truncated and extended meanwhile.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_protocol::batch::BatchView;
+use quorate_types::{Epoch, Offset};
+
+use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
+use super::{CommittedRead, Quorum, QuorumEvent};
+use crate::batch_cache::EncodedBatch;
+use crate::disk::DiskJob;
+use crate::io::{Now, Output};
+
+impl Quorum {
+    /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
+    /// batches from `from` on. These are about `max_bytes`, but at least one batch if there is one.
+    pub fn read_committed(&mut self, from: Offset, max_bytes: usize) -> CommittedRead {
+        if self.snapshot_load.is_some() {
+            return self.next_snapshot_chunk();
+        }
+
+        // Only committed records are applied: later ones may still be replaced (Raft, section 5.3).
+        let limit = self.raft.high_watermark().unwrap_or(Offset::ZERO);
+        if from >= limit {
+            return CommittedRead::Batches(Vec::new());
+        }
+
+        if let Some(batches) = self.batch_cache.read(from, limit, max_bytes) {
+            self.count_applied_batches(&batches);
+            return CommittedRead::Batches(batches);
+        }
+
+        if let Some(mut ahead) = self.read_ahead.take_if(|ahead| ahead.from == from) {
+            let batches = ahead.take_committed_batches(limit, max_bytes);
+            self.count_applied_batches(&batches);
+            if !ahead.batches.is_empty() {
+                self.read_ahead = Some(ahead);
+            }
+            return CommittedRead::Batches(batches);
+        }
+
+        if !self.disk_reads.is_reading_committed(from) {
+            let max_bytes = max_bytes.max(READ_AHEAD_BYTES);
+            self.read_from_disk(from..limit, max_bytes, PendingRead::Committed { from });
+        }
+        CommittedRead::Pending
+    }
+
+    pub(super) fn on_batches_read(
+        &mut self,
+        now: Now,
+        token: u64,
+        result: Result<Vec<Bytes>, String>,
+    ) {
+        let read = self.disk_reads.finish_read(token);
+        let batches = match result {
+            Ok(batches) => batches,
+            // This node lost its leadership, and the log was truncated during the read.
+            Err(_) if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
+            // The disk has lost written batches, so this node must stop.
+            Err(error) => {
+                self.events.push_back(QuorumEvent::Fatal(error));
+                return;
+            }
+        };
+
+        let batches: Vec<EncodedBatch> = batches
+            .into_iter()
+            .filter_map(|bytes| BatchView::new(bytes).ok())
+            .map(to_encoded_batch)
+            .collect();
+
+        match read {
+            Some(PendingRead::Fetch { request, response }) => {
+                let records = drop_later_epochs(batches, response.leadership.epoch);
+                self.complete_fetch(request, &response, &records);
+            }
+            Some(PendingRead::Committed { from }) => {
+                self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
+                self.events.push_back(QuorumEvent::ReadReady);
+            }
+            Some(PendingRead::HistoryCheck { id }) => {
+                self.on_own_batch_read(now, id, batches.first().map(|batch| &batch.bytes));
+            }
+            Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
+        }
+
+        self.start_queued_reads();
+    }
+
+    /// Whether the log may have been truncated during the read, so that an error means nothing.
+    fn is_outdated_read(&self, read: &PendingRead) -> bool {
+        let leads = self.raft.leader() == Some(self.config.raft.local.id);
+        match read {
+            PendingRead::Fetch { response, .. } => {
+                !leads || response.leadership.epoch < self.raft.epoch()
+            }
+            // A check that is not current any more does not keep the log from being truncated.
+            PendingRead::HistoryCheck { id } => !self.is_check_running_and_current(*id),
+            PendingRead::Snapshot { .. }
+            | PendingRead::Committed { .. }
+            | PendingRead::Load { .. } => false,
+        }
+    }
+
+    pub(super) fn read_from_disk(
+        &mut self,
+        range: Range<Offset>,
+        max_bytes: usize,
+        read: PendingRead,
+    ) {
+        // Cached batches may not be on disk yet.
+        let end = range.end.min(self.batch_cache.start_offset());
+        let job = self.disk_reads.start_read(read, |token| DiskJob::Read {
+            token,
+            from: range.start,
+            end,
+            max_bytes,
+        });
+        self.outputs.extend(job.map(Output::Disk));
+    }
+
+    pub(super) fn start_queued_reads(&mut self) {
+        while let Some(job) = self.disk_reads.start_next_read() {
+            self.outputs.push(Output::Disk(job));
+        }
+    }
+}
+
+fn to_encoded_batch(view: BatchView) -> EncodedBatch {
+    EncodedBatch {
+        base: view.base_offset(),
+        end: view.end_offset(),
+        epoch: view.epoch(),
+        bytes: view.into_bytes(),
+    }
+}
+
+/// Drops the batches from the first later epoch on: the log may have been truncated and extended
+/// during the read. A response of the leader of `epoch` must hold only records of that leader's log.
+pub(super) fn drop_later_epochs(batches: Vec<EncodedBatch>, epoch: Epoch) -> Vec<EncodedBatch> {
+    batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect()
+}

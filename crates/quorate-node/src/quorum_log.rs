@@ -1,0 +1,289 @@
+//! The quorum as the engine's [`Log`].
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use quorate_engine::{AppendError, Log};
+use quorate_protocol::batch::{MAX_BATCH_BYTES, data_batch_size};
+use quorate_types::{Epoch, Offset};
+
+use crate::io::Now;
+use crate::quorum::Quorum;
+use crate::replica::{Codec, RecordOf};
+
+/// The log of the engine: encodes records and appends those of one round to Raft together.
+pub(crate) struct QuorumLog<'a, C> {
+    quorum: &'a mut Quorum,
+    now: Now,
+    /// The end of Raft's log at the last flush.
+    base: Offset,
+    batches: Vec<Vec<Bytes>>,
+    codec: PhantomData<C>,
+}
+
+impl<'a, C> QuorumLog<'a, C> {
+    pub(crate) fn new(quorum: &'a mut Quorum, now: Now) -> QuorumLog<'a, C> {
+        QuorumLog {
+            base: quorum.raft().log_end(),
+            quorum,
+            now,
+            batches: Vec::new(),
+            codec: PhantomData,
+        }
+    }
+}
+
+impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
+    fn end(&self) -> Offset {
+        let collected: usize = self.batches.iter().map(Vec::len).sum();
+        self.base + collected as i64
+    }
+
+    fn is_full(&self) -> bool {
+        self.quorum.raft().is_full()
+    }
+
+    fn append(
+        &mut self,
+        _epoch: Epoch,
+        base: Offset,
+        batches: &[&[RecordOf<C>]],
+    ) -> Result<(), AppendError> {
+        if base != self.end() {
+            return Err(AppendError::NotLeader);
+        }
+
+        // All batches are encoded before any is kept, because an append is all or nothing.
+        let mut encoded = Vec::with_capacity(batches.len());
+        for records in batches {
+            let values = C::encode_records(records).map_err(|_| AppendError::TooLarge)?;
+            if data_batch_size(values.iter().map(Bytes::len)) > MAX_BATCH_BYTES {
+                return Err(AppendError::TooLarge);
+            }
+            encoded.push(values);
+        }
+        self.batches.extend(encoded);
+        Ok(())
+    }
+
+    fn flush(&mut self, epoch: Epoch) -> Result<(), AppendError> {
+        let batches = std::mem::take(&mut self.batches);
+        let appended = self.quorum.append(self.now, epoch, self.base, &batches);
+        self.base = self.quorum.raft().log_end();
+        appended.map_err(|_| AppendError::NotLeader)
+    }
+
+    fn resign(&mut self, epoch: Epoch) {
+        self.quorum.resign(self.now, epoch);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use quorate_engine::conformance::log::LogUnderTest;
+    use quorate_engine::{Batch, Controller, EarlyReturn, Proposal, StateMachine};
+    use quorate_protocol::batch::BatchView;
+    use quorate_protocol::snapshot::SnapshotHeader;
+    use quorate_raft::{Config, Role};
+    use quorate_storage::vfs::MemVfs;
+    use quorate_storage::{LogConfig, MetadataLog};
+    use quorate_types::{MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng, VoterSet, WallTime};
+
+    use super::*;
+    use crate::connection_pool::ConnIdAllocator;
+    use crate::disk::{DiskJob, DiskWorker};
+    use crate::io::{Input, Output};
+    use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent};
+    use crate::replica::{LoadedState, decode_batches};
+    use crate::snapshots::{SnapshotConfig, SnapshotContent};
+    use crate::startup;
+
+    quorate_engine::log_tests!(SingleVoter::new());
+
+    /// A controller without a state, whose records are bytes.
+    struct BytesController;
+
+    impl StateMachine for BytesController {
+        type State = ();
+        type Record = Bytes;
+        type Error = std::convert::Infallible;
+
+        fn apply((): &mut (), _: &Bytes, _: Offset) -> Result<(), Self::Error> {
+            Ok(())
+        }
+    }
+
+    impl Controller for BytesController {
+        type Command = ();
+        type Response = ();
+        type SoftState = ();
+        type Task = ();
+
+        fn new_soft_state(&self, (): &(), _: MonoTime) {}
+
+        fn handle(
+            &self,
+            _: &mut Proposal<'_, BytesController>,
+            (): &(),
+        ) -> Result<(), EarlyReturn> {
+            Ok(())
+        }
+    }
+
+    impl Codec for BytesController {
+        type Controller = BytesController;
+        type SnapshotLoader = ();
+
+        fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, String> {
+            Ok(records.to_vec())
+        }
+
+        fn decode_batch(batch: &BatchView) -> Result<Batch<Bytes>, String> {
+            let (base, epoch, at) = (batch.base_offset(), batch.epoch(), batch.timestamp());
+            if batch.is_control() {
+                return Ok(Batch::control(base, batch.end_offset(), epoch, at));
+            }
+            let records = batch
+                .record_values()
+                .collect::<Result<Vec<Bytes>, _>>()
+                .map_err(|error| error.to_string())?;
+            Ok(Batch::data(base, epoch, at, records))
+        }
+
+        fn snapshot_content(
+            (): (),
+            _: &SnapshotHeader,
+            _: OffsetAndEpoch,
+            _: WallTime,
+        ) -> Result<Box<dyn SnapshotContent>, String> {
+            Err("there are no snapshots".to_owned())
+        }
+
+        fn load_snapshot_chunk(
+            _: &mut Option<()>,
+            _: OffsetAndEpoch,
+            _: Bytes,
+        ) -> Result<Option<LoadedState<()>>, String> {
+            Ok(None)
+        }
+    }
+
+    /// A quorum of one node, whose disk works only during elections and commits.
+    struct SingleVoter {
+        quorum: Quorum,
+        disk: DiskWorker,
+        now: Now,
+        /// The last epoch.
+        epoch: Epoch,
+    }
+
+    impl SingleVoter {
+        fn new() -> SingleVoter {
+            let vfs = Arc::new(MemVfs::new());
+            let (log, recovered) =
+                MetadataLog::open(vfs, Path::new("/data"), LogConfig::default()).unwrap();
+            let voters = VoterSet::of_ids([1]);
+            let state = startup::initial_raft_state(&recovered, Some(voters), true).unwrap();
+
+            let config = QuorumConfig {
+                raft: Config {
+                    max_unflushed_appends: 20,
+                    ..Config::new(ReplicaKey::new(NodeId(1), None))
+                },
+                cluster_id: "cluster".to_owned(),
+                listener: "CONTROLLER".to_owned(),
+                bootstrap_servers: Vec::new(),
+                batch_cache_bytes: 1 << 20,
+                snapshots: SnapshotConfig::default(),
+            };
+
+            let now = Now { mono: MonoTime(1), wall: WallTime(1) };
+            let quorum = Quorum::new(config, state, Rng::new(1), now, ConnIdAllocator::default());
+            SingleVoter {
+                quorum: quorum.unwrap(),
+                disk: DiskWorker::new(log),
+                now,
+                epoch: Epoch(0),
+            }
+        }
+
+        fn run_disk_jobs(&mut self) {
+            let mut outputs = Vec::new();
+            loop {
+                self.quorum.drain_outputs(&mut outputs);
+                let jobs: Vec<DiskJob> = outputs
+                    .drain(..)
+                    .filter_map(|output| match output {
+                        Output::Disk(job) => Some(job),
+                        _ => None,
+                    })
+                    .collect();
+                if jobs.is_empty() {
+                    return;
+                }
+
+                for done in self.disk.execute_jobs(jobs) {
+                    self.quorum.handle(self.now, Input::Disk(done));
+                }
+            }
+        }
+    }
+
+    impl LogUnderTest for SingleVoter {
+        type Record = Bytes;
+
+        fn log(&mut self) -> impl Log<Bytes> {
+            QuorumLog::<BytesController>::new(&mut self.quorum, self.now)
+        }
+
+        fn record(&self, number: u64) -> Bytes {
+            number.to_string().into()
+        }
+
+        fn oversized_batch(&self) -> Option<Vec<Bytes>> {
+            Some(vec![vec![0; MAX_BATCH_BYTES].into()])
+        }
+
+        fn become_leader(&mut self) -> (Epoch, Offset) {
+            let raft = self.quorum.raft();
+            if raft.role() == Role::Leader && raft.epoch() == self.epoch {
+                self.quorum.resign(self.now, self.epoch);
+            }
+
+            loop {
+                self.run_disk_jobs();
+                while let Some(event) = self.quorum.poll() {
+                    if let QuorumEvent::Leader { epoch, epoch_start: Some(start), .. } = event
+                        && epoch > self.epoch
+                    {
+                        self.epoch = epoch;
+                        return (epoch, start);
+                    }
+                }
+
+                let due = self.quorum.deadline().unwrap();
+                self.now.mono = self.now.mono.max(due);
+                self.quorum.tick(self.now);
+            }
+        }
+
+        fn commit(&mut self) -> Vec<Batch<Bytes>> {
+            let mut committed: Vec<Batch<Bytes>> = Vec::new();
+            loop {
+                self.run_disk_jobs();
+                let from = committed.last().map_or(Offset::ZERO, |batch| batch.end);
+                match self.quorum.read_committed(from, 128 * 1024) {
+                    CommittedRead::Pending => {}
+                    CommittedRead::Batches(batches) if batches.is_empty() => return committed,
+                    CommittedRead::Batches(batches) => {
+                        committed.extend(decode_batches::<BytesController>(batches).unwrap());
+                    }
+                    CommittedRead::Snapshot { .. } => panic!("there is no snapshot"),
+                }
+            }
+        }
+    }
+}
