@@ -403,6 +403,11 @@ fn assert_unaffected(cluster: &mut TestCluster, active: NodeId) -> Result<(), Te
     for machine in cluster.machines.values_mut() {
         prop_assert_eq!(machine.fault(), None);
         for event in std::mem::take(&mut machine.events) {
+            // The requests do register a controller with the id of a running one, which is right to warn.
+            if event.to_string().starts_with("another process registers as controller") {
+                continue;
+            }
+
             let bad = matches!(
                 event,
                 KafkaEvent::Node(NodeEvent::Warning(_))

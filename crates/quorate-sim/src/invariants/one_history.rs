@@ -26,6 +26,7 @@ struct Position {
 /// The batches of one leadership.
 #[derive(Debug)]
 struct Branch {
+    leader: NodeId,
     /// The end of the leader's log when it was elected.
     parent: Position,
     batches: BTreeMap<Offset, Bytes>,
@@ -109,11 +110,15 @@ impl OneHistory {
         let Some(start) = batch.epoch_start().or(previous.branch) else {
             return Err(spliced(format!("the batch at {base} belongs to no leadership")));
         };
-        let new_branch = || Branch { parent: previous, batches: BTreeMap::new() };
+        let new_branch = || Branch { leader: id, parent: previous, batches: BTreeMap::new() };
         let branch = self.branches.entry(start).or_insert_with(new_branch);
+        if branch.leader == id {
+            branch.batches.entry(base).or_insert_with(|| bytes.clone());
+        }
+
         let has_own_parent = start.offset != base || branch.parent == previous;
-        let original = branch.batches.entry(base).or_insert_with(|| bytes.clone());
-        if !has_own_parent || original != bytes || batch.epoch() != start.epoch {
+        let is_original = branch.batches.get(&base) == Some(bytes);
+        if !has_own_parent || !is_original || batch.epoch() != start.epoch {
             let epoch = batch.epoch();
             let problem = format!("the batch at {base} (epoch {epoch}) continues another log");
             return Err(spliced(problem));
@@ -204,7 +209,10 @@ mod tests {
         let mut invariant = two_histories();
         let append = || DiskWrite::Append { batches: vec![data(2, 1, "more")] };
         assert!(write(&mut invariant, 2, append()).is_ok());
-        assert!(write(&mut invariant, 1, append()).is_err());
+
+        let batches = vec![leader_change(0, 1, 1), data(1, 1, "alice")];
+        assert!(write(&mut invariant, 3, DiskWrite::Append { batches }).is_ok());
+        assert!(write(&mut invariant, 3, append()).is_err());
     }
 
     #[test]

@@ -18,6 +18,8 @@ const FOREIGN_NAMES: &[&str] = &[
     "EventQueueProcessingTimeMs",
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
+    "NotEnoughReplicasException",
+    "repository",
 ];
 
 fn pages() -> Vec<Page> {
