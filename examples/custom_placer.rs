@@ -40,9 +40,11 @@ impl ReplicaPlacer for HomeRackPlacer {
         brokers: &[UsableBroker],
     ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
         let replicas = spec.validate(brokers)?;
+
         // Sorted by id, so the result does not depend on the order of `brokers`.
         let mut loads: BTreeMap<NodeId, Load> =
             brokers.iter().map(|broker| (broker.id, Load::default())).collect();
+
         let mut placed = Vec::new();
         for _ in 0..spec.partitions {
             shuffle_tie_breakers(rng, &mut loads);
@@ -52,8 +54,11 @@ impl ReplicaPlacer for HomeRackPlacer {
                 let next = free
                     .min_by_key(|broker| self.cost(broker, loads[&broker.id], &partition, brokers));
                 let Some(next) = next else { break };
+
                 if let Some(load) = loads.get_mut(&next.id) {
-                    load.leaders += usize::from(partition.is_empty());
+                    if partition.is_empty() {
+                        load.leaders += 1;
+                    }
                     load.replicas += 1;
                 }
                 partition.push(next.id);
@@ -75,9 +80,12 @@ impl HomeRackPlacer {
     ) -> impl Ord + use<> {
         let is_leader = partition.is_empty();
         let is_elsewhere = broker.rack.as_deref() != Some(self.home);
-        let rack = brokers.iter().filter(|other| other.rack == broker.rack);
-        let replicas_in_rack = rack.filter(|other| partition.contains(&other.id)).count();
+        let replicas_in_rack = brokers
+            .iter()
+            .filter(|other| other.rack == broker.rack && partition.contains(&other.id))
+            .count();
         let load_count = if is_leader { load.leaders } else { load.replicas };
+
         (
             is_leader && broker.fenced,
             is_leader && is_elsewhere,
@@ -124,6 +132,7 @@ fn print_placement(
     let spec = PlacementSpec { start_partition: 0, partitions: 12, replication_factor: 3 };
     let topic = TopicDescription::new("orders");
     let placed = placer.place(&mut Rng::new(42), &topic, spec, brokers)?;
+
     println!("{name}: 12 partitions, 3 replicas, the leader in brackets\n");
     println!("             partition");
     for broker in brokers {

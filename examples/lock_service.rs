@@ -53,9 +53,13 @@ impl StateMachine for Locks {
     type Response = Response;
 
     fn apply(locks: &mut Self::State, change: &Change) {
-        match change.clone() {
-            Change::Held(name, lease) => drop(locks.insert(name, lease)),
-            Change::Freed(name) => drop(locks.remove(&name)),
+        match change {
+            Change::Held(name, lease) => {
+                locks.insert(name.clone(), lease.clone());
+            }
+            Change::Freed(name) => {
+                locks.remove(name);
+            }
         }
     }
 
@@ -68,22 +72,28 @@ impl StateMachine for Locks {
         tx: &mut Transaction<'_, Self>,
         request: &Request,
     ) -> Result<Response, EarlyReturn> {
-        let (Request::Acquire { name, owner, .. } | Request::Release { name, owner }) = request
-        else {
-            return Ok(Response::Locks(tx.state().clone()));
-        };
-        let now = tx.now_ms();
-        let held = tx.state().get(name).filter(|lease| lease.expires_at_ms > now);
-        if let Some(lease) = held.filter(|lease| lease.owner != *owner) {
-            return Ok(Response::HeldBy(lease.owner.clone()));
+        match request {
+            Request::Acquire { name, owner, ttl_ms } => {
+                if let Some(other) = other_owner(tx, name, owner) {
+                    return Ok(Response::HeldBy(other));
+                }
+
+                let token = tx.next_offset();
+                let expires_at_ms = tx.now_ms().saturating_add(*ttl_ms);
+                let lease = Lease { owner: owner.clone(), expires_at_ms, token };
+                tx.push(Change::Held(name.clone(), lease))?;
+                Ok(Response::Granted { token })
+            }
+            Request::Release { name, owner } => {
+                if let Some(other) = other_owner(tx, name, owner) {
+                    return Ok(Response::HeldBy(other));
+                }
+
+                tx.push(Change::Freed(name.clone()))?;
+                Ok(Response::Released)
+            }
+            Request::List => Ok(Response::Locks(tx.state().clone())),
         }
-        let Request::Acquire { ttl_ms, .. } = request else {
-            tx.push(Change::Freed(name.clone()))?;
-            return Ok(Response::Released);
-        };
-        let (expires_at_ms, token) = (now.saturating_add(*ttl_ms), tx.next_offset());
-        tx.push(Change::Held(name.clone(), Lease { owner: owner.clone(), expires_at_ms, token }))?;
-        Ok(Response::Granted { token })
     }
 
     fn tick_interval(&self) -> Option<Duration> {
@@ -99,6 +109,16 @@ impl StateMachine for Locks {
         }
         Ok(())
     }
+}
+
+/// The owner of a lock, unless that is `requester`. An expired lease does not count, although it stays in
+/// the state until the next tick.
+fn other_owner(tx: &Transaction<'_, Locks>, name: &str, requester: &str) -> Option<String> {
+    let lease = tx.state().get(name)?;
+    if lease.owner == requester || lease.expires_at_ms <= tx.now_ms() {
+        return None;
+    }
+    Some(lease.owner.clone())
 }
 
 #[derive(Parser)]
@@ -120,10 +140,15 @@ async fn main() -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
     };
+
     let client = Client::<Locks>::new("localhost:7001,localhost:7002,localhost:7003");
     let response = client.submit(request).await?;
     println!("{}", serde_json::to_string(&response)?);
-    Ok(ExitCode::from(u8::from(matches!(response, Response::HeldBy(_)))))
+
+    match response {
+        Response::HeldBy(_) => Ok(ExitCode::FAILURE),
+        _ => Ok(ExitCode::SUCCESS),
+    }
 }
 
 #[cfg(test)]
