@@ -336,6 +336,13 @@ impl<P> Raft<P> {
         self.send_request(leader, RequestKind::AddVoter, Request::AddVoter(add));
     }
 
+    /// Whether this node is an observer that auto-join should make a voter.
+    pub(crate) fn wants_to_join(&self) -> bool {
+        let config = &self.config;
+        let can_join = config.auto_join && config.is_controller && !config.endpoints.is_empty();
+        can_join && self.kraft_version() > KRaftVersion::STATIC && !self.is_voter()
+    }
+
     fn needs_update_voter(&self) -> bool {
         let RoleState::Follower(follower) = &self.role else {
             return false;
@@ -349,15 +356,16 @@ impl<P> Raft<P> {
             return false;
         }
 
-        let is_dynamic = self.kraft_version() > KRaftVersion::STATIC;
         if !self.is_voter() {
             // The entry of a previous disk is replaced only when the new disk can take its place. Until then the
             // voter set in this log may be outdated, and the previous disk may still return.
             let has_caught_up = follower.leader_hw.is_some_and(|end| self.log.end() >= end);
             let has_previous_entry = self.voters().contains_id(self.config.local.id);
-            return is_dynamic && self.config.auto_join && (has_caught_up || !has_previous_entry);
+            return self.wants_to_join()
+                && self.has_address_to_itself()
+                && (has_caught_up || !has_previous_entry);
         }
-        if is_dynamic {
+        if self.kraft_version() > KRaftVersion::STATIC {
             return self.own_voter_if_changed().is_some();
         }
 

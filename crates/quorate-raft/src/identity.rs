@@ -14,11 +14,18 @@
 //! of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853). Kafka's
 //! controllers do that too, and the leader takes no part.
 //!
+//! A process with another directory may also advertise the address of the voter. The leader checks
+//! only that something responds there, so it would add that process, and the one at the address would
+//! remove it, again and again. So a node that wants to join also probes its own address for its own
+//! directory. It does not join while another replica responds there. Silence is no obstacle, because
+//! a translated address may not be reachable from behind.
+//!
 //! A process that is frozen or cannot be reached from here counts as gone. If it returns and finds
 //! its entry replaced, it is the one that waits. A copy that advertises the address of its original
 //! is not noticed, nor is a second process in a static quorum.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_types::{
     DirectoryId, Endpoint, Epoch, ErrorCode, MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Voter,
@@ -63,6 +70,11 @@ pub enum IdentityConflict {
         /// The endpoints of the leader.
         endpoints: Vec<Endpoint>,
     },
+    /// Another replica responds at the address that this node advertises. This node stays an observer.
+    SameAddress {
+        /// The endpoints of this node.
+        endpoints: Vec<Endpoint>,
+    },
 }
 
 impl fmt::Display for IdentityConflict {
@@ -90,6 +102,12 @@ impl fmt::Display for IdentityConflict {
                  fetch; give it an id of its own, or stop the other to replace it",
                 list(endpoints)
             ),
+            IdentityConflict::SameAddress { endpoints } => write!(
+                f,
+                "another process responds at {}, the address that this one advertises. This one \
+                 stays an observer; give it an id and an address of its own, or stop it",
+                list(endpoints)
+            ),
         }
     }
 }
@@ -101,6 +119,8 @@ pub(crate) struct IdentityState {
     foreign_entry: Option<ForeignEntry>,
     /// The epoch and the endpoints of a leader with the id of this node.
     leader_with_same_id: Option<(Epoch, Vec<Endpoint>)>,
+    /// Whether another process has the address of this node, while this node wants to join.
+    own_address: Option<Probe>,
 }
 
 /// An entry of the voter set with the id of this node, and another directory or address.
@@ -110,13 +130,38 @@ struct ForeignEntry {
     directory: DirectoryId,
     /// The revision of the voter set history when the entry appeared. It identifies its probes.
     revision: u64,
-    process: ProcessStatus,
-    /// When another process last responded for this entry or an earlier one.
-    last_seen: Option<MonoTime>,
-    next_probe_at: MonoTime,
+    probe: Probe,
 }
 
-/// Whether the process of an entry runs.
+/// What the probes of one address have found.
+#[derive(Debug, Clone)]
+struct Probe {
+    process: ProcessStatus,
+    /// When another process last responded. An entry inherits this from an earlier one of its replica.
+    last_seen: Option<MonoTime>,
+    next_at: MonoTime,
+}
+
+impl Probe {
+    fn new(now: MonoTime, last_seen: Option<MonoTime>) -> Probe {
+        Probe { process: ProcessStatus::Unknown, last_seen, next_at: now }
+    }
+
+    /// Records whether another process has responded.
+    fn record_result(&mut self, now: MonoTime, fetch_timeout: Duration, has_responded: bool) {
+        self.next_at = now + fetch_timeout / 2;
+
+        let restart_time = fetch_timeout * RESTART_FETCH_TIMEOUTS;
+        if has_responded {
+            self.process = ProcessStatus::Running;
+            self.last_seen = Some(now);
+        } else if self.last_seen.is_none_or(|at| now.since(at) >= restart_time) {
+            self.process = ProcessStatus::Gone;
+        }
+    }
+}
+
+/// Whether another process runs at an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProcessStatus {
     Unknown,
@@ -129,13 +174,18 @@ impl<P> Raft<P> {
     pub fn identity_conflict(&self) -> Option<IdentityConflict> {
         let id = self.config.local.id;
         if let Some(entry) = &self.identity.foreign_entry
-            && entry.process == ProcessStatus::Running
+            && entry.probe.process == ProcessStatus::Running
         {
             let (directory, endpoints) = (entry.directory, entry.voter.endpoints.clone());
             if self.entry_of_same_directory().is_some() {
                 return Some(IdentityConflict::SameDirectory { id, directory, endpoints });
             }
             return Some(IdentityConflict::SameId { id, directory, endpoints });
+        }
+
+        if self.own_address_status() == Some(ProcessStatus::Running) {
+            let endpoints = self.config.endpoints.clone();
+            return Some(IdentityConflict::SameAddress { endpoints });
         }
 
         match &self.identity.leader_with_same_id {
@@ -150,7 +200,17 @@ impl<P> Raft<P> {
     /// replace anything that the cluster stores under its id until that process is known to be gone.
     pub fn is_identity_contested(&self) -> bool {
         let entry = self.identity.foreign_entry.as_ref();
-        entry.is_some_and(|entry| entry.process != ProcessStatus::Gone)
+        entry.is_some_and(|entry| entry.probe.process != ProcessStatus::Gone)
+            || self.own_address_status() == Some(ProcessStatus::Running)
+    }
+
+    /// Whether a probe has found no other process at the address of this node, which wants to join.
+    pub(crate) fn has_address_to_itself(&self) -> bool {
+        self.own_address_status() == Some(ProcessStatus::Gone)
+    }
+
+    fn own_address_status(&self) -> Option<ProcessStatus> {
+        self.identity.own_address.as_ref().map(|probe| probe.process)
     }
 
     /// Whether this node may be a copy of a running voter. Its requests would count as those of the
@@ -163,7 +223,7 @@ impl<P> Raft<P> {
     /// records that the voter has acknowledged, and elections rely on it having them (Raft, section
     /// 5.4.1). So it does not campaign before it has fetched the voter set with its own address.
     pub(crate) fn is_outdated_copy(&self) -> bool {
-        self.entry_of_same_directory().is_some_and(|entry| entry.last_seen.is_some())
+        self.entry_of_same_directory().is_some_and(|entry| entry.probe.last_seen.is_some())
     }
 
     /// Whether this node must not respond to a vote request as the voter that it names.
@@ -199,9 +259,7 @@ impl<P> Raft<P> {
             voter: voter.clone(),
             directory,
             revision: self.voter_set_history.revision(),
-            process: ProcessStatus::Unknown,
-            last_seen: same_replica.and_then(|known| known.last_seen),
-            next_probe_at: self.now,
+            probe: Probe::new(self.now, same_replica.and_then(|known| known.probe.last_seen)),
         });
     }
 
@@ -227,23 +285,45 @@ impl<P> Raft<P> {
         let Some(entry) = &self.identity.foreign_entry else {
             return;
         };
-        if self.now < entry.next_probe_at {
-            return self.schedule_tick(entry.next_probe_at);
+        if self.now < entry.probe.next_at {
+            return self.schedule_tick(entry.probe.next_at);
         }
 
+        let voter = ReplicaKey::new(self.config.local.id, Some(entry.directory));
+        let kind = RequestKind::IdentityProbe { revision: entry.revision };
+        self.send_probe(voter, entry.voter.endpoints.clone(), kind);
+    }
+
+    /// Probes the address of this node if it wants to join and that is due.
+    pub(crate) fn send_address_probe(&mut self) {
+        // A voter that is removed later must not rely on an old result.
+        if !self.wants_to_join() {
+            self.identity.own_address = None;
+            return;
+        }
+
+        let next_at = self.identity.own_address.get_or_insert(Probe::new(self.now, None)).next_at;
+        if self.now < next_at {
+            return self.schedule_tick(next_at);
+        }
+        self.send_probe(
+            self.config.local,
+            self.config.endpoints.clone(),
+            RequestKind::AddressProbe,
+        );
+    }
+
+    fn send_probe(&mut self, voter: ReplicaKey, endpoints: Vec<Endpoint>, kind: RequestKind) {
         // The probe claims an empty log, because it does not want the vote.
-        let local = self.config.local;
         let probe = Request::Vote(VoteRequest {
-            voter: Some(ReplicaKey::new(local.id, Some(entry.directory))),
-            candidate: local,
+            voter: Some(voter),
+            candidate: self.config.local,
             epoch: self.election.epoch,
             last: OffsetAndEpoch::default(),
             pre_vote: true,
         });
-        let kind = RequestKind::IdentityProbe { revision: entry.revision };
-        let endpoints = entry.voter.endpoints.clone();
-        if self.is_peer_ready(Peer::Node(local.id)) {
-            self.send_request_to(Peer::Node(local.id), endpoints, kind, probe);
+        if self.is_peer_ready(Peer::Node(voter.id)) {
+            self.send_request_to(Peer::Node(voter.id), endpoints, kind, probe);
         }
     }
 
@@ -255,33 +335,47 @@ impl<P> Raft<P> {
     ) {
         let (now, fetch_timeout) = (self.now, self.config.fetch_timeout);
         let entry = self.identity.foreign_entry.as_mut();
-        let Some(entry) = entry.filter(|entry| entry.revision == revision) else {
+        let Some(ForeignEntry { probe, .. }) = entry.filter(|it| it.revision == revision) else {
             return;
         };
-        entry.next_probe_at = now + fetch_timeout / 2;
 
+        let was_gone = probe.process == ProcessStatus::Gone;
         match result {
-            Ok(PeerResponse::Vote(response)) if response.error == ErrorCode::None => {
-                entry.process = ProcessStatus::Running;
-                entry.last_seen = Some(now);
-            }
             // The receiver checks the epoch before the directory, so this does not say who it is.
             Ok(PeerResponse::Vote(response)) if response.error == ErrorCode::FencedLeaderEpoch => {
-                entry.next_probe_at = now + self.config.retry_backoff;
-                self.update_leadership(&response.leadership, Peer::Node(self.config.local.id));
+                probe.next_at = now + self.config.retry_backoff;
+                let peer = Peer::Node(self.config.local.id);
+                self.update_leadership(&response.leadership, peer);
+                return;
             }
-            _ => {
-                let restart_time = fetch_timeout * RESTART_FETCH_TIMEOUTS;
-                let is_gone = entry.last_seen.is_none_or(|at| now.since(at) >= restart_time);
-                if is_gone && entry.process != ProcessStatus::Gone {
-                    entry.process = ProcessStatus::Gone;
-                    explain!(
-                        self,
-                        "no other process responds as the voter with the id of this node"
-                    );
-                }
+            Ok(PeerResponse::Vote(response)) => {
+                probe.record_result(now, fetch_timeout, response.error == ErrorCode::None);
             }
+            _ => probe.record_result(now, fetch_timeout, false),
         }
+
+        if !was_gone && probe.process == ProcessStatus::Gone {
+            explain!(self, "no other process responds as the voter with the id of this node");
+        }
+    }
+
+    /// Handles the result of a probe for the address of this node.
+    pub(crate) fn on_address_probe_result(&mut self, result: Result<PeerResponse<P>, RpcError>) {
+        let Some(probe) = &mut self.identity.own_address else {
+            return;
+        };
+        let error = match result {
+            Ok(PeerResponse::Vote(response)) => Some(response.error),
+            _ => None,
+        };
+
+        // This does not say who the receiver is. The next fetch brings the newer epoch.
+        if error == Some(ErrorCode::FencedLeaderEpoch) {
+            probe.next_at = self.now + self.config.fetch_timeout / 2;
+            return;
+        }
+        let is_other_replica = error == Some(ErrorCode::InvalidVoterKey);
+        probe.record_result(self.now, self.config.fetch_timeout, is_other_replica);
     }
 
     /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it, so

@@ -362,6 +362,7 @@ impl<P> Raft<P> {
         let is_stopping = self.shutdown_deadline.is_some() || self.failed;
         if !is_stopping {
             self.send_identity_probe();
+            self.send_address_probe();
         }
         if self.is_suspended() {
             return;

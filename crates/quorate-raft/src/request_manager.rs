@@ -50,6 +50,8 @@ pub(crate) enum RequestKind {
     IdentityProbe {
         revision: u64,
     },
+    /// A probe of the address of this node.
+    AddressProbe,
     ApiVersions {
         voter: ReplicaKey,
     },

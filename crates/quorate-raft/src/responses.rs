@@ -34,6 +34,9 @@ impl<P> Raft<P> {
         if let RequestKind::IdentityProbe { revision } = pending.kind {
             return self.on_identity_probe_result(revision, result);
         }
+        if pending.kind == RequestKind::AddressProbe {
+            return self.on_address_probe_result(result);
+        }
 
         // A response to an earlier role is stale: a vote would count for another campaign, and
         // records could come from a deposed leader. Only a larger epoch in it is still news.

@@ -154,6 +154,15 @@ fn a_disk_is_replaced_by_auto_join() {
 }
 
 #[test]
+fn a_node_that_cannot_reach_its_own_address_joins() {
+    let (mut cluster, leader, others) = idle_quorum(3);
+    cluster.crash(others[0], false);
+    cluster.partitioned_pairs.insert((others[0], others[0]));
+    let new = start_empty_controller(&mut cluster, others[0], true);
+    assert!(cluster.run_until(SECOND * 12, |cluster| cluster.raft(leader).voters().contains(new)));
+}
+
+#[test]
 fn the_entry_of_a_previous_disk_stays_until_the_new_disk_has_caught_up() {
     let (mut cluster, leader, others) = idle_quorum(3);
     let id = others[0];
