@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::ConnectionConfig;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::client_connections::{ClientConnections, lock};
-use crate::client_request::{ClientRequest, RequestAttempts};
+use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout};
 use crate::completed_requests::RequestId;
 use crate::state_machine::{EncodingError, StateMachine};
 
 /// How long a request is repeated by default, and at most.
-const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// After this time without a response the client tries another replica, and earlier if its timeout is short.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -236,13 +236,15 @@ impl<S: StateMachine> Client<S> {
         };
 
         let time_limit = lock(attempts).attempt_timeout();
+        let began = Instant::now();
         match timeout(time_limit, send).await {
             Ok(Some(response)) => {
                 connection.keep();
                 return Some(response);
             }
-            Ok(None) => {}
-            Err(_) => lock(attempts).on_attempt_timeout(),
+            Ok(None) if began.elapsed() < forward_timeout(time_limit) => {}
+            // The time of this client is over, or that of the replica which has forwarded the attempt.
+            Ok(None) | Err(_) => lock(attempts).on_attempt_timeout(),
         }
         drop(connection);
         sleep(RETRY_BACKOFF).await;

@@ -5,10 +5,11 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use quorate_protocol::codec::RawTaggedField;
 use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use quorate_types::ErrorCode;
 
-use crate::client::{ATTEMPT_TIMEOUT, RequestError};
+use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
 use crate::completed_requests::RequestId;
 
 /// The largest request, as the service has encoded it.
@@ -19,6 +20,9 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
 
 /// The error code of [`RequestError::ResponseLost`].
 pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
+
+/// The tagged field of an Envelope with the time limit of its attempt in milliseconds, if that is not the usual one.
+const ATTEMPT_TIMEOUT_TAG: u32 = 10_000;
 
 const SUBMIT: u8 = 0;
 const READ: u8 = 1;
@@ -140,7 +144,14 @@ impl RequestAttempts {
             attempt.claims_to_be_alone = !*is_repeated;
         }
         self.possibly_effective_count += 1;
-        (attempt, request_envelope(self.request.encode()))
+
+        let mut envelope = request_envelope(self.request.encode());
+        if self.attempt_timeout != ATTEMPT_TIMEOUT {
+            let millis = u32::try_from(self.attempt_timeout.as_millis()).unwrap_or(u32::MAX);
+            let data = Bytes::copy_from_slice(&millis.to_be_bytes());
+            envelope.unknown_tags.insert(RawTaggedField { tag: ATTEMPT_TIMEOUT_TAG, data });
+        }
+        (attempt, envelope)
     }
 
     /// Handles the response to an attempt. Returns `None` if that of another attempt is necessary.
@@ -240,6 +251,20 @@ impl RequestOrigin {
     }
 }
 
+/// The time limit of the attempt in an Envelope.
+pub(crate) fn attempt_timeout(envelope: &EnvelopeRequest) -> Duration {
+    let field = envelope.unknown_tags.as_slice().iter().find(|it| it.tag == ATTEMPT_TIMEOUT_TAG);
+    let millis = field.and_then(|field| field.data.clone().try_get_u32().ok());
+    millis.map_or(ATTEMPT_TIMEOUT, |millis| Duration::from_millis(millis.into()))
+}
+
+/// How long a replica waits for the leader's response to an attempt with this time limit. The rest is for the way to
+/// the client. Requests of all clients share the connection to the leader, and a timeout closes it, so no client may
+/// choose a very short or long one.
+pub(crate) fn forward_timeout(attempt_timeout: Duration) -> Duration {
+    attempt_timeout.clamp(ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX) * 2 / 3
+}
+
 /// The deployment of the replica that has forwarded a request.
 pub(crate) fn forwarding_cluster_id(envelope: &EnvelopeRequest) -> Option<&str> {
     let (_, cluster_id) = split_principal(envelope.request_principal.as_deref()?)?;
@@ -282,6 +307,17 @@ mod tests {
         }
         assert_eq!(ClientRequest::decode(Bytes::from_static(b"{}")), None);
         assert_eq!(ClientRequest::decode(Bytes::new()), None);
+    }
+
+    #[test]
+    fn the_forward_timeout_grows_with_that_of_the_attempts_up_to_a_limit() {
+        let mut attempts = RequestAttempts::new(ClientRequest::Read).unwrap();
+        for seconds in [1, 2, 4, 8, 16, 20, 20] {
+            let (_, envelope) = attempts.next_attempt();
+            assert_eq!(forward_timeout(attempt_timeout(&envelope)), Duration::from_secs(seconds));
+            attempts.on_attempt_timeout();
+        }
+        assert_eq!(forward_timeout(Duration::ZERO), Duration::from_secs(1));
     }
 
     #[test]

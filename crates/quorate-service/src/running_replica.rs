@@ -47,8 +47,8 @@ const APIS: [ApiKey; 11] = [
 /// The index of the listener for the other replicas.
 pub(crate) const REPLICA_LISTENER_INDEX: usize = 0;
 
-/// The timeout of a forwarded request. The client repeats it.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long forwarded requests still wait after a change of the leader. The earlier one may respond, or be frozen.
+const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time limit of the leader transfer when a replica stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
@@ -186,7 +186,7 @@ impl<S: StateMachine> RunningReplica<S> {
         if self.report_if_other_cluster(now, client_request::forwarding_cluster_id(envelope)) {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         }
-        self.handle_client_request(now, to, &envelope.request_data, origin);
+        self.handle_client_request(now, to, envelope, origin);
     }
 
     /// Returns whether a request names another deployment, and warns about it from time to time.
@@ -218,12 +218,13 @@ impl<S: StateMachine> RunningReplica<S> {
         &mut self,
         now: Now,
         to: Responder,
-        data: &Bytes,
+        envelope: &EnvelopeRequest,
         origin: RequestOrigin,
     ) {
         if !self.replica.is_active() {
-            return self.forward_to_leader(now, to, data, origin);
+            return self.forward_to_leader(now, to, envelope, origin);
         }
+        let data = &envelope.request_data;
         match ClientRequest::decode(data.clone()) {
             Some(ClientRequest::Submit { id, is_repeated, request }) => {
                 let Ok(Ok(request)) = catch_panic(|| S::decode(&request)) else {
@@ -264,16 +265,24 @@ impl<S: StateMachine> RunningReplica<S> {
         self.handle_quorum_request(now, to, request.into());
     }
 
-    fn forward_to_leader(&mut self, now: Now, to: Responder, data: &Bytes, origin: RequestOrigin) {
+    fn forward_to_leader(
+        &mut self,
+        now: Now,
+        to: Responder,
+        received: &EnvelopeRequest,
+        origin: RequestOrigin,
+    ) {
         let own = self.replica.quorum.config().raft.local.id;
         let leader = self.replica.quorum.leader_address();
         let leader = leader.filter(|(id, _)| *id != own);
-        let envelope = origin.forwarding_envelope(data, &self.replica.quorum.config().cluster_id);
+        let cluster_id = &self.replica.quorum.config().cluster_id;
+        let envelope = origin.forwarding_envelope(&received.request_data, cluster_id);
         let (Some((_, address)), Some(envelope)) = (leader, envelope) else {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         };
         let id = self.add_pending_request(to);
-        self.forwarder.send_request(now.mono, &address, id, envelope.into(), FORWARD_TIMEOUT);
+        let timeout = client_request::forward_timeout(client_request::attempt_timeout(received));
+        self.forwarder.send_request(now.mono, &address, id, envelope.into(), timeout);
     }
 
     /// Passes the leader's responses on.
@@ -293,7 +302,7 @@ impl<S: StateMachine> RunningReplica<S> {
         }
     }
 
-    fn process_replica_events(&mut self) {
+    fn process_replica_events(&mut self, now: Now) {
         while let Some(event) = self.replica.poll() {
             match event {
                 ReplicaEvent::PeerResponse { token, response } => {
@@ -332,6 +341,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     for (_, to) in std::mem::take(&mut self.pending_reads) {
                         self.respond_to_client(&to, Err(ErrorCode::NotController));
                     }
+                    self.forwarder.shorten_timeouts(now.mono + EARLIER_LEADER_TIMEOUT);
                     self.report_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
                 ReplicaEvent::HighWatermark(_) => {}
@@ -473,7 +483,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
         self.connections.set_time(now.mono);
         self.replica.begin_round(now);
         while self.replica.continue_round(now) {
-            self.process_replica_events();
+            self.process_replica_events(now);
         }
         self.record_first_leader_high_watermark();
         self.forwarder.tick(now.mono);

@@ -5,6 +5,7 @@ mod common;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_service::ReplicaOptions;
 use quorate_service::prelude::*;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use common::{Response, Words, peers, read_words, start_replica};
+use common::{Response, Words, free_port, peers, read_words, start_replica};
 
 /// What a proxy does with the bytes of clients.
 #[derive(Clone, Copy, PartialEq)]
@@ -22,6 +23,8 @@ enum Mode {
     /// Keeps them, like the sockets of a stopped process.
     Frozen,
     Delay(Duration),
+    /// Delays only the requests that a replica forwards.
+    DelayForwarded(Duration),
 }
 
 /// Stands between the clients and one replica.
@@ -43,7 +46,7 @@ impl Proxy {
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (from_client, mut to_client) = client.into_split();
-                let replica = TcpStream::connect(&replica).await.unwrap();
+                let Ok(replica) = TcpStream::connect(&replica).await else { continue };
                 let (mut from_replica, to_replica) = replica.into_split();
                 let received_bytes = Arc::clone(&received_bytes);
                 tokio::spawn(forward(from_client, to_replica, mode.clone(), received_bytes));
@@ -83,8 +86,11 @@ async fn forward(
 
     while let Some(chunk) = chunks.recv().await {
         let current = *mode.wait_for(|mode| *mode != Mode::Frozen).await?;
-        if let Mode::Delay(delay) = current {
-            sleep(delay).await;
+        let is_forwarded = chunk.windows(8).any(|bytes| bytes == b"replica@");
+        match current {
+            Mode::Delay(delay) => sleep(delay).await,
+            Mode::DelayForwarded(delay) if is_forwarded => sleep(delay).await,
+            _ => {}
         }
         to.write_all(&chunk).await?;
     }
@@ -188,4 +194,39 @@ async fn a_request_succeeds_if_every_replica_needs_much_of_the_timeout() {
     let client = service.client().with_timeout(Duration::from_secs(4));
     assert_eq!(client.submit("slow".into()).await, Ok(Response::Added { count: 1 }));
     assert_eq!(read_words(&service.replicas[0]).await, ["slow"]);
+}
+
+/// Three running replicas that reach each other through proxies.
+async fn start_with_proxied_peers(directory: &TempDir) -> (Vec<Service<Words>>, Vec<Proxy>) {
+    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let (mut replicas, mut proxies, mut peers) = (Vec::new(), Vec::new(), Vec::new());
+    for (id, address) in (1..).zip(&addresses) {
+        let proxy = Proxy::start(address.clone()).await;
+        peers.push(format!("{id}@{}", proxy.address));
+        proxies.push(proxy);
+    }
+
+    let peers: Peers = peers.join(",").parse().unwrap();
+    for (id, address) in (1..).zip(&addresses) {
+        let options = ReplicaOptions::default().with_bind_address(address);
+        let files = directory.path().join(id.to_string());
+        replicas
+            .push(Service::start_with_options(Words, id, files, &peers, options).await.unwrap());
+    }
+    for replica in &replicas {
+        replica.read().await.unwrap();
+    }
+    (replicas, proxies)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_succeeds_through_a_follower_if_the_leader_needs_more_than_a_second() {
+    let directory = TempDir::new().unwrap();
+    let (replicas, proxies) = start_with_proxied_peers(&directory).await;
+    let delay = Mode::DelayForwarded(Duration::from_millis(1300));
+    proxies.iter().for_each(|proxy| proxy.set_mode(delay));
+
+    for (count, replica) in (1..).zip(&replicas) {
+        assert_eq!(replica.submit(format!("word {count}")).await, Ok(Response::Added { count }));
+    }
 }
