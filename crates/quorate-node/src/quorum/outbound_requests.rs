@@ -112,7 +112,7 @@ impl Quorum {
         };
 
         if let (Some(to), Some(error)) = (&sent.to, request_level_error(&result))
-            && let Some(text) = self.peer_errors.record_error(to, error)
+            && let Some(text) = self.peer_errors.record_error(to, error, &self.config.cluster_id)
         {
             self.events.push_back(QuorumEvent::Warning(text));
         }

@@ -15,9 +15,15 @@ pub(super) struct PeerErrors {
 }
 
 impl PeerErrors {
-    /// Records the request-level error of a response. Returns a warning if it is new.
-    pub(super) fn record_error(&mut self, peer: &Address, error: ErrorCode) -> Option<String> {
-        let Some(reason) = rejection_reason(error) else {
+    /// Records the request-level error of a response. Returns a warning if it is new. `cluster_id` is that
+    /// of this node.
+    pub(super) fn record_error(
+        &mut self,
+        peer: &Address,
+        error: ErrorCode,
+        cluster_id: &str,
+    ) -> Option<String> {
+        let Some(reason) = rejection_reason(error, cluster_id) else {
             self.errors.remove(peer);
             return None;
         };
@@ -30,15 +36,16 @@ impl PeerErrors {
     }
 }
 
-fn rejection_reason(error: ErrorCode) -> Option<&'static str> {
+fn rejection_reason(error: ErrorCode, cluster_id: &str) -> Option<String> {
     match error {
-        ErrorCode::InconsistentClusterId => Some(
-            "it belongs to another cluster; compare cluster.id in meta.properties with the output of \
-             quorate quorum status there",
-        ),
+        ErrorCode::InconsistentClusterId => Some(format!(
+            "it belongs to another cluster. This node has the cluster id {cluster_id:?}, and that of \
+             the peer is cluster.id in its meta.properties; correct the address, or stop the wrong node"
+        )),
         ErrorCode::ClusterAuthorizationFailed => Some(
             "the principal of this node is not authorized there; add it to super.users, or \
-             allow it ClusterAction on the cluster",
+             allow it ClusterAction on the cluster"
+                .to_owned(),
         ),
         _ => None,
     }
@@ -53,14 +60,15 @@ mod tests {
         let (one, other) = (Address::new("one", 1), Address::new("other", 1));
         let mut errors = PeerErrors::default();
         let error = ErrorCode::InconsistentClusterId;
-        let warning = errors.record_error(&one, error).unwrap();
+        let warning = errors.record_error(&one, error, "ours").unwrap();
         let start = "one:1 rejects this node (INCONSISTENT_CLUSTER_ID): it belongs";
         assert!(warning.starts_with(start), "{warning}");
-        assert_eq!(errors.record_error(&one, error), None);
-        assert!(errors.record_error(&other, error).is_some());
+        assert!(warning.contains("has the cluster id \"ours\""), "{warning}");
+        assert_eq!(errors.record_error(&one, error, "ours"), None);
+        assert!(errors.record_error(&other, error, "ours").is_some());
         let unauthorized = ErrorCode::ClusterAuthorizationFailed;
-        assert!(errors.record_error(&one, unauthorized).is_some());
-        assert_eq!(errors.record_error(&one, ErrorCode::None), None);
-        assert!(errors.record_error(&one, error).is_some());
+        assert!(errors.record_error(&one, unauthorized, "ours").is_some());
+        assert_eq!(errors.record_error(&one, ErrorCode::None, "ours"), None);
+        assert!(errors.record_error(&one, error, "ours").is_some());
     }
 }
