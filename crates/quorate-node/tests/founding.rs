@@ -109,8 +109,10 @@ fn a_node_waits_for_every_initial_voter_and_names_it() {
 
 #[test]
 fn a_single_node_and_a_joining_node_found_nothing() {
-    let alone = NodeStatus { peers: [(NodeId(1), address(1))].into(), ..empty(1) };
-    assert_waits(outcome(alone, &[]), "only when it is told to");
+    for status in [empty(1), restored(1, "monday")] {
+        let alone = NodeStatus { peers: [(NodeId(1), address(1))].into(), ..status };
+        assert_waits(outcome(alone, &[]), "only when it is told to");
+    }
     let peers = [(2, empty(2)), (3, empty(3))];
     assert_waits(outcome_with_id(empty(1), None, &peers), "no peer has answered as a member");
 }
@@ -163,7 +165,8 @@ fn a_majority_that_was_restored_from_one_backup_founds_without_the_empty_nodes()
     let waiting = outcome(empty(1), &[restored(2, "monday"), restored(3, "monday")]);
     assert_waits(waiting, "node 2 has the lowest id");
 
-    assert_waits(outcome(restored(1, "monday"), &[empty(2), empty(3)]), "are empty: 2, 3");
+    let advice = "are empty: 2, 3; stop them, delete the files";
+    assert_waits(outcome(restored(1, "monday"), &[empty(2), empty(3)]), advice);
     let mixed = [restored(2, "monday"), restored(3, "friday")];
     assert_waits(outcome(restored(1, "monday"), &mixed), "the same backup");
     let with_old = [restored(2, "monday"), member(3, "old")];

@@ -200,9 +200,12 @@ fn apply_records<S: StateMachine>(
     Ok(())
 }
 
-/// Creates the directory of replica `id` from a backup. Do that for all replicas of a service, with the same backup,
+/// Creates the directory of replica `id` from a backup. Do that for the replicas in the peers, with the same backup,
 /// and then start them with [`Service::start`](crate::Service::start) as always. Requests that were completed before the
 /// backup are remembered.
+///
+/// Restore no others: replicas that use [`Service::join`](crate::Service::join) start with empty directories. If the
+/// peers are a single replica, call [`found_alone`](crate::found_alone) before its start.
 ///
 /// When all of them are running, they found a deployment with a new id. Stop the replicas of the service that the backup
 /// was taken from: they are rejected, but a majority of them would still serve clients.

@@ -20,6 +20,7 @@ use quorate_storage::{
 };
 use quorate_types::{DirectoryId, NodeId, Rng, WallTime};
 
+use crate::first_start::StartMode;
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
 
@@ -39,6 +40,26 @@ pub enum DirectoryError {
          call quorate_service::found_alone once before the first start"
     )]
     EmptyAndAlone {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory was restored, and there is no other replica to ask whether the service still runs.
+    #[error(
+        "{directory} was restored from a backup, and the peers contain no other replica. If other \
+         replicas of the service still run, empty the directory and add them to the peers, and this \
+         one joins them again. If the backup replaces the service, stop them all, and call \
+         quorate_service::found_alone once before the first start"
+    )]
+    RestoredAndAlone {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory was restored, but a replica that joins gets the state from the others.
+    #[error(
+        "{directory} was restored from a backup, so it cannot join a service. Restore only the \
+         replicas in the peers, which use Service::start; empty this directory and join again"
+    )]
+    RestoredAndJoining {
         /// The directory.
         directory: PathBuf,
     },
@@ -85,14 +106,15 @@ impl From<DirectoryError> for StartError {
 }
 
 /// Founds a new service whose only replica is `peer`, written as `1@host:7101`. Afterwards
-/// [`Service::start`](crate::Service::start) runs it, and others can [`join`](crate::Service::join) it.
+/// [`Service::start`](crate::Service::start) runs it, and others can [`join`](crate::Service::join) it. The directory
+/// is empty, or was [restored](crate::restore) from a backup.
 ///
 /// Call this once, for example from a command of its own, and not at every start. A replica that has lost its disk
 /// would then found a second service, and acknowledge requests that the first one never sees. Several replicas need no
 /// such call: they found the service together.
 ///
 /// # Errors
-/// If `peer` is not one replica, or the directory holds a service or cannot be written.
+/// If `peer` is not one replica, or the directory belongs to a deployment already or cannot be written.
 pub fn found_alone<S: StateMachine>(
     peer: &Peers,
     directory: impl AsRef<Path>,
@@ -100,7 +122,7 @@ pub fn found_alone<S: StateMachine>(
     let ((id, address), directory) = (peer.single_replica()?, directory.as_ref());
     // The directory stays locked until the founding is written.
     let (_files, status) = open::<S>(directory, id, peer, true)?;
-    if status.state != DirectoryState::Empty {
+    if status.founding().is_some() {
         return Err(DirectoryError::AlreadyFounded { directory: directory.to_owned() }.into());
     }
 
@@ -141,6 +163,30 @@ pub(crate) fn empty_format<S: StateMachine>(id: NodeId, rng: &mut Rng, at: WallT
         records: Vec::new(),
         initial_voters: None,
         at,
+    }
+}
+
+/// Refuses a restored directory that could only wait. It founds a deployment together with other replicas, or through
+/// [`found_alone`].
+pub(crate) fn check_restored<S: StateMachine>(
+    directory: &Path,
+    mode: StartMode,
+    has_others: bool,
+) -> Result<(), DirectoryError> {
+    // `open` reports a directory that cannot be read.
+    let properties = MetaProperties::read(&OsVfs, directory).ok();
+    let Some(cluster_id) = properties.and_then(|properties| properties.cluster_id) else {
+        return Ok(());
+    };
+    if !check_service::<S>(directory, &cluster_id)?.starts_with(RESTORED_PREFIX) {
+        return Ok(());
+    }
+
+    let directory = directory.to_owned();
+    match mode {
+        StartMode::Join => Err(DirectoryError::RestoredAndJoining { directory }),
+        StartMode::FoundOrJoin if has_others => Ok(()),
+        StartMode::FoundOrJoin => Err(DirectoryError::RestoredAndAlone { directory }),
     }
 }
 

@@ -107,7 +107,8 @@ impl<S: StateMachine> Service<S> {
     ///
     /// A new service starts when all of them are running with empty directories. Later a majority is enough. A replica
     /// that has lost its files joins the service again. Until a replica knows which is the case, it waits and logs
-    /// for whom. A service with a single replica needs [`found_alone`](crate::found_alone) before its first start.
+    /// for whom. A service with a single replica needs [`found_alone`](crate::found_alone) before its first start,
+    /// also after a [`restore`](crate::restore).
     ///
     /// # Errors
     /// If `peers` does not contain `id`, if the directory does not fit ([`DirectoryError`](crate::DirectoryError)), or
@@ -168,7 +169,8 @@ impl<S: StateMachine> Service<S> {
     /// them: `4@host:7104`.
     ///
     /// # Errors
-    /// If `peer` is not one replica, or files, sockets or threads cannot be used.
+    /// If `peer` is not one replica, if the directory does not fit ([`DirectoryError`](crate::DirectoryError)), for
+    /// example because it was restored from a backup, or if files, sockets or threads cannot be used.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -254,6 +256,7 @@ impl<S: StateMachine> Service<S> {
         // An empty replica needs somebody to ask whether the service exists.
         let all = peers.with_replica(id, address.clone());
         let has_others = all.addresses().count() > 1;
+        directory::check_restored::<S>(directory, mode, has_others)?;
         let (files, status) = directory::open::<S>(directory, id, &all, has_others)?;
         let recovered = startup::initial_raft_state(&files.recovered_state, None, true)?;
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_service::prelude::*;
-use quorate_service::{BackupError, RequestId, backup_from_directory, restore};
+use quorate_service::{BackupError, RequestId, backup_from_directory, found_alone, restore};
 use tempfile::TempDir;
 
 use common::{Response, Words, peers, read_words, start_replica};
@@ -86,7 +86,9 @@ async fn a_backup_of_a_running_service_has_everything_that_was_acknowledged() {
         replica.backup(&backup).await.unwrap();
         let copy = TempDir::new().unwrap();
         restore::<Words>(&backup, 1, copy.path()).unwrap();
-        let restored = Service::start(Words, 1, copy.path(), &peers(1..=1)).await;
+        let alone = peers(1..=1);
+        found_alone::<Words>(&alone, copy.path()).unwrap();
+        let restored = Service::start(Words, 1, copy.path(), &alone).await;
         assert_eq!(read_words(&restored.unwrap()).await.len(), index + 1);
     }
     let running = backup_from_directory::<Words>(old.path().join("1"), &backup);

@@ -10,7 +10,9 @@ use std::{fs, io};
 use quorate_client::{Connection, ConnectionConfig};
 use quorate_protocol::messages::EnvelopeRequest;
 use quorate_service::prelude::*;
-use quorate_service::{DirectoryError, StartError, backup_from_directory, found_alone, restore};
+use quorate_service::{
+    DirectoryError, ReplicaOptions, StartError, backup_from_directory, found_alone, restore,
+};
 use quorate_types::ErrorCode;
 use tempfile::TempDir;
 
@@ -70,9 +72,10 @@ async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<Service<Words>> {
     replicas
 }
 
-async fn wait_for_three_voters(replica: &Service<Words>) {
+async fn wait_for_voters(replica: &Service<Words>, count: usize) {
+    let metric = format!("raftmetrics_number_of_voters {count}");
     let joined = async {
-        while !replica.metrics().await.unwrap().contains("raftmetrics_number_of_voters 3") {
+        while !replica.metrics().await.unwrap().contains(&metric) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -98,7 +101,7 @@ async fn a_replica_that_began_alone_does_not_found_again_with_an_emptied_directo
         others.push(Service::join(Words, &peer, files, &alone).await.unwrap());
     }
     for replica in &others {
-        wait_for_three_voters(replica).await;
+        wait_for_voters(replica, 3).await;
     }
     first.submit("alice".into()).await.unwrap();
     drop(first);
@@ -116,6 +119,55 @@ async fn a_replica_that_began_alone_does_not_found_again_with_an_emptied_directo
     for replica in others.iter().chain([&first]) {
         assert_eq!(read_words(replica).await, ["alice", "bob"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_replica_neither_founds_alone_by_itself_nor_joins() {
+    let (old, new, all) = (TempDir::new().unwrap(), TempDir::new().unwrap(), peers(1..=2));
+    let (alone, joiner) = (select(&all, &[1]), select(&all, &[2]));
+    let backup = old.path().join("backup");
+    let replica = start_replica(&old, 1, &alone).await;
+    replica.submit("kept".into()).await.unwrap();
+    replica.backup(&backup).await.unwrap();
+    drop(replica);
+    let (first_files, second_files) = (new.path().join("1"), new.path().join("2"));
+    restore::<Words>(&backup, 1, &first_files).unwrap();
+    restore::<Words>(&backup, 2, &second_files).unwrap();
+
+    let error = directory_error(Service::start(Words, 1, &first_files, &alone).await);
+    assert!(matches!(error, DirectoryError::RestoredAndAlone { .. }), "{error}");
+    let error = directory_error(Service::join(Words, &joiner, &second_files, &alone).await);
+    assert!(matches!(error, DirectoryError::RestoredAndJoining { .. }), "{error}");
+
+    // The errors say to found with the one, and to empty the other.
+    found_alone::<Words>(&alone, &first_files).unwrap();
+    let _first = Service::start(Words, 1, &first_files, &alone).await.unwrap();
+    fs::remove_dir_all(&second_files).unwrap();
+    let second = Service::join(Words, &joiner, &second_files, &alone).await.unwrap();
+    assert_eq!(read_words(&second).await, ["kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_process_that_advertises_the_address_of_a_replica_does_not_displace_it() {
+    record_warnings();
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
+    let mut replicas = start_all(&directory, &peers).await;
+    replicas[2].read().await.unwrap();
+    drop(replicas.pop());
+
+    // It runs on another machine, and removes the entry of the replica that is down.
+    let options = ReplicaOptions::default().with_bind_address("127.0.0.1:0");
+    let files = directory.path().join("second");
+    let _second = Service::start_with_options(Words, 3, files, &peers, options).await.unwrap();
+    wait_for_voters(&replicas[0], 2).await;
+
+    let _third = start_replica(&directory, 3, &peers).await;
+    wait_for_warning(&["another process", &select(&peers, &[3]).to_string()[2..]]).await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    wait_for_voters(&replicas[0], 3).await;
+    let (_, offset) = replicas[0].read().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(replicas[0].read().await.unwrap().1, offset, "the voters still change");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,8 +265,10 @@ async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directori
     drop(old);
     backup_from_directory::<Words>(monday.path().join("3"), &backup).unwrap();
     let copy = TempDir::new().unwrap();
+    let alone = common::peers(1..=1);
     restore::<Words>(&backup, 1, copy.path().join("1")).unwrap();
-    let copy = start_replica(&copy, 1, &common::peers(1..=1)).await;
+    found_alone::<Words>(&alone, copy.path().join("1")).unwrap();
+    let copy = start_replica(&copy, 1, &alone).await;
     assert_eq!(read_words(&copy).await, ["kept", "monday"]);
 }
 
@@ -242,5 +296,6 @@ async fn a_directory_of_another_service_or_an_earlier_version_is_refused() {
     let (new, backup) = (TempDir::new().unwrap(), directory.path().join("backup"));
     backup_from_directory::<Words>(&files, &backup).unwrap();
     restore::<Words>(&backup, 1, new.path().join("1")).unwrap();
+    found_alone::<Words>(&peers, new.path().join("1")).unwrap();
     assert_eq!(read_words(&start_replica(&new, 1, &peers).await).await, ["kept"]);
 }

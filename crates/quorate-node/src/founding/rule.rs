@@ -10,7 +10,7 @@
 //! | a member, and this directory was restored | wait: its data are not the cluster's |
 //! | only members whose peers have other addresses than ours, and they are no majority | wait |
 //! | a member | adopt its founding, as an observer |
-//! | no member, and this node only joins, or is empty and alone | wait |
+//! | no member, and this node only joins, or is alone | wait |
 //! | a peer is silent, does not count, has other peers, or is saving a founding | wait |
 //! | nodes were restored from different backups, or are no majority | wait |
 //! | a founder has a lower id | wait until it has founded |
@@ -112,7 +112,8 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &Founding)]) -
     if matches!(own.state, DirectoryState::Restored { .. }) {
         return Decision::Wait(format!(
             "node {id} belongs to the cluster {cluster_id:?}, which was founded without this \
-             directory; restore that node too, or empty this directory to join that cluster"
+             directory; empty this directory to join that cluster, or, to replace that cluster, stop \
+             that node, empty its directory and restore it too"
         ));
     }
 
@@ -157,8 +158,8 @@ fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStat
     let (restored, empty): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
         nodes.iter().partition(|node| node.backup().is_some());
 
-    // Other nodes may have joined it before it lost its disk.
-    if restored.is_empty() && nodes.len() == 1 {
+    // Other nodes may have joined it before it lost its disk or was restored.
+    if nodes.len() == 1 {
         let reason = "it has no peers, and a single node founds a cluster only when it is told to";
         return Decision::Wait(reason.to_owned());
     }
@@ -175,7 +176,8 @@ fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStat
     // A minority would hold the only copies of what it acknowledges.
     if !restored.is_empty() && restored.len() <= empty.len() {
         return Decision::Wait(format!(
-            "most nodes must be restored from the backup, but these are empty: {}; restore them too",
+            "most nodes must be restored from the backup, but these are empty: {}; stop them, \
+             delete the files that their start has created, restore them too, and start them again",
             ids_text(&empty)
         ));
     }
