@@ -26,6 +26,10 @@ fmt:
 public-api:
     public-api/check --update
 
+# Show that the simulator finds typical mistakes: all of them, or those with these names.
+mutants *names:
+    mutants/run "$@"
+
 # Simulate random histories of Kafka clusters.
 simulate seconds="60":
     cargo run --release -p quorate-sim -- run --seconds "$1"
