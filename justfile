@@ -30,6 +30,10 @@ public-api:
 mutants *names:
     mutants/run "$@"
 
+# Fuzz `log`, `rpc`, `sasl` or `settings`. It needs cargo-fuzz and a nightly toolchain.
+fuzz target seconds="60":
+    fuzz/run "$1" "$2"
+
 # Simulate random histories of Kafka clusters.
 simulate seconds="60":
     cargo run --release -p quorate-sim -- run --seconds "$1"

@@ -39,6 +39,7 @@ mod settings;
 mod snapshot;
 mod start;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -126,6 +127,26 @@ pub fn run(plugins: Plugins) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Validates the contents of a controller's properties file as `quorate start` does, and returns the warnings.
+/// `file` is its name in the messages.
+///
+/// It reads the keys, certificates and secrets that the file refers to, and resolves the host names in connection
+/// quotas. It opens no log directory and no listener.
+///
+/// ```
+/// let error = quorate_cli::validate_config("c1.properties".as_ref(), b"node.id=one").unwrap_err();
+/// assert!(error.to_string().starts_with("c1.properties:1: node.id=one: must be"));
+/// ```
+///
+/// # Errors
+/// The invalid settings, with their lines.
+pub fn validate_config(file: &Path, contents: &[u8]) -> anyhow::Result<Vec<String>> {
+    let settings = settings::Settings::parse(file, contents, &[])?;
+    let controller = settings::ControllerSettings::new(&settings)?;
+    let security = settings::SecuritySettings::new(&settings, &controller)?;
+    Ok([settings.warnings(), &security.warnings].concat())
 }
 
 /// Runs the code in the README and the documentation as doctests.

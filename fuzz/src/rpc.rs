@@ -1,16 +1,14 @@
 //! Requests and responses of any API and version: decoded messages must round-trip.
-//!
-//! `cargo +nightly fuzz run rpc` in `crates/quorate-protocol`.
-#![no_main]
 
 use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
 use quorate_protocol::codec::{Reader, Writer};
 use quorate_protocol::messages::{ApiKey, Request, Response, decode_request};
 
-fuzz_target!(|data: &[u8]| {
+/// Checks one input.
+pub fn check(data: &[u8]) {
     let frame = Bytes::copy_from_slice(data);
     let _ = decode_request(&frame);
+
     // The first three bytes select the API, version and direction, so that all messages are
     // covered.
     let [api, version, direction, body @ ..] = data else {
@@ -23,7 +21,7 @@ fuzz_target!(|data: &[u8]| {
     } else {
         response(key, version, body);
     }
-});
+}
 
 macro_rules! round_trip {
     ($name:ident, $message:ident) => {
@@ -32,9 +30,7 @@ macro_rules! round_trip {
                 return;
             };
             let mut writer = Writer::default();
-            message
-                .encode(version, &mut writer)
-                .expect("a decoded message can be encoded");
+            message.encode(version, &mut writer).expect("a decoded message can be encoded");
             assert_eq!(message.size(version), Ok(writer.len()));
             let again = $message::decode(key, version, &mut Reader::new(&writer.freeze()))
                 .expect("an encoded message can be decoded");

@@ -1,0 +1,59 @@
+//! The checks pass for their seeds, and the seeds lead the fuzzer deep into the parsers.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+fn seeds(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(target);
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let seeds: Vec<_> = paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+    assert!(!seeds.is_empty(), "{target} has no seeds");
+    seeds
+}
+
+fn check_all_prefixes(data: &[u8], check: fn(&[u8])) {
+    for length in 0..=data.len() {
+        check(&data[..length]);
+    }
+}
+
+#[test]
+fn messages_and_records_of_zeros_and_ones_round_trip() {
+    for filler in [0, 1] {
+        for (key, version) in (0..100).flat_map(|key| (0..4).map(move |version| (key, version))) {
+            let mut data = [filler; 200];
+            data[..2].copy_from_slice(&[key, version]);
+            quorate_fuzz::rpc::check(&data);
+            quorate_fuzz::log::check(&data);
+
+            // A metadata record has the version of its frame first.
+            data[..3].copy_from_slice(&[1, key, version]);
+            quorate_fuzz::log::check(&data);
+        }
+    }
+}
+
+#[test]
+fn no_prefix_of_an_exchange_authenticates() {
+    for (_, data) in seeds("sasl") {
+        check_all_prefixes(&data, quorate_fuzz::sasl::check);
+    }
+}
+
+#[test]
+fn no_prefix_of_a_properties_file_causes_a_panic() {
+    for (_, data) in seeds("settings") {
+        check_all_prefixes(&data, quorate_fuzz::settings::check);
+    }
+}
+
+/// A seed with an error would hide all parsers that run after it.
+#[test]
+fn the_seeds_of_controller_settings_are_valid() {
+    for (path, data) in
+        seeds("settings").iter().filter(|(path, _)| !path.ends_with("meta.properties"))
+    {
+        let warnings = quorate_cli::validate_config(path, data).unwrap();
+        assert!(warnings.is_empty(), "{warnings:?}");
+    }
+}
