@@ -1,5 +1,4 @@
 //! Shared code of the benchmarks: their input data and statistics, and a client of real controllers.
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 use std::time::Duration;

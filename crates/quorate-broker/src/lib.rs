@@ -63,7 +63,6 @@
 //! }
 //! assert_eq!(broker.epoch(), Some(BrokerEpoch(7)));
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod backoff;

@@ -25,7 +25,6 @@
 //! ```
 //!
 //! `examples/custom_controller.rs` in the repository has a placer.
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 // Each subcommand has a module, whose `run` returns whether it succeeded, or an error.

@@ -80,7 +80,6 @@
 //! let leader = metadata.leader("orders", 0).node.expect("a leader");
 //! assert_eq!((leader.id, leader.address.port), (NodeId(4), 9094));
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod backoff;

@@ -51,7 +51,6 @@
 //! assert_eq!(response.topics[0].error_code, ErrorCode::InvalidReplicationFactor);
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod authorizer;

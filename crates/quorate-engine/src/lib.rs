@@ -110,7 +110,6 @@
 //! 3. Call [`Engine::process`] at the [`Engine::deadline`].
 //! 4. After each of these call [`Engine::poll`] until it returns `None`, and execute each output before the
 //!    next.
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod applied_state;

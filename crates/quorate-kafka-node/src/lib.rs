@@ -94,7 +94,6 @@
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod broker;

@@ -46,7 +46,6 @@
 //! assert_eq!(local.elected_leaders().count(), 1);
 //! # Ok::<(), quorate_metadata::InvalidRecord>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod apply;

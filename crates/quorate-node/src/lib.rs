@@ -59,7 +59,6 @@
 //! echo.drive(now);
 //! assert!(matches!(echo.poll(), Some(Output::Send { frame, .. }) if frame == "hello"));
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod accepted_connections;

@@ -41,7 +41,6 @@
 //! let violation = conformance::check(&FewestReplicas).unwrap_err(); // but they are not distributed among racks
 //! assert_eq!(violation.property, Property::RackSpread);
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod conformance;

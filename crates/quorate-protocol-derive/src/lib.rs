@@ -53,7 +53,6 @@
 //! assert_eq!(SwitchRecord::default().to_bytes(1)?, &b"\x01\x01\x00"[..]);
 //! # Ok::<(), quorate_protocol::codec::EncodeError>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod attributes;

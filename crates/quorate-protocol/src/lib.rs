@@ -55,7 +55,6 @@
 //!
 //! `Default` sets every field to Kafka's default, with one exception: nullable strings and byte
 //! strings are null, where some of Kafka's are empty.
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 // The generated code refers to this crate by its external name, also inside it.

@@ -26,6 +26,7 @@ fn count_allocation(size: usize) {
 }
 
 // SAFETY: all calls are forwarded to the system's allocator.
+#[allow(unsafe_code, reason = "an allocator cannot be written without it")]
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count_allocation(layout.size());

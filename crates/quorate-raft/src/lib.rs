@@ -175,7 +175,6 @@
 //! assert_eq!(nodes.values().filter(|raft| raft.role() == Role::Leader).count(), 1);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod config;

@@ -84,7 +84,6 @@
 //! node.shutdown()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod acceptor;

@@ -27,7 +27,6 @@
 //! let last = server.verify_client(&proof).expect("the password is correct");
 //! assert!(client.verify_server(&last));
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod client;

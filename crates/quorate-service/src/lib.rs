@@ -67,7 +67,6 @@
 //! Without the feature `tls` connections are not encrypted or authenticated. Everybody who can connect to the
 //! port of a replica in [`Peers`] can then read and change its log, so let only the replicas do that. Clients have
 //! an address of their own ([`Service::listen`]), which accepts nothing but requests to the service.
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod backup;

@@ -25,7 +25,6 @@
 //! assert!(report.acknowledged > 0);
 //! # }
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 pub mod cluster;

@@ -46,7 +46,6 @@
 //! assert_eq!(recovered.end, Offset(2));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 #![cfg_attr(not(feature = "write"), allow(dead_code, reason = "helpers of the writing modules"))]
 

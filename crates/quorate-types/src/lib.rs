@@ -12,7 +12,6 @@
 //! assert_eq!(Offset(40) + 2, end.offset);
 //! assert_eq!(NodeId(7).to_string(), "7");
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod address;

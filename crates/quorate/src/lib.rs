@@ -85,7 +85,6 @@
 //! assert_eq!(image.topics().by_name("orders").unwrap().partition_count(), 3);
 //! assert_eq!(image.topics().leaders_on(NodeId(4)).count(), 3);
 //! ```
-#![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod nodes;

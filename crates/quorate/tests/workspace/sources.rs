@@ -131,17 +131,25 @@ fn exempt_files_still_need_their_exemption() {
 }
 
 #[test]
-fn libraries_warn_of_missing_docs_and_forbid_unsafe_code() {
+fn all_packages_use_the_lints_of_the_workspace() {
+    let manifest = |directory: &Path| -> toml::Table {
+        tree::read(&directory.join("Cargo.toml")).parse().expect("a manifest is TOML")
+    };
+    let lints = &manifest(&tree::root())["workspace"]["lints"];
+    assert_eq!(lints["rust"]["missing_docs"].as_str(), Some("warn"));
+
+    for (name, path) in tree::packages() {
+        let inherits = manifest(&path).get("lints").and_then(|it| it.get("workspace")?.as_bool());
+        assert_eq!(inherits, Some(true), "{name} lacks `[lints] workspace = true`");
+    }
+}
+
+#[test]
+fn libraries_forbid_unsafe_code() {
     for (name, path) in tree::crates() {
-        let library = path.join("src/lib.rs");
-        let source = tree::read(&library);
-        for attribute in ["#![warn(missing_docs)]", "#![forbid(unsafe_code)]"] {
-            assert!(
-                source.lines().any(|line| line == attribute),
-                "{name}: {} lacks {attribute}",
-                tree::relative_path(&library)
-            );
-        }
+        let source = tree::read(&path.join("src/lib.rs"));
+        let attribute = "#![forbid(unsafe_code)]";
+        assert!(source.lines().any(|line| line == attribute), "{name} lacks {attribute}");
     }
 }
 
