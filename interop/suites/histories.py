@@ -7,7 +7,7 @@ from harness.procs import wait_until
 from harness.steps import check, one_line, step
 
 SURVIVOR = 1
-FORMATTED = (2, 3)
+OTHERS = (2, 3)
 
 
 class SurvivorAndOthers(Controllers):
@@ -25,6 +25,15 @@ class SurvivorAndOthers(Controllers):
         shutil.rmtree(node.log_dir)
         voters = ",".join(f"{c.node_id}@{c.address}:{c.directory_id}" for c in self.nodes.values())
         node.format(*(self.format_args if self.static else ["--initial-controllers", voters, *self.format_args]))
+
+    def start_others(self):
+        for node_id in OTHERS:
+            self.nodes[node_id].server.start()
+        for node_id in OTHERS:
+            self.nodes[node_id].wait_until_started()
+
+    def survivors_segment(self):
+        return self.nodes[SURVIVOR].metadata_dir / "00000000000000000000.log"
 
     def set_retention(self, milliseconds):
         """Changes a configuration of all brokers, and waits until that is acknowledged."""
@@ -53,15 +62,13 @@ class HistoriesSuite:
             quorum.format()
             quorum.start()
             quorum.set_retention(1111111)
-            segment = survivor.metadata_dir / "00000000000000000000.log"
+            segment = quorum.survivors_segment()
             wait_until(lambda: b"1111111" in segment.read_bytes(), 30, "the change on the survivor")
             quorum.crash()
 
-            for node_id in FORMATTED:
+            for node_id in OTHERS:
                 quorum.format_again(node_id)
-                quorum.nodes[node_id].server.start()
-            for node_id in FORMATTED:
-                quorum.nodes[node_id].wait_until_started()
+            quorum.start_others()
             quorum.set_retention(2222222)
 
             records = segment.read_bytes()
@@ -84,3 +91,33 @@ class HistoriesSuite:
     @step("our controller stops when two stock controllers have begun a second history")
     def stock(self):
         return self.survivor_stops("jvm", static=True)
+
+    @step("our controller does not stop when a stock leader of its own history offers only a snapshot")
+    def same_history(self):
+        quorum = SurvivorAndOthers(self.context, "jvm", static=True)
+        survivor = quorum.nodes[SURVIVOR]
+        try:
+            quorum.format()
+            quorum.start()
+            quorum.set_retention(1111111)
+            wait_until(lambda: b"1111111" in quorum.survivors_segment().read_bytes(), 30, "the change on the survivor")
+            quorum.crash()
+
+            # A leader offers its snapshot to a follower whose last epoch is older than all of its snapshots.
+            quorum.controller_entries["metadata.log.max.record.bytes.between.snapshots"] = 1
+            for node_id in OTHERS:
+                quorum.nodes[node_id].write(quorum.nodes[node_id].address)
+            quorum.start_others()
+            quorum.set_retention(2222222)
+            for node_id in OTHERS:
+                directory = quorum.nodes[node_id].metadata_dir
+                wait_until(lambda: any(directory.glob("*.checkpoint")), 30, f"a snapshot on {node_id}")
+
+            survivor.start()
+            quorum.wait_for_roles({SURVIVOR: ("Follower", "Leader")})
+            snapshots = [path.name for path in survivor.metadata_dir.glob("*.checkpoint")]
+            check(survivor.server.alive(), survivor.server.text()[-600:])
+            return f"it has caught up, with the snapshots {snapshots}"
+        finally:
+            quorum.crash()
+            shutil.rmtree(quorum.data_dir, ignore_errors=True)
