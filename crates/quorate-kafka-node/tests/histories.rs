@@ -222,6 +222,23 @@ fn a_controller_with_a_later_epoch_stops_when_the_others_run_on_old_copies() {
 }
 
 #[test]
+fn a_controller_that_is_formatted_as_the_only_voter_stops_when_the_real_leader_reaches_it() {
+    let (mut cluster, voters) = stopped_cluster();
+    let all = [CONTROLLERS.as_slice(), &[broker(1)]].concat();
+    run_history(&mut cluster, &all, MANY_EPOCHS, "first");
+    let leader = cluster.wait_until_ready();
+    let id = CONTROLLERS.into_iter().find(|id| *id != leader).unwrap();
+
+    // It elects itself at once, so its checks at the start see a log without any commit.
+    cluster.kill(id);
+    let alone = VoterSet::default().with_voter(id, voters.get(id).unwrap().clone());
+    format_again(&mut cluster, id, &alone);
+    cluster.start(id);
+
+    assert_stops_for_another_history(&mut cluster, id, "only voter");
+}
+
+#[test]
 fn a_running_broker_stops_when_all_controllers_are_formatted_again() {
     let (mut cluster, voters) = stopped_cluster();
     let all = [CONTROLLERS.as_slice(), &[broker(1)]].concat();

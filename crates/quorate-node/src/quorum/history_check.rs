@@ -26,7 +26,7 @@ use bytes::Bytes;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotReader};
 use quorate_raft::rpc::{self, FetchResult, PeerResponse};
-use quorate_raft::{Input, OutboundId, RequestId, RpcError};
+use quorate_raft::{Input, OutboundId, RequestId, Role, RpcError};
 use quorate_types::{Epoch, EpochHistory, EpochStart, ErrorCode, MonoTime, Offset, OffsetAndEpoch};
 
 use super::conversions::pick_endpoint;
@@ -118,6 +118,11 @@ impl HistoryChecks {
         id.0 >= FIRST_CHECK_ID
     }
 
+    /// This log gets records from elsewhere, which the verified leader was not compared with.
+    pub(super) fn forget_verified_leader(&mut self) {
+        self.verified_leader = None;
+    }
+
     /// When [`Quorum::continue_startup`] is due.
     pub(super) fn deadline(&self) -> Option<MonoTime> {
         let startup = self.startup.as_ref().filter(|_| !self.has_found_conflict)?;
@@ -201,9 +206,15 @@ impl Quorum {
         self.begin_check(now, request.to.clone(), epoch, Some(request));
     }
 
-    /// A leader has responded while this log is empty. All records that follow are its own.
-    pub(super) fn on_fetch_of_empty_log(&mut self, leader: &Address, epoch: Epoch) {
-        self.history_checks.verified_leader = self.pool.connection(leader).zip(Some(epoch));
+    /// A leader has responded to a fetch of Raft, which may extend this log.
+    pub(super) fn on_leader_fetched(&mut self, leader: &Address, epoch: Epoch) {
+        let sender = self.pool.connection(leader).zip(Some(epoch));
+        if self.raft.log_end() == Offset::ZERO {
+            // All records that follow are its own, so there is nothing to check.
+            self.history_checks.verified_leader = sender;
+        } else if sender != self.history_checks.verified_leader {
+            self.history_checks.forget_verified_leader();
+        }
     }
 
     /// Releases the messages of a starting node when all checks have ended or the time is up.
@@ -324,7 +335,10 @@ impl Quorum {
                 check.step = step;
                 self.start_step(now, id, check);
             }
-            Outcome::Passed if check.leader_epoch >= self.raft.epoch() => {
+            // The log of a leader grows by itself, so a verdict about it does not last.
+            Outcome::Passed
+                if check.leader_epoch >= self.raft.epoch() && self.raft.role() != Role::Leader =>
+            {
                 self.history_checks.verified_leader =
                     check.connection.zip(Some(check.leader_epoch));
                 if let Some(fetch) = check.pending_fetch {

@@ -433,6 +433,7 @@ impl Quorum {
                 }
                 Raft::Leader { epoch, leader, epoch_start } => {
                     if epoch_start.is_some() {
+                        self.history_checks.forget_verified_leader();
                         self.on_leader_contact();
                     }
                     self.events.push_back(QuorumEvent::Leader { epoch, leader, epoch_start });

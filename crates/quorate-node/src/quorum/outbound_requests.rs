@@ -123,9 +123,8 @@ impl Quorum {
 
         if let (Some(leader), Ok(rpc::PeerResponse::Fetch(fetch))) = (&sent.to, &result)
             && fetch.error.is_none()
-            && self.raft.log_end() == Offset::ZERO
         {
-            self.on_fetch_of_empty_log(leader, fetch.leadership.epoch);
+            self.on_leader_fetched(leader, fetch.leadership.epoch);
         }
 
         let is_from_leader = matches!(

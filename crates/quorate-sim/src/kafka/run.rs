@@ -197,6 +197,11 @@ fn check_voter_changes_keep_the_quorum(simulation: &mut Simulation<KafkaCluster>
     let until = simulation.now + RECOVERY_TIMEOUT;
     while simulation.now < until {
         simulation.run_for(POLL_INTERVAL)?;
+
+        // A broker may complete a shutdown only now that was requested before the faults ended.
+        for (broker, _) in simulation.cluster.spec.brokers.clone() {
+            simulation.start_if_stopped(broker)?;
+        }
         if simulation.cluster.invariants.acknowledged_create_count() > creates {
             return Ok(());
         }
