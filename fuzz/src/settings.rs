@@ -9,7 +9,11 @@ use quorate_types::WallTime;
 
 /// Checks one input.
 pub fn check(data: &[u8]) {
-    if let Ok(meta) = MetaProperties::decode(data) {
+    // Version 0 may lack the ids. Files are written in version 1, which needs them.
+    if let Ok(meta) = MetaProperties::decode(data)
+        && meta.cluster_id.is_some()
+        && meta.node.is_some()
+    {
         assert_eq!(MetaProperties::decode(&meta.encode(WallTime(0))), Ok(meta));
     }
 
