@@ -51,6 +51,17 @@ fn the_last_quarter_of_the_seeds_violates_no_invariant() {
     run_part(3);
 }
 
+/// In the first, a controller is formatted as the only voter, and leads while it checks its peers. In the
+/// second, two leaders begin the same epoch at different offsets.
+#[test]
+fn histories_that_have_escaped_the_comparison_of_logs_hold() {
+    let options = RunOptions { has_mistakes: true, ..RunOptions::default() };
+    for seed in [110_300, 218_040] {
+        let report = run(seed, options);
+        assert!(report.violation.is_none(), "{report}");
+    }
+}
+
 #[test]
 fn mistakes_of_operators_violate_no_invariant() {
     let seeds = env_number("QUORATE_SIM_SEEDS", 51);

@@ -388,10 +388,7 @@ impl Quorum {
 
     /// Sends the request or starts the read that the step of a check waits for.
     fn start_step(&mut self, now: Now, id: OutboundId, check: Check) {
-        let fetch_at = |offset, epoch| {
-            // A leader whose log starts at the offset responds with its snapshot unless the request has
-            // the epoch of the record before.
-            let last_epoch = self.epoch_before(offset).unwrap_or(epoch);
+        let fetch_at = |offset, last_epoch| {
             rpc::Request::Fetch(rpc::FetchRequest {
                 replica: None,
                 epoch: check.leader_epoch,
@@ -402,8 +399,14 @@ impl Quorum {
             })
         };
         let body = match &check.step {
+            // With the record's own epoch the leader judges the request as it will judge Raft's fetch.
+            // Otherwise the check could go back to common records although Raft truncates nothing.
             Step::LastCommonRecord { offset, epoch } => fetch_at(*offset, *epoch),
-            Step::EpochStart(start) => fetch_at(start.offset, start.epoch),
+            // A leader whose log starts at the offset responds with its snapshot unless the request has
+            // the epoch of the record before.
+            Step::EpochStart(start) => {
+                fetch_at(start.offset, self.epoch_before(start.offset).unwrap_or(start.epoch))
+            }
             Step::FirstBatch => fetch_at(Offset::ZERO, Epoch(0)),
             Step::SnapshotHeader { id, position, .. } => {
                 rpc::Request::FetchSnapshot(rpc::FetchSnapshotRequest {
@@ -505,10 +508,8 @@ impl Quorum {
             return Outcome::Inconclusive;
         }
 
-        // The leader's log may leave this epoch just before the record, or never enter it. But if both
-        // logs have an epoch, it starts at the same offset in both.
-        let is_epoch_start = self.epoch_before(offset) != Some(epoch);
-        if theirs.epoch() > epoch || (theirs.epoch() < epoch && is_epoch_start) {
+        // In the leader's log the epoch ends just before the record, or the log begins with another one.
+        if theirs.epoch() > epoch || (theirs.epoch() < epoch && offset == Offset::ZERO) {
             return self.go_back_to(offset);
         }
         if theirs.epoch() < epoch {
