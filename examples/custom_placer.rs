@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_placement::conformance::{self, Suite};
+use quorate_placement::conformance::{self, PlacerSuite};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
     UsableBroker,
@@ -114,7 +114,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     print_placement("Leaders at home", &home_rack, &brokers)?;
 
     println!("Conformance of the placer with leaders at home:");
-    Suite::new().required_only().check(&home_rack)?;
+    PlacerSuite::new().required_only().check(&home_rack)?;
     println!("  A controller accepts its results.");
     match conformance::check(&home_rack) {
         Ok(()) => println!("  It distributes replicas and leaders evenly."),

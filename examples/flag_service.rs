@@ -8,8 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::{AppendError, Batch, Controller, EarlyReturn, Engine, EngineConfig, Proposal};
-use quorate_engine::{CommandError, CommandId, Log, Output, Priority, StateMachine};
+use quorate_engine::{CommandError, CommandId, EngineOutput, Log, Priority, ReplicatedState};
+use quorate_engine::{
+    CommandHandler, DecodedBatch, EarlyReturn, Engine, EngineConfig, LogAppendError, Proposal,
+};
 use quorate_raft::{ClusterEvent, InMemoryCluster, Raft, RecoveryError};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
@@ -30,7 +32,7 @@ struct Flag {
 
 struct FlagService;
 
-impl StateMachine for FlagService {
+impl ReplicatedState for FlagService {
     type State = BTreeMap<&'static str, Flag>;
     type Record = SetFlag;
     type Error = std::convert::Infallible;
@@ -41,7 +43,7 @@ impl StateMachine for FlagService {
     }
 }
 
-impl Controller for FlagService {
+impl CommandHandler for FlagService {
     type Command = SetFlag;
     type Response = Offset; // the offset of the record that set the value
     type SoftState = ();
@@ -83,9 +85,9 @@ impl Log<SetFlag> for RaftLog<'_> {
         epoch: Epoch,
         base: Offset,
         batches: &[&[SetFlag]],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         let payloads: Vec<Vec<SetFlag>> = batches.iter().map(|batch| batch.to_vec()).collect();
-        self.quorum.append(self.node, epoch, base, &payloads).map_err(|_| AppendError::NotLeader)
+        self.quorum.append(self.node, epoch, base, &payloads).map_err(|_| LogAppendError::NotLeader)
     }
 
     fn resign(&mut self, epoch: Epoch) {
@@ -147,7 +149,7 @@ impl Cluster {
                     .quorum
                     .committed_batches(*id, from)
                     .into_iter()
-                    .map(|batch| Batch {
+                    .map(|batch| DecodedBatch {
                         base: batch.base,
                         end: batch.end,
                         epoch: batch.epoch,
@@ -164,7 +166,7 @@ impl Cluster {
 
             // 4. The responses are collected. A successful one comes only after the commit.
             while let Some(output) = engine.poll() {
-                if let Output::Response { result, .. } = output {
+                if let EngineOutput::Response { result, .. } = output {
                     responses.push(result);
                 }
             }

@@ -69,30 +69,30 @@ impl StateMachine for Locks {
 
     fn handle(
         &self,
-        tx: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         request: &Request,
     ) -> Result<Response, EarlyReturn> {
         match request {
             Request::Acquire { name, owner, ttl_ms } => {
-                if let Some(other) = other_owner(tx, name, owner) {
+                if let Some(other) = other_owner(changes, name, owner) {
                     return Ok(Response::HeldBy(other));
                 }
 
-                let token = tx.next_offset();
-                let expires_at_ms = tx.now_ms().saturating_add(*ttl_ms);
+                let token = changes.next_offset();
+                let expires_at_ms = changes.now_ms().saturating_add(*ttl_ms);
                 let lease = Lease { owner: owner.clone(), expires_at_ms, token };
-                tx.push(Change::Held(name.clone(), lease))?;
+                changes.push(Change::Held(name.clone(), lease))?;
                 Ok(Response::Granted { token })
             }
             Request::Release { name, owner } => {
-                if let Some(other) = other_owner(tx, name, owner) {
+                if let Some(other) = other_owner(changes, name, owner) {
                     return Ok(Response::HeldBy(other));
                 }
 
-                tx.push(Change::Freed(name.clone()))?;
+                changes.push(Change::Freed(name.clone()))?;
                 Ok(Response::Released)
             }
-            Request::List => Ok(Response::Locks(tx.state().clone())),
+            Request::List => Ok(Response::Locks(changes.state().clone())),
         }
     }
 
@@ -101,10 +101,10 @@ impl StateMachine for Locks {
     }
 
     /// Removes the leases that have expired.
-    fn tick(&self, tx: &mut Transaction<'_, Self>) -> Result<(), EarlyReturn> {
-        for (name, lease) in tx.state().clone() {
-            if lease.expires_at_ms <= tx.now_ms() {
-                tx.push(Change::Freed(name))?;
+    fn tick(&self, changes: &mut Changes<'_, Self>) -> Result<(), EarlyReturn> {
+        for (name, lease) in changes.state().clone() {
+            if lease.expires_at_ms <= changes.now_ms() {
+                changes.push(Change::Freed(name))?;
             }
         }
         Ok(())
@@ -113,9 +113,9 @@ impl StateMachine for Locks {
 
 /// The owner of a lock, unless that is `requester`. An expired lease does not count, although it stays in
 /// the state until the next tick.
-fn other_owner(tx: &Transaction<'_, Locks>, name: &str, requester: &str) -> Option<String> {
-    let lease = tx.state().get(name)?;
-    if lease.owner == requester || lease.expires_at_ms <= tx.now_ms() {
+fn other_owner(changes: &Changes<'_, Locks>, name: &str, requester: &str) -> Option<String> {
+    let lease = changes.state().get(name)?;
+    if lease.owner == requester || lease.expires_at_ms <= changes.now_ms() {
         return None;
     }
     Some(lease.owner.clone())

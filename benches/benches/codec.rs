@@ -51,7 +51,7 @@ fn fetch_request() -> FetchRequest {
                 fetch_offset: 123_456,
                 last_fetched_epoch: 7,
                 log_start_offset: 0,
-                replica_directory_id: Uuid([9; 16]),
+                replica_directory_id: Uuid::from_bytes([9; 16]),
                 high_watermark: 123_450,
                 ..Default::default()
             }],

@@ -8,7 +8,7 @@ use quorate_controller::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
     RequestContext,
 };
-use quorate_engine::{CommandId, Engine, EngineConfig, MemoryLog, Output, Priority};
+use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
@@ -87,8 +87,8 @@ impl ActiveController {
         self.engine.update_high_watermark(self.log.end());
         while let Some(output) = self.engine.poll() {
             match output {
-                Output::Response { result, .. } => responses.extend(result),
-                Output::Error(error) => panic!("{error}"),
+                EngineOutput::Response { result, .. } => responses.extend(result),
+                EngineOutput::Error(error) => panic!("{error}"),
                 _ => {}
             }
         }
@@ -126,7 +126,7 @@ fn registration(id: i32) -> BrokerRegistrationRequest {
     BrokerRegistrationRequest {
         broker_id: id,
         cluster_id: CLUSTER_ID.into(),
-        incarnation_id: Uuid([id as u8 + 1; 16]),
+        incarnation_id: Uuid::from_bytes([id as u8 + 1; 16]),
         listeners: vec![Listener {
             name: "PLAINTEXT".into(),
             host: "broker.example.org".into(),
@@ -134,7 +134,7 @@ fn registration(id: i32) -> BrokerRegistrationRequest {
             ..Default::default()
         }],
         features: features.map(|(name, levels)| Feature::new(&name, levels)).collect(),
-        log_dirs: vec![Uuid([id as u8 + 101; 16])],
+        log_dirs: vec![Uuid::from_bytes([id as u8 + 101; 16])],
         ..Default::default()
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_benches::metadata::{self, isr_shrink};
 use quorate_benches::{group, is_measuring};
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     Delta, MetadataImage, MetadataStateMachine, SnapshotBatches, SnapshotLoader,
 };

@@ -85,7 +85,7 @@ impl StateMachine for Locks {
 
     fn handle(
         &self,
-        tx: &mut Transaction<'_, Self>,
+        tx: &mut Changes<'_, Self>,
         (name, owner, ttl_ms): &Self::Request,
     ) -> Result<Self::Response, EarlyReturn> {
         let (now, token) = (tx.now_ms(), tx.next_offset());

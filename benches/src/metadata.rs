@@ -1,6 +1,6 @@
 //! Metadata of any size: topics with ten partitions and three replicas.
 
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion, PartitionId,
 };
@@ -36,7 +36,7 @@ pub fn partition_record(n: usize) -> PartitionRecord {
         leader: replicas[0],
         leader_epoch: 0,
         partition_epoch: 0,
-        directories: replicas.iter().map(|r| Uuid([*r as u8 + 1; 16])).collect(),
+        directories: replicas.iter().map(|r| Uuid::from_bytes([*r as u8 + 1; 16])).collect(),
         replicas,
         ..Default::default()
     }

@@ -23,25 +23,25 @@ use crate::isr::{self, AlterPartitionManager};
 use crate::lifecycle::{
     self, BrokerLifecycleManager, BrokerState, LifecycleConfig, LifecycleInput, LifecycleOutput,
 };
-use crate::outbound_requests::OutboundId;
+use crate::outbound_requests::RequestNumber;
 use crate::replicas::{self, DatalessReplicas, FollowerFetch, IsrRequest, LocalReplicas};
 
 /// The id of a broker's request: the part that has sent it, and the number that this part gave it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BrokerRequestId {
     /// Registration or heartbeat, to the active controller.
-    Lifecycle(OutboundId),
+    Lifecycle(RequestNumber),
     /// AlterPartition, to the active controller.
-    Isr(OutboundId),
+    Isr(RequestNumber),
     /// AssignReplicasToDirs, to the active controller.
-    Directories(OutboundId),
+    Directories(RequestNumber),
     /// Fetch, to the leader.
-    Fetch(NodeId, OutboundId),
+    Fetch(NodeId, RequestNumber),
 }
 
 /// The receiver of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Destination {
+pub enum RequestTarget {
     /// The active controller.
     ActiveController,
     /// A broker, on its listener for brokers.
@@ -91,7 +91,7 @@ pub enum BrokerOutput {
         /// The id for [`BrokerInput::Response`].
         id: BrokerRequestId,
         /// The receiver.
-        to: Destination,
+        to: RequestTarget,
         /// The request, in the newest version that both sides support.
         request: Request,
     },
@@ -290,7 +290,7 @@ impl Broker {
     fn on_lifecycle_output(&mut self, now: MonoTime, output: LifecycleOutput) {
         match output {
             LifecycleOutput::Send { id, request } => {
-                self.send(BrokerRequestId::Lifecycle(id), Destination::ActiveController, request)
+                self.send(BrokerRequestId::Lifecycle(id), RequestTarget::ActiveController, request)
             }
             other => {
                 if let LifecycleOutput::Registered { epoch } = &other {
@@ -334,7 +334,7 @@ impl Broker {
             any = true;
             match output {
                 isr::IsrOutput::Send { id, request } => {
-                    self.send(BrokerRequestId::Isr(id), Destination::ActiveController, request)
+                    self.send(BrokerRequestId::Isr(id), RequestTarget::ActiveController, request)
                 }
                 isr::IsrOutput::Resolved { partition, result } => {
                     self.replicas.on_isr_response(partition, &result, self.metadata_cache.image());
@@ -347,17 +347,17 @@ impl Broker {
 
     fn send_directory_assignments(&mut self) {
         while let Some((id, request)) = self.assignments_manager.poll() {
-            self.send(BrokerRequestId::Directories(id), Destination::ActiveController, request);
+            self.send(BrokerRequestId::Directories(id), RequestTarget::ActiveController, request);
         }
     }
 
     fn send_follower_fetches(&mut self) {
         while let Some(FollowerFetch { id, leader, request }) = self.dataless_replicas.poll() {
-            self.send(BrokerRequestId::Fetch(leader, id), Destination::Broker(leader), request);
+            self.send(BrokerRequestId::Fetch(leader, id), RequestTarget::Broker(leader), request);
         }
     }
 
-    fn send(&mut self, id: BrokerRequestId, to: Destination, request: impl Into<Request>) {
+    fn send(&mut self, id: BrokerRequestId, to: RequestTarget, request: impl Into<Request>) {
         self.outputs.push_back(BrokerOutput::Send { id, to, request: request.into() });
     }
 }

@@ -21,10 +21,9 @@ use quorate_protocol::messages::assign_replicas_to_dirs::{
     RequestDirectoryData, RequestPartitionData, RequestTopicData,
 };
 use quorate_protocol::messages::{AssignReplicasToDirsRequest, AssignReplicasToDirsResponse};
-use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, NodeId, TopicId};
+use quorate_types::{Backoff, BrokerEpoch, DirectoryId, MonoTime, NodeId, TopicId};
 
-use crate::backoff::Backoff;
-use crate::outbound_requests::{InFlightRequest, OutboundId};
+use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// The maximum number of replicas in a request.
 pub const MAX_REPLICAS_PER_REQUEST: usize = 2250;
@@ -46,7 +45,7 @@ pub struct AssignmentsManager {
     /// Until when queued assignments wait for others; `None` if nothing is queued.
     batch_until: Option<MonoTime>,
     backoff: Backoff,
-    outputs: VecDeque<(OutboundId, AssignReplicasToDirsRequest)>,
+    outputs: VecDeque<(RequestNumber, AssignReplicasToDirsRequest)>,
 }
 
 impl AssignmentsManager {
@@ -91,7 +90,7 @@ impl AssignmentsManager {
     pub fn on_response(
         &mut self,
         now: MonoTime,
-        id: OutboundId,
+        id: RequestNumber,
         response: Option<AssignReplicasToDirsResponse>,
         has_replica: impl Fn(PartitionId) -> bool,
     ) {
@@ -129,7 +128,7 @@ impl AssignmentsManager {
 
     /// The next request to the active controller, version 0, and the id for
     /// [`on_response`](AssignmentsManager::on_response).
-    pub fn poll(&mut self) -> Option<(OutboundId, AssignReplicasToDirsRequest)> {
+    pub fn poll(&mut self) -> Option<(RequestNumber, AssignReplicasToDirsRequest)> {
         self.outputs.pop_front()
     }
 

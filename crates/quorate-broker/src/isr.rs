@@ -25,11 +25,10 @@ use quorate_protocol::messages::alter_partition::{
 };
 use quorate_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use quorate_types::{
-    BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, PartitionEpoch, TopicId,
+    Backoff, BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, PartitionEpoch, TopicId,
 };
 
-use crate::backoff::Backoff;
-use crate::outbound_requests::{InFlightRequest, OutboundId};
+use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// The ISR that a leader proposes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +102,7 @@ pub enum IsrOutput {
     /// Send a request to the active controller, version 3.
     Send {
         /// The id for [`AlterPartitionManager::on_response`].
-        id: OutboundId,
+        id: RequestNumber,
         /// The request.
         request: AlterPartitionRequest,
     },
@@ -191,7 +190,7 @@ impl AlterPartitionManager {
     pub fn on_response(
         &mut self,
         now: MonoTime,
-        id: OutboundId,
+        id: RequestNumber,
         response: Option<AlterPartitionResponse>,
     ) {
         if let Some(sent) = self.in_flight.complete_request(id) {

@@ -65,7 +65,6 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod backoff;
 pub mod broker;
 pub mod cache;
 pub mod clean_shutdown;
@@ -77,10 +76,10 @@ pub mod replicas;
 #[cfg(test)]
 mod testing;
 
-pub use broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId, Destination};
+pub use broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId, RequestTarget};
 pub use cache::{
     ApiVersionManager, ClientContext, MetadataCache, MetadataCacheConfig, MetadataResult,
     find_coordinator,
 };
 pub use lifecycle::{BrokerLifecycleManager, BrokerState, LifecycleConfig, ShutdownReason};
-pub use outbound_requests::OutboundId;
+pub use outbound_requests::RequestNumber;

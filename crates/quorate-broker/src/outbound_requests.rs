@@ -9,7 +9,7 @@ use quorate_types::MonoTime;
 
 /// The id of a request. Each part of a broker numbers its own requests and never uses an id twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct OutboundId(pub u64);
+pub struct RequestNumber(pub u64);
 
 /// At most one pending request, with data that is needed when it ends.
 #[derive(Debug, Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct InFlightRequest<T> {
 
 #[derive(Debug, Clone)]
 struct SentRequest<T> {
-    id: OutboundId,
+    id: RequestNumber,
     deadline: MonoTime,
     data: T,
 }
@@ -36,16 +36,16 @@ impl<T> InFlightRequest<T> {
         now: MonoTime,
         timeout: Duration,
         data: T,
-    ) -> OutboundId {
+    ) -> RequestNumber {
         assert!(self.sent.is_none(), "a request is pending already");
-        let id = OutboundId(self.next_id);
+        let id = RequestNumber(self.next_id);
         self.next_id += 1;
         self.sent = Some(SentRequest { id, deadline: now + timeout, data });
         id
     }
 
     /// Ends the request with this id. Returns `None` if it is not pending.
-    pub(crate) fn complete_request(&mut self, id: OutboundId) -> Option<T> {
+    pub(crate) fn complete_request(&mut self, id: RequestNumber) -> Option<T> {
         self.sent.take_if(|sent| sent.id == id).map(|sent| sent.data)
     }
 

@@ -1,6 +1,6 @@
 //! Builds metadata images from records, for tests.
 
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId};
 use quorate_protocol::records::{
     BrokerRegistrationChangeRecord, FeatureLevelRecord, Listener, MetadataRecord,
@@ -13,12 +13,12 @@ use quorate_types::{DirectoryId, NodeId, Offset, TopicId, Uuid};
 pub(crate) fn broker_directory(broker: i32) -> DirectoryId {
     let mut bytes = [0xd0; 16];
     bytes[15] = u8::try_from(broker).expect("a small id");
-    DirectoryId(Uuid(bytes))
+    DirectoryId(Uuid::from_bytes(bytes))
 }
 
 /// The id of the nth topic.
 pub(crate) fn topic_id(n: u8) -> TopicId {
-    TopicId(Uuid([n; 16]))
+    TopicId(Uuid::from_bytes([n; 16]))
 }
 
 /// A metadata log and its image.
@@ -65,7 +65,7 @@ impl TestMetadataLog {
     ) -> &mut TestMetadataLog {
         let mut record = RegisterBrokerRecord {
             broker_id: id,
-            incarnation_id: Uuid([u8::try_from(id).expect("a small id"); 16]),
+            incarnation_id: Uuid::from_bytes([u8::try_from(id).expect("a small id"); 16]),
             broker_epoch: self.end.0,
             end_points: vec![Listener {
                 name: "PLAINTEXT".to_owned(),

@@ -6,76 +6,51 @@
 
 use std::time::Duration;
 
-use quorate_types::{MonoTime, Rng};
-
-/// The maximum deviation of a back-off, in percent.
-const JITTER_PERCENT: u64 = 20;
+use quorate_types::{Backoff, MonoTime, Rng};
 
 #[derive(Debug, Clone)]
 pub(crate) struct RefreshBackoff {
-    initial: Duration,
-    max: Duration,
-    failures: u32,
-    unchanged_responses: u32,
-    failure_backoff_until: MonoTime,
-    unchanged_backoff_until: MonoTime,
+    failures: Backoff,
+    unchanged_responses: Backoff,
 }
 
 impl RefreshBackoff {
     pub(crate) fn new(initial: Duration, max: Duration) -> RefreshBackoff {
-        RefreshBackoff {
-            initial,
-            max,
-            failures: 0,
-            unchanged_responses: 0,
-            failure_backoff_until: MonoTime::ZERO,
-            unchanged_backoff_until: MonoTime::ZERO,
-        }
+        let backoff = Backoff::new(initial, max);
+        RefreshBackoff { failures: backoff.clone(), unchanged_responses: backoff }
     }
 
     /// A request failed, or its response was invalid.
     pub(crate) fn on_failure(&mut self, now: MonoTime, rng: &mut Rng) {
-        self.failures = self.failures.saturating_add(1);
-        self.failure_backoff_until = now + self.random_delay(self.failures, rng);
-        self.reset_unchanged_responses();
+        self.failures.on_failure_with_jitter(now, rng);
+        self.unchanged_responses.reset();
     }
 
     /// A response was received. `has_changes` tells whether it changed the metadata.
     pub(crate) fn on_response(&mut self, now: MonoTime, has_changes: bool, rng: &mut Rng) {
-        self.failures = 0;
-        self.failure_backoff_until = now + self.random_delay(1, rng);
-        if has_changes {
-            self.reset_unchanged_responses();
-        } else {
-            self.unchanged_responses = self.unchanged_responses.saturating_add(1);
-            self.unchanged_backoff_until = now + self.random_delay(self.unchanged_responses, rng);
-        }
-    }
+        // As in Kafka's client, the initial delay also follows a success.
+        self.failures.reset();
+        self.failures.on_failure_with_jitter(now, rng);
+        self.failures.on_success();
 
-    pub(crate) fn reset_unchanged_responses(&mut self) {
-        self.unchanged_responses = 0;
-        self.unchanged_backoff_until = MonoTime::ZERO;
+        if has_changes {
+            self.unchanged_responses.reset();
+        } else {
+            self.unchanged_responses.on_failure_with_jitter(now, rng);
+        }
     }
 
     /// Metadata is needed that was not requested before. Only failures delay the request.
     pub(crate) fn reset_unless_failing(&mut self) {
-        self.reset_unchanged_responses();
-        if self.failures == 0 {
-            self.failure_backoff_until = MonoTime::ZERO;
+        self.unchanged_responses.reset();
+        if self.failures.failures() == 0 {
+            self.failures.reset();
         }
     }
 
     /// The earliest time of the next request.
     pub(crate) fn next_request_at(&self) -> MonoTime {
-        self.failure_backoff_until.max(self.unchanged_backoff_until)
-    }
-
-    fn random_delay(&self, count: u32, rng: &mut Rng) -> Duration {
-        let doublings = count.saturating_sub(1).min(31);
-        let backoff = self.initial.saturating_mul(1 << doublings).min(self.max);
-        let percent = 100 - JITTER_PERCENT + rng.below(2 * JITTER_PERCENT + 1);
-        let micros = u64::try_from(backoff.as_micros()).unwrap_or(u64::MAX);
-        Duration::from_micros(micros.saturating_mul(percent) / 100)
+        self.failures.retry_at().max(self.unchanged_responses.retry_at())
     }
 }
 

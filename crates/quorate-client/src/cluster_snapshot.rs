@@ -9,7 +9,7 @@ use crate::Address;
 
 /// A broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
+pub struct BrokerEndpoint {
     /// The broker's id.
     pub id: NodeId,
     /// The address for clients.
@@ -52,7 +52,7 @@ pub struct ClusterSnapshot {
     /// The cluster's id.
     pub cluster_id: Option<String>,
     /// The brokers by id. Empty while only the bootstrap servers are known.
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: BTreeMap<NodeId, BrokerEndpoint>,
     /// The broker that administrative requests are sent to.
     pub controller: Option<NodeId>,
     /// The topics by name.

@@ -93,11 +93,13 @@ mod tracked_topics;
 #[cfg(feature = "transport")]
 mod transport;
 
-pub use cluster_snapshot::{ClusterSnapshot, MissingMetadata, Node, PartitionInfo, TopicInfo};
+pub use cluster_snapshot::{
+    BrokerEndpoint, ClusterSnapshot, MissingMetadata, PartitionInfo, TopicInfo,
+};
 pub use config::ClientMetadataConfig;
 pub use connection_protocol::{ConnectionProtocol, ProtocolError, ProtocolEvent};
 pub use metadata::{
-    ClientMetadata, LeaderAndEpoch, LeaderIdAndEpoch, MetadataRequestId, OutboundMetadataRequest,
+    ClientMetadata, KnownLeader, LeaderIdAndEpoch, MetadataRequestId, OutboundMetadataRequest,
     UpdateVersion,
 };
 pub use metadata_errors::invalidates_metadata;

@@ -8,7 +8,7 @@ use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng, TopicId};
 
 use crate::backoff::RefreshBackoff;
-use crate::cluster_snapshot::{ClusterSnapshot, Node, PartitionInfo, TopicInfo};
+use crate::cluster_snapshot::{BrokerEndpoint, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::leader_epochs::{EpochOrder, LeaderEpochs};
 use crate::metadata_errors::invalidates_metadata;
 use crate::tracked_topics::TrackedTopics;
@@ -39,9 +39,9 @@ pub struct MetadataRequestId {
 
 /// The current leader of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LeaderAndEpoch {
+pub struct KnownLeader {
     /// The leader; `None` if it is unknown in the current epoch.
-    pub node: Option<Node>,
+    pub node: Option<BrokerEndpoint>,
     /// The highest epoch that was seen.
     pub epoch: Option<LeaderEpoch>,
 }
@@ -223,7 +223,7 @@ impl ClientMetadata {
         topic: &str,
         partition: i32,
         current: LeaderIdAndEpoch,
-        nodes: &[Node],
+        nodes: &[BrokerEndpoint],
     ) -> bool {
         let is_newer =
             self.epochs.last_seen_epoch(topic, partition).is_none_or(|seen| current.epoch > seen);
@@ -267,7 +267,7 @@ impl ClientMetadata {
     }
 
     /// The current leader of a partition.
-    pub fn leader(&self, topic: &str, partition: i32) -> LeaderAndEpoch {
+    pub fn leader(&self, topic: &str, partition: i32) -> KnownLeader {
         let seen = self.epochs.last_seen_epoch(topic, partition);
         let node = self
             .snapshot
@@ -275,7 +275,7 @@ impl ClientMetadata {
             .filter(|info| seen.is_none() || info.leader_epoch == seen)
             .and_then(|info| info.leader)
             .and_then(|leader| self.snapshot.nodes.get(&leader));
-        LeaderAndEpoch { node: node.cloned(), epoch: seen }
+        KnownLeader { node: node.cloned(), epoch: seen }
     }
 
     /// Where to send requests: the known brokers, or the bootstrap servers if there are none.
@@ -439,10 +439,10 @@ impl ClientMetadata {
     }
 }
 
-fn nodes_from_response(response: &MetadataResponse) -> BTreeMap<NodeId, Node> {
+fn nodes_from_response(response: &MetadataResponse) -> BTreeMap<NodeId, BrokerEndpoint> {
     let node = |broker: &quorate_protocol::messages::metadata::MetadataResponseBroker| {
         let id = NodeId(broker.node_id);
-        let node = Node {
+        let node = BrokerEndpoint {
             id,
             address: Address { host: broker.host.clone(), port: u16::try_from(broker.port).ok()? },
             rack: broker.rack.clone(),

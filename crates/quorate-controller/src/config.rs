@@ -1,12 +1,12 @@
 //! The configuration of a controller, with Kafka's names and defaults.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::VersionedRecord;
+use quorate_types::Secret;
 use quorate_types::{NodeId, VersionRange};
 
 use crate::configs::{Loggers, NodeSetting};
@@ -104,7 +104,7 @@ pub struct AuthorizerConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelegationTokenConfig {
     /// `delegation.token.secret.key`: the key from which the secrets of tokens are derived.
-    pub secret_key: SecretKey,
+    pub secret_key: Secret,
     /// `delegation.token.max.lifetime.ms`: the maximum lifetime of a token.
     pub max_lifetime: Duration,
     /// `delegation.token.expiry.time.ms`: the lifetime of a token that is not renewed.
@@ -119,27 +119,10 @@ impl DelegationTokenConfig {
     pub fn new(secret_key: impl Into<String>) -> DelegationTokenConfig {
         const HOUR: Duration = Duration::from_secs(3600);
         DelegationTokenConfig {
-            secret_key: SecretKey(secret_key.into()),
+            secret_key: Secret::new(secret_key),
             max_lifetime: 7 * 24 * HOUR,
             expiry_time: 24 * HOUR,
             check_interval: HOUR,
         }
-    }
-}
-
-/// A key that `Debug` does not print.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SecretKey(String);
-
-impl SecretKey {
-    /// The key itself.
-    pub(crate) fn expose_secret(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for SecretKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[hidden]")
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::{Controller, EarlyReturn, StateMachine, TransactionMarker};
+use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::{InvalidRecord, MetadataImage, MetadataStateMachine};
 use quorate_protocol::records::{MetadataRecord, NoOpRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
@@ -73,7 +73,7 @@ pub enum Task {
 /// The delay before a sweep continues that stopped at its limit.
 const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
 
-impl StateMachine for KafkaController {
+impl ReplicatedState for KafkaController {
     type State = MetadataImage;
     type Record = VersionedRecord;
     type Error = InvalidRecord;
@@ -91,7 +91,7 @@ impl StateMachine for KafkaController {
     }
 }
 
-impl Controller for KafkaController {
+impl CommandHandler for KafkaController {
     type Command = Command;
     type Response = ControllerResponse;
     type SoftState = SoftState;

@@ -80,7 +80,7 @@ pub use command::{
     Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
     not_controller_error,
 };
-pub use config::{AuthorizerConfig, ControllerConfig, DelegationTokenConfig, SecretKey};
+pub use config::{AuthorizerConfig, ControllerConfig, DelegationTokenConfig};
 pub use configs::describe_configs;
 pub use controller::{KafkaController, Task};
 pub use error::ApiError;

@@ -12,16 +12,16 @@ use std::fmt;
 
 use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
 
-use crate::state_machine::{ApplyError, Batch, StateMachine, TransactionMarker};
+use crate::state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 
 /// The state of a state machine at an offset of the log.
 ///
 /// ```
-/// # use quorate_engine::{AppliedState, Batch, StateMachine, TransactionMarker};
+/// # use quorate_engine::{AppliedState, DecodedBatch, ReplicatedState, TransactionMarker};
 /// # use quorate_types::{Epoch, Offset, WallTime};
 /// # use std::convert::Infallible;
 /// struct Sum;
-/// impl StateMachine for Sum {
+/// impl ReplicatedState for Sum {
 ///     type State = i64;
 ///     type Record = Option<i64>; // `None` begins a transaction
 ///     type Error = Infallible;
@@ -38,12 +38,12 @@ use crate::state_machine::{ApplyError, Batch, StateMachine, TransactionMarker};
 /// }
 ///
 /// let mut applied = AppliedState::<Sum>::default();
-/// let batch = Batch::data(Offset(0), Epoch(1), WallTime(0), vec![Some(1), None, Some(2)]);
+/// let batch = DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), vec![Some(1), None, Some(2)]);
 /// applied.apply_batch(&batch).unwrap();
 /// assert_eq!(applied.end(), Offset(3));
 /// assert_eq!(applied.stable_state(), (&1, Offset(1))); // without the open transaction
 /// ```
-pub struct AppliedState<M: StateMachine> {
+pub struct AppliedState<M: ReplicatedState> {
     state: M::State,
     end: OffsetAndEpoch,
     last_append_time: WallTime,
@@ -67,7 +67,7 @@ struct OpenTransaction<S> {
     state_before: S,
 }
 
-impl<M: StateMachine> AppliedState<M> {
+impl<M: ReplicatedState> AppliedState<M> {
     /// The empty state at the start of the log.
     pub fn new() -> AppliedState<M> {
         AppliedState::from_snapshot(M::State::default(), OffsetAndEpoch::default(), WallTime(0))
@@ -84,7 +84,10 @@ impl<M: StateMachine> AppliedState<M> {
     }
 
     /// Applies one batch. See [`apply_batches`](Self::apply_batches).
-    pub fn apply_batch(&mut self, batch: &Batch<M::Record>) -> Result<(), ApplyError<M::Error>> {
+    pub fn apply_batch(
+        &mut self,
+        batch: &DecodedBatch<M::Record>,
+    ) -> Result<(), ApplyError<M::Error>> {
         self.apply_batches(std::slice::from_ref(batch))
     }
 
@@ -94,7 +97,7 @@ impl<M: StateMachine> AppliedState<M> {
     /// When a record cannot be applied, or the batches do not continue the log. Nothing is changed then.
     pub fn apply_batches(
         &mut self,
-        batches: &[Batch<M::Record>],
+        batches: &[DecodedBatch<M::Record>],
     ) -> Result<(), ApplyError<M::Error>> {
         let before = self.clone();
         for batch in batches {
@@ -190,8 +193,11 @@ impl<M: StateMachine> AppliedState<M> {
         self.last_append_time = time;
     }
 
-    fn try_apply_batch(&mut self, batch: &Batch<M::Record>) -> Result<(), ApplyError<M::Error>> {
-        let Batch { base, end, .. } = *batch;
+    fn try_apply_batch(
+        &mut self,
+        batch: &DecodedBatch<M::Record>,
+    ) -> Result<(), ApplyError<M::Error>> {
+        let DecodedBatch { base, end, .. } = *batch;
         let expected = self.end.offset;
 
         if end <= expected {
@@ -218,13 +224,13 @@ impl<M: StateMachine> AppliedState<M> {
     }
 }
 
-impl<M: StateMachine> Default for AppliedState<M> {
+impl<M: ReplicatedState> Default for AppliedState<M> {
     fn default() -> Self {
         AppliedState::new()
     }
 }
 
-impl<M: StateMachine> Clone for AppliedState<M> {
+impl<M: ReplicatedState> Clone for AppliedState<M> {
     fn clone(&self) -> Self {
         AppliedState {
             state: self.state.clone(),
@@ -235,7 +241,7 @@ impl<M: StateMachine> Clone for AppliedState<M> {
     }
 }
 
-impl<M: StateMachine> fmt::Debug for AppliedState<M> {
+impl<M: ReplicatedState> fmt::Debug for AppliedState<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AppliedState")
             .field("end", &self.end)

@@ -6,13 +6,13 @@ use std::time::Duration;
 use quorate_types::{MonoTime, Offset};
 
 use crate::proposal::{EarlyReturn, Proposal};
-use crate::state_machine::StateMachine;
+use crate::state_machine::ReplicatedState;
 
 /// A state machine together with the commands that produce its records.
 ///
 /// The implementor holds immutable configuration and policies only. A command may depend on the state, the
 /// soft state, the time and the random generator, all of which the [`Proposal`] provides.
-pub trait Controller: StateMachine {
+pub trait CommandHandler: ReplicatedState {
     /// A request that may change the state.
     type Command;
     /// The response to a command, including the errors of the application.

@@ -18,13 +18,13 @@ use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime, catc
 use crate::applied_state::{AppliedState, StateSnapshot};
 use crate::command_queue::{CommandQueue, Priority, QueuedCommand};
 use crate::config::EngineConfig;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::leader_state::LeaderState;
 use crate::log::Log;
-use crate::output::{CommandError, CommandId, EngineError, ErrorCause, Output};
+use crate::output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 use crate::pending_responses::PendingResponses;
 use crate::round::{JobKind, LeadershipLost, RoundContext};
-use crate::state_machine::Batch;
+use crate::state_machine::DecodedBatch;
 use crate::stats::EngineStats;
 
 /// A replicated state machine: its applied state, the commands that it handles while this node leads, and
@@ -35,7 +35,7 @@ use crate::stats::EngineStats;
 /// [`install_snapshot`](Self::install_snapshot)) and [`submit`](Self::submit) commands. Call
 /// [`process`](Self::process) at the [`deadline`](Self::deadline), and execute the outputs of
 /// [`poll`](Self::poll) in their order.
-pub struct Engine<C: Controller> {
+pub struct Engine<C: CommandHandler> {
     controller: C,
     config: EngineConfig,
     rng: Rng,
@@ -45,20 +45,20 @@ pub struct Engine<C: Controller> {
     high_watermark: Offset,
     queue: CommandQueue<C::Command>,
     pending_responses: PendingResponses<C::Response>,
-    outputs: VecDeque<Output<C::Response, C::Error>>,
-    /// The end in the latest [`Output::Stable`].
+    outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
+    /// The end in the latest [`EngineOutput::Stable`].
     reported_stable_end: Offset,
     stats: EngineStats,
 }
 
-enum EngineRole<C: Controller> {
+enum EngineRole<C: CommandHandler> {
     Standby,
     Elected { epoch: Epoch, start: Offset },
     Leader(Box<LeaderState<C>>),
     Failed { resign: Option<Epoch> },
 }
 
-impl<C: Controller> Engine<C> {
+impl<C: CommandHandler> Engine<C> {
     /// A standby with an empty state.
     pub fn new(controller: C, rng: Rng, config: EngineConfig) -> Engine<C> {
         Engine {
@@ -76,7 +76,7 @@ impl<C: Controller> Engine<C> {
         }
     }
 
-    /// Queues a command. Exactly one [`Output::Response`] with this id follows.
+    /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows.
     ///
     /// `expires_at` limits the time in the queue only: once handled, the command waits for its commit.
     pub fn submit(
@@ -118,7 +118,7 @@ impl<C: Controller> Engine<C> {
             {
                 leader.advance_epoch(epoch, start);
                 if leader.is_active {
-                    self.outputs.push_back(Output::Active { epoch });
+                    self.outputs.push_back(EngineOutput::Active { epoch });
                 }
             }
 
@@ -164,7 +164,7 @@ impl<C: Controller> Engine<C> {
 
     /// Applies committed batches from [`next_apply_offset`](Self::next_apply_offset) on. Batches that are
     /// already applied, or that come while this node leads, are skipped.
-    pub fn apply_committed(&mut self, batches: &[Batch<C::Record>]) {
+    pub fn apply_committed(&mut self, batches: &[DecodedBatch<C::Record>]) {
         if self.next_apply_offset().is_none() {
             return;
         }
@@ -223,7 +223,7 @@ impl<C: Controller> Engine<C> {
     }
 
     /// The next output.
-    pub fn poll(&mut self) -> Option<Output<C::Response, C::Error>> {
+    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
         self.outputs.pop_front()
     }
 
@@ -332,7 +332,8 @@ impl<C: Controller> Engine<C> {
             Ok(leader) => self.role = EngineRole::Leader(Box::new(leader)),
             Err(panic) => {
                 let cause = ErrorCause::Panicked(panic);
-                self.outputs.push_back(Output::Error(EngineError::Bootstrap { epoch, cause }));
+                self.outputs
+                    .push_back(EngineOutput::Error(EngineError::Bootstrap { epoch, cause }));
                 log.resign(epoch);
                 self.role = EngineRole::Standby;
             }
@@ -379,10 +380,11 @@ impl<C: Controller> Engine<C> {
         let (_, end) = self.committed.stable_state();
         if end > self.reported_stable_end {
             self.reported_stable_end = end;
-            self.outputs.push_back(Output::Stable { end });
+            self.outputs.push_back(EngineOutput::Stable { end });
         }
         while let Some(ready) = self.pending_responses.pop_ready(end) {
-            self.outputs.push_back(Output::Response { id: ready.id, result: Ok(ready.response) });
+            self.outputs
+                .push_back(EngineOutput::Response { id: ready.id, result: Ok(ready.response) });
         }
     }
 
@@ -407,7 +409,7 @@ impl<C: Controller> Engine<C> {
 
         if leader.is_active {
             let epoch = leader.epoch;
-            self.outputs.push_back(Output::Inactive { epoch });
+            self.outputs.push_back(EngineOutput::Inactive { epoch });
         }
     }
 
@@ -425,16 +427,16 @@ impl<C: Controller> Engine<C> {
         }
 
         let error = EngineError::Committed { cause };
-        self.outputs.push_back(Output::Error(error));
+        self.outputs.push_back(EngineOutput::Error(error));
     }
 
     fn respond_with_error(&mut self, id: CommandId, error: CommandError) {
         let result = Err(error);
-        self.outputs.push_back(Output::Response { id, result });
+        self.outputs.push_back(EngineOutput::Response { id, result });
     }
 }
 
-impl<C: Controller> fmt::Debug for Engine<C> {
+impl<C: CommandHandler> fmt::Debug for Engine<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let role = match &self.role {
             EngineRole::Standby => "standby".to_string(),

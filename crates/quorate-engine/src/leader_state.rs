@@ -11,13 +11,13 @@ use std::time::Duration;
 use quorate_types::{Epoch, MonoTime, Offset, WallTime};
 
 use crate::applied_state::AppliedState;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::round::Job;
 
 /// For how long heartbeats may delay a task that is due.
 const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) struct LeaderState<C: Controller> {
+pub(crate) struct LeaderState<C: CommandHandler> {
     pub epoch: Epoch,
     /// The state with every appended record, and those of the current round.
     pub speculative: AppliedState<C>,
@@ -38,12 +38,12 @@ pub(crate) struct LeaderState<C: Controller> {
 }
 
 /// The state after a round.
-struct RoundCheckpoint<C: Controller> {
+struct RoundCheckpoint<C: CommandHandler> {
     base: Offset,
     state_after: AppliedState<C>,
 }
 
-impl<C: Controller> LeaderState<C> {
+impl<C: CommandHandler> LeaderState<C> {
     /// The state of a new leader whose epoch starts at `start`. `committed` holds everything before that.
     pub fn new(
         controller: &C,

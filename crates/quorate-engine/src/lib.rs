@@ -8,8 +8,8 @@
 //!
 //! | Trait to implement | Defines |
 //! |---|---|
-//! | [`StateMachine`] | the state, the records, and how a record changes the state |
-//! | [`Controller`] | which records a command leads to, periodic tasks, and state that only the leader has |
+//! | [`ReplicatedState`] | the state, the records, and how a record changes the state |
+//! | [`CommandHandler`] | which records a command leads to, periodic tasks, and state that only the leader has |
 //! | [`Log`] | how to append |
 //!
 //! [`conformance`] has a test suite for each of them.
@@ -22,7 +22,7 @@
 //! - **Limits affect one command only.** A command with too many records is rejected, or split into several
 //!   batches if the controller allows it.
 //! - **Durable, visible, acknowledged**, in this order. A response waits until the records it depends on
-//!   are *stable*: committed and outside an open transaction. [`Output::Stable`] comes first.
+//!   are *stable*: committed and outside an open transaction. [`EngineOutput::Stable`] comes first.
 //! - **Offsets are known in advance.** A command may use the offsets of its records, because nothing else
 //!   is appended while it runs.
 //! - **A new leader keeps every acknowledged change.** The old leader drops its speculative state.
@@ -46,7 +46,7 @@
 //! #[error("below zero")]
 //! struct BelowZero;
 //!
-//! impl StateMachine for Counter {
+//! impl ReplicatedState for Counter {
 //!     type State = u64;
 //!     type Record = i64;
 //!     type Error = BelowZero;
@@ -57,7 +57,7 @@
 //!     }
 //! }
 //!
-//! impl Controller for Counter {
+//! impl CommandHandler for Counter {
 //!     type Command = i64;
 //!     type Response = Result<u64, BelowZero>; // errors of the application are responses
 //!     type SoftState = ();
@@ -89,15 +89,15 @@
 //! engine.submit(CommandId(1), Priority::Admin, 5, None);
 //! engine.submit(CommandId(2), Priority::Admin, -7, None);
 //! engine.process(now, wall_time, &mut log);
-//! assert_eq!(engine.poll(), Some(Output::Active { epoch }));
+//! assert_eq!(engine.poll(), Some(EngineOutput::Active { epoch }));
 //! assert_eq!(engine.poll(), None); // appended, but not committed
 //!
 //! engine.update_high_watermark(log.end());
-//! assert_eq!(engine.poll(), Some(Output::Stable { end: log.end() }));
+//! assert_eq!(engine.poll(), Some(EngineOutput::Stable { end: log.end() }));
 //! assert_eq!(*engine.state(), 5);
-//! let response = Output::Response { id: CommandId(1), result: Ok(Ok(5)) };
+//! let response = EngineOutput::Response { id: CommandId(1), result: Ok(Ok(5)) };
 //! assert_eq!(engine.poll(), Some(response));
-//! let response = Output::Response { id: CommandId(2), result: Ok(Err(BelowZero)) };
+//! let response = EngineOutput::Response { id: CommandId(2), result: Ok(Err(BelowZero)) };
 //! assert_eq!(engine.poll(), Some(response));
 //! ```
 //!
@@ -115,6 +115,7 @@
 mod applied_state;
 mod command_queue;
 mod config;
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod controller;
 mod engine;
@@ -132,14 +133,14 @@ mod stats;
 pub use applied_state::{AppliedState, StateSnapshot};
 pub use command_queue::Priority;
 pub use config::EngineConfig;
-pub use controller::Controller;
+pub use controller::CommandHandler;
 pub use engine::Engine;
-pub use log::{AppendError, Log};
+pub use log::{Log, LogAppendError};
 pub use memory_log::MemoryLog;
-pub use output::{CommandError, CommandId, EngineError, ErrorCause, Output};
+pub use output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 pub use proposal::{EarlyReturn, Proposal};
 pub use single_node::SingleNode;
-pub use state_machine::{ApplyError, Batch, StateMachine, TransactionMarker};
+pub use state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 pub use stats::EngineStats;
 
 /// Runs the code in the README as a doctest.

@@ -22,15 +22,20 @@ pub trait Log<R> {
     /// `Ok` means that they are ordered, not that they are durable or committed.
     ///
     /// # Errors
-    /// Nothing was appended; [`AppendError`] gives the reason.
-    fn append(&mut self, epoch: Epoch, base: Offset, batches: &[&[R]]) -> Result<(), AppendError>;
+    /// Nothing was appended; [`LogAppendError`] gives the reason.
+    fn append(
+        &mut self,
+        epoch: Epoch,
+        base: Offset,
+        batches: &[&[R]],
+    ) -> Result<(), LogAppendError>;
 
     /// Writes the appends since the last flush, for a log that buffers them. Called at the end of each
     /// round that appended something.
     ///
     /// # Errors
     /// Nothing was written, because this node does not lead `epoch`.
-    fn flush(&mut self, epoch: Epoch) -> Result<(), AppendError> {
+    fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
         let _ = epoch;
         Ok(())
     }
@@ -48,11 +53,16 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
         (**self).is_full()
     }
 
-    fn append(&mut self, epoch: Epoch, base: Offset, batches: &[&[R]]) -> Result<(), AppendError> {
+    fn append(
+        &mut self,
+        epoch: Epoch,
+        base: Offset,
+        batches: &[&[R]],
+    ) -> Result<(), LogAppendError> {
         (**self).append(epoch, base, batches)
     }
 
-    fn flush(&mut self, epoch: Epoch) -> Result<(), AppendError> {
+    fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
         (**self).flush(epoch)
     }
 
@@ -64,7 +74,7 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
 /// The reason why a log rejected an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AppendError {
+pub enum LogAppendError {
     /// This node does not lead that epoch, or the log does not end where the engine expects. The engine resigns.
     #[error("not the leader of that epoch")]
     NotLeader,

@@ -2,15 +2,15 @@
 
 use quorate_types::{Epoch, Offset, WallTime};
 
-use crate::log::{AppendError, Log};
-use crate::state_machine::Batch;
+use crate::log::{Log, LogAppendError};
+use crate::state_machine::DecodedBatch;
 
 /// A log of a single node in memory, for tests and examples.
 ///
 /// Like Raft it starts each epoch with a control batch.
 #[derive(Debug, Clone)]
 pub struct MemoryLog<R> {
-    batches: Vec<Batch<R>>,
+    batches: Vec<DecodedBatch<R>>,
     epoch: Epoch,
     is_leader: bool,
     /// The append time of the next batches.
@@ -48,7 +48,7 @@ impl<R: Clone> MemoryLog<R> {
     /// Appends a control batch, as Raft does on a change of voters.
     pub fn append_control_batch(&mut self) {
         let end = self.end();
-        let batch = Batch::control(end, end + 1, self.epoch, self.wall_time);
+        let batch = DecodedBatch::control(end, end + 1, self.epoch, self.wall_time);
         self.batches.push(batch);
     }
 
@@ -73,13 +73,13 @@ impl<R: Clone> MemoryLog<R> {
     }
 
     /// All batches.
-    pub fn batches(&self) -> &[Batch<R>] {
+    pub fn batches(&self) -> &[DecodedBatch<R>] {
         &self.batches
     }
 
     /// The batches within `from..end`.
-    pub fn read(&self, from: Offset, end: Offset) -> Vec<Batch<R>> {
-        let is_within = |batch: &&Batch<R>| batch.base >= from && batch.end <= end;
+    pub fn read(&self, from: Offset, end: Offset) -> Vec<DecodedBatch<R>> {
+        let is_within = |batch: &&DecodedBatch<R>| batch.base >= from && batch.end <= end;
         self.batches.iter().filter(is_within).cloned().collect()
     }
 }
@@ -95,19 +95,24 @@ impl<R: Clone> Log<R> for MemoryLog<R> {
         self.end()
     }
 
-    fn append(&mut self, epoch: Epoch, base: Offset, batches: &[&[R]]) -> Result<(), AppendError> {
+    fn append(
+        &mut self,
+        epoch: Epoch,
+        base: Offset,
+        batches: &[&[R]],
+    ) -> Result<(), LogAppendError> {
         if !self.is_leader || epoch != self.epoch || base != self.end() {
-            return Err(AppendError::NotLeader);
+            return Err(LogAppendError::NotLeader);
         }
 
         let is_too_large = |batch: &&[R]| batch.len() > self.batch_records_max;
         if batches.iter().any(is_too_large) {
-            return Err(AppendError::TooLarge);
+            return Err(LogAppendError::TooLarge);
         }
 
         for records in batches {
             assert!(!records.is_empty(), "an empty batch");
-            let batch = Batch::data(self.end(), epoch, self.wall_time, records.to_vec());
+            let batch = DecodedBatch::data(self.end(), epoch, self.wall_time, records.to_vec());
             self.batches.push(batch);
         }
         Ok(())

@@ -10,10 +10,10 @@ pub struct CommandId(pub u64);
 
 /// An output of the engine. `R` is the controller's response, `E` the state machine's error.
 ///
-/// The order of outputs matters: [`Stable`](Output::Stable) comes before the responses that depend on it. A
+/// The order of outputs matters: [`Stable`](EngineOutput::Stable) comes before the responses that depend on it. A
 /// caller that publishes the state before it takes the next output lets clients read their own writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output<R, E> {
+pub enum EngineOutput<R, E> {
     /// The stable state now holds everything before `end`: committed records outside an open transaction.
     Stable {
         /// The new end.
@@ -79,7 +79,7 @@ pub enum EngineError<E> {
         /// The cause.
         cause: ErrorCause<E>,
     },
-    /// A command failed. Nothing was appended; its [`Output::Response`] follows.
+    /// A command failed. Nothing was appended; its [`EngineOutput::Response`] follows.
     #[error("a command failed in epoch {epoch}: {cause}")]
     Command {
         /// The epoch.

@@ -10,7 +10,7 @@ use std::any::Any;
 use quorate_types::{Epoch, MonoTime, Offset, Panic, Rng, WallTime};
 
 use crate::applied_state::AppliedState;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::state_machine::ApplyError;
 
 /// Ends a command early: it failed ([`Proposal::push`]) or continues in a later round
@@ -40,7 +40,7 @@ pub(crate) enum EarlyReturnReason<E> {
 }
 
 /// The proposal of one command, task or bootstrap.
-pub struct Proposal<'a, C: Controller> {
+pub struct Proposal<'a, C: CommandHandler> {
     context: ProposalContext<'a, C>,
     base: Offset,
     /// Work of this step other than records.
@@ -49,7 +49,7 @@ pub struct Proposal<'a, C: Controller> {
 }
 
 /// What a proposal is based on.
-pub(crate) struct ProposalContext<'a, C: Controller> {
+pub(crate) struct ProposalContext<'a, C: CommandHandler> {
     /// The leader's speculative state.
     pub state: &'a mut AppliedState<C>,
     pub soft: &'a mut C::SoftState,
@@ -73,7 +73,7 @@ pub(crate) struct ProposalResult<R, E> {
     pub early_return_reason: Option<EarlyReturnReason<E>>,
 }
 
-impl<'a, C: Controller> Proposal<'a, C> {
+impl<'a, C: CommandHandler> Proposal<'a, C> {
     pub(crate) fn new(context: ProposalContext<'a, C>) -> Proposal<'a, C> {
         Proposal {
             base: context.state.end(),
@@ -164,7 +164,7 @@ impl<'a, C: Controller> Proposal<'a, C> {
         self.result.dry_run = true;
     }
 
-    /// The soft state, to change. [`Controller::on_command_failed`] has to revert such changes.
+    /// The soft state, to change. [`CommandHandler::on_command_failed`] has to revert such changes.
     pub fn soft_state_mut(&mut self) -> &mut C::SoftState {
         self.context.soft
     }

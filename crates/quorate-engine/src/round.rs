@@ -21,24 +21,24 @@ use quorate_types::{MonoTime, Offset, Panic, Rng, WallTime, catch_panic};
 use crate::applied_state::AppliedState;
 use crate::command_queue::{CommandQueue, Priority, QueuedCommand};
 use crate::config::EngineConfig;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::leader_state::LeaderState;
-use crate::log::{AppendError, Log};
-use crate::output::{CommandError, CommandId, EngineError, ErrorCause, Output};
+use crate::log::{Log, LogAppendError};
+use crate::output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 use crate::pending_responses::PendingResponses;
 use crate::proposal::{EarlyReturnReason, Progress, Proposal, ProposalContext, ProposalResult};
-use crate::state_machine::{StateMachine, TransactionMarker};
+use crate::state_machine::{ReplicatedState, TransactionMarker};
 use crate::stats::EngineStats;
 
 /// The parts of the engine that a leader needs in a round.
-pub(crate) struct RoundContext<'a, C: Controller> {
+pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub controller: &'a C,
     pub config: &'a EngineConfig,
     pub rng: &'a mut Rng,
     pub leader: &'a mut LeaderState<C>,
     pub queue: &'a mut CommandQueue<C::Command>,
     pub pending_responses: &'a mut PendingResponses<C::Response>,
-    pub outputs: &'a mut VecDeque<Output<C::Response, C::Error>>,
+    pub outputs: &'a mut VecDeque<EngineOutput<C::Response, C::Error>>,
     pub log: &'a mut dyn Log<C::Record>,
     pub stats: &'a mut EngineStats,
     pub now: MonoTime,
@@ -49,12 +49,12 @@ pub(crate) struct RoundContext<'a, C: Controller> {
 pub(crate) struct LeadershipLost;
 
 /// Something to run, and the progress of its previous steps.
-pub(crate) struct Job<C: Controller> {
+pub(crate) struct Job<C: CommandHandler> {
     pub kind: JobKind<C>,
     progress: Option<Progress>,
 }
 
-pub(crate) enum JobKind<C: Controller> {
+pub(crate) enum JobKind<C: CommandHandler> {
     Bootstrap,
     Task(C::Task),
     Command(QueuedCommand<C::Command>),
@@ -70,12 +70,12 @@ enum JobOutcome<R> {
 
 /// What a job returned, and what it proposed.
 type OutcomeAndProposal<C> = (
-    JobOutcome<<C as Controller>::Response>,
-    ProposalResult<<C as StateMachine>::Record, <C as StateMachine>::Error>,
+    JobOutcome<<C as CommandHandler>::Response>,
+    ProposalResult<<C as ReplicatedState>::Record, <C as ReplicatedState>::Error>,
 );
 
 /// The progress of a round.
-struct RoundProgress<C: Controller> {
+struct RoundProgress<C: CommandHandler> {
     /// A state from before the latest proposal, to restore.
     restore_point: AppliedState<C>,
     /// The records appended since the restore point.
@@ -86,13 +86,13 @@ struct RoundProgress<C: Controller> {
     bytes: usize,
 }
 
-impl<C: Controller> From<JobKind<C>> for Job<C> {
+impl<C: CommandHandler> From<JobKind<C>> for Job<C> {
     fn from(kind: JobKind<C>) -> Job<C> {
         Job { kind, progress: None }
     }
 }
 
-impl<C: Controller> RoundContext<'_, C> {
+impl<C: CommandHandler> RoundContext<'_, C> {
     pub fn run_round(&mut self) -> Result<(), LeadershipLost> {
         if self.is_blocked() {
             for command in self.queue.take_expired(self.now) {
@@ -243,8 +243,8 @@ impl<C: Controller> RoundContext<'_, C> {
                 round.records_since_restore_point.extend(proposal.records);
                 finished
             }
-            Err(AppendError::TooLarge) => self.fail_job(round, job.kind, ErrorCause::TooLarge),
-            Err(AppendError::NotLeader) => {
+            Err(LogAppendError::TooLarge) => self.fail_job(round, job.kind, ErrorCause::TooLarge),
+            Err(LogAppendError::NotLeader) => {
                 if let JobKind::Command(command) = job.kind {
                     // The earlier steps of a paused command are in the log and may still be
                     // committed.
@@ -313,7 +313,7 @@ impl<C: Controller> RoundContext<'_, C> {
         &mut self,
         base: Offset,
         proposal: &ProposalResult<C::Record, C::Error>,
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         let records = &proposal.records[..];
         if records.is_empty() {
             return Ok(());
@@ -329,7 +329,7 @@ impl<C: Controller> RoundContext<'_, C> {
         loop {
             let batches: Vec<&[C::Record]> = records.chunks(batch_len).collect();
             match self.log.append(self.leader.epoch, base, &batches) {
-                Err(AppendError::TooLarge) if proposal.allow_split && batch_len > 1 => {
+                Err(LogAppendError::TooLarge) if proposal.allow_split && batch_len > 1 => {
                     batch_len = batch_len.div_ceil(2);
                 }
                 result => return result,
@@ -483,7 +483,7 @@ impl<C: Controller> RoundContext<'_, C> {
             (_, JobOutcome::Bootstrapped) => {
                 self.leader.is_active = true;
                 let epoch = self.leader.epoch;
-                self.outputs.push_back(Output::Active { epoch });
+                self.outputs.push_back(EngineOutput::Active { epoch });
             }
             (JobKind::Task(task), JobOutcome::TaskDone(Some(delay))) => {
                 self.leader.schedule_task(task, self.now + delay);
@@ -500,10 +500,10 @@ impl<C: Controller> RoundContext<'_, C> {
 
     fn respond_with_error(&mut self, id: CommandId, error: CommandError) {
         let result = Err(error);
-        self.outputs.push_back(Output::Response { id, result });
+        self.outputs.push_back(EngineOutput::Response { id, result });
     }
 
     fn report_error(&mut self, error: EngineError<C::Error>) {
-        self.outputs.push_back(Output::Error(error));
+        self.outputs.push_back(EngineOutput::Error(error));
     }
 }

@@ -7,20 +7,20 @@ use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
 use crate::command_queue::Priority;
 use crate::config::EngineConfig;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::engine::Engine;
 use crate::memory_log::MemoryLog;
-use crate::output::{CommandError, CommandId, EngineError, Output};
+use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 
 /// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once.
 ///
 /// ```
-/// # use quorate_engine::{Controller, EarlyReturn, Proposal, SingleNode, StateMachine};
+/// # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, SingleNode, ReplicatedState};
 /// # use quorate_types::{MonoTime, Offset};
 /// # use std::convert::Infallible;
 /// # use std::time::Duration;
 /// # struct Ticker;
-/// # impl StateMachine for Ticker {
+/// # impl ReplicatedState for Ticker {
 /// #     type State = u64;
 /// #     type Record = u64;
 /// #     type Error = Infallible;
@@ -29,7 +29,7 @@ use crate::output::{CommandError, CommandId, EngineError, Output};
 /// #         Ok(())
 /// #     }
 /// # }
-/// # impl Controller for Ticker {
+/// # impl CommandHandler for Ticker {
 /// #     type Command = u64;
 /// #     type Response = u64;
 /// #     type SoftState = MonoTime;
@@ -55,7 +55,7 @@ use crate::output::{CommandError, CommandId, EngineError, Output};
 /// node.fail_over(); // the state stays, the soft state is new
 /// assert_eq!((*node.state(), *node.soft_state()), (13, node.now()));
 /// ```
-pub struct SingleNode<C: Controller> {
+pub struct SingleNode<C: CommandHandler> {
     engine: Engine<C>,
     log: MemoryLog<C::Record>,
     now: MonoTime,
@@ -66,7 +66,7 @@ pub struct SingleNode<C: Controller> {
     errors: Vec<EngineError<C::Error>>,
 }
 
-impl<C: Controller> SingleNode<C> {
+impl<C: CommandHandler> SingleNode<C> {
     /// A leader with an empty log that has bootstrapped.
     ///
     /// The monotonic time starts at one hour, so that tests can subtract from it.
@@ -266,10 +266,10 @@ impl<C: Controller> SingleNode<C> {
 
         while let Some(output) = self.engine.poll() {
             match output {
-                Output::Response { id, result } => {
+                EngineOutput::Response { id, result } => {
                     self.responses.insert(id, result);
                 }
-                Output::Error(error) => self.errors.push(error),
+                EngineOutput::Error(error) => self.errors.push(error),
                 _ => {}
             }
         }

@@ -8,7 +8,7 @@ use quorate_types::{Epoch, Offset, WallTime};
 /// A deterministic state machine whose input is a log of records.
 ///
 /// It is a set of functions, not a value: the result may depend on nothing but the state and the record.
-pub trait StateMachine: Sized {
+pub trait ReplicatedState: Sized {
     /// The state. It is cloned once a round, so clones must be cheap, as those of persistent maps are.
     type State: Clone + Default;
     /// One change of the state, as it is in the log.
@@ -19,7 +19,7 @@ pub trait StateMachine: Sized {
     /// Applies the `record` at `offset` to `state`.
     ///
     /// After an error `state` may be half changed; the caller drops it. Never called for records whose
-    /// [`transaction_marker`](StateMachine::transaction_marker) is not [`TransactionMarker::None`].
+    /// [`transaction_marker`](ReplicatedState::transaction_marker) is not [`TransactionMarker::None`].
     fn apply(
         state: &mut Self::State,
         record: &Self::Record,
@@ -52,7 +52,7 @@ pub enum TransactionMarker {
 ///
 /// A control batch belongs to the log itself: it has no records here, but its `end` is beyond its `base`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch<R> {
+pub struct DecodedBatch<R> {
     /// The offset of the first record.
     pub base: Offset,
     /// The offset after the last record.
@@ -65,16 +65,26 @@ pub struct Batch<R> {
     pub records: Vec<R>,
 }
 
-impl<R> Batch<R> {
+impl<R> DecodedBatch<R> {
     /// A batch of `records` that starts at `base`.
-    pub fn data(base: Offset, epoch: Epoch, appended_at: WallTime, records: Vec<R>) -> Batch<R> {
+    pub fn data(
+        base: Offset,
+        epoch: Epoch,
+        appended_at: WallTime,
+        records: Vec<R>,
+    ) -> DecodedBatch<R> {
         let end = base + records.len() as i64;
-        Batch { base, end, epoch, appended_at, records }
+        DecodedBatch { base, end, epoch, appended_at, records }
     }
 
     /// A control batch.
-    pub fn control(base: Offset, end: Offset, epoch: Epoch, appended_at: WallTime) -> Batch<R> {
-        Batch { base, end, epoch, appended_at, records: Vec::new() }
+    pub fn control(
+        base: Offset,
+        end: Offset,
+        epoch: Epoch,
+        appended_at: WallTime,
+    ) -> DecodedBatch<R> {
+        DecodedBatch { base, end, epoch, appended_at, records: Vec::new() }
     }
 }
 

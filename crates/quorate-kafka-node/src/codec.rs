@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_controller::KafkaController;
-use quorate_engine::Batch;
+use quorate_engine::DecodedBatch;
 use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
 use quorate_node::replica::{Codec, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
@@ -25,14 +25,14 @@ impl SnapshotContent for KafkaSnapshotContent {
 }
 
 impl Codec for KafkaCodec {
-    type Controller = KafkaController;
+    type Handler = KafkaController;
     type SnapshotLoader = SnapshotLoader;
 
     fn encode_records(records: &[VersionedRecord]) -> Result<Vec<Bytes>, String> {
         VersionedRecord::encode_frames(records).map_err(|error| error.to_string())
     }
 
-    fn decode_batch(batch: &BatchView) -> Result<Batch<VersionedRecord>, String> {
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, String> {
         decode_batch(batch).map_err(|error| error.to_string())
     }
 

@@ -96,7 +96,7 @@ fn leader_event(delta: &Delta, change: PartitionLeaderChange) -> Option<KafkaEve
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::StateMachine;
+    use quorate_engine::ReplicatedState;
     use quorate_metadata::{MetadataImage, MetadataStateMachine, MetadataVersion};
     use quorate_protocol::records::{
         MetadataRecord, PartitionChangeRecord, PartitionRecord, TopicRecord,
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    const TOPIC: Uuid = Uuid([7; 16]);
+    const TOPIC: Uuid = Uuid::from_bytes([7; 16]);
 
     fn apply(image: &mut MetadataImage, record: impl Into<MetadataRecord>) {
         let record = MetadataVersion::LATEST.versioned(record);

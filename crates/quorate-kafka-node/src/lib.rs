@@ -48,7 +48,7 @@
 //! let boot = initial_raft_state(&recovered, voters, true)?;
 //! let mut worker = DiskWorker::new(log);
 //!
-//! let me = ReplicaKey::new(NodeId(1), Some(DirectoryId(Uuid([1; 16]))));
+//! let me = ReplicaKey::new(NodeId(1), Some(DirectoryId(Uuid::from_bytes([1; 16]))));
 //! let config = ControllerNodeConfig {
 //!     quorum: QuorumConfig {
 //!         raft: Config::new(me),
@@ -61,7 +61,7 @@
 //!     controller: KafkaController::new(ControllerConfig::new(NodeId(1), "example")),
 //!     engine: EngineConfig::default(),
 //!     registration: ControllerRegistrationConfig {
-//!         incarnation: IncarnationId(Uuid([2; 16])),
+//!         incarnation: IncarnationId(Uuid::from_bytes([2; 16])),
 //!         listeners: Vec::new(),
 //!     },
 //!     security: SecurityConfig::default(),

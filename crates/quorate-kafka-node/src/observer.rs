@@ -11,7 +11,7 @@ use quorate_metadata::{Delta, Loader, MetadataImage, SnapshotLoader};
 use quorate_node::batch_cache::EncodedBatch;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Input, Node, Now, Output};
+use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, decode_batches};
@@ -39,7 +39,7 @@ pub struct ObserverNode {
     /// The newest image.
     pub(crate) published_image: MetadataImage,
     events: VecDeque<KafkaEvent>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<NodeOutput>,
 }
 
 impl ObserverNode {
@@ -108,7 +108,7 @@ impl ObserverNode {
     }
 
     fn stop_node(&mut self, fault: Option<String>) {
-        self.outputs.push_back(Output::Stopped { fault });
+        self.outputs.push_back(NodeOutput::Stopped { fault });
     }
 
     fn process_quorum_events(&mut self) -> bool {
@@ -196,9 +196,9 @@ impl Node for ObserverNode {
     type Event = KafkaEvent;
     type Metrics = KafkaMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         match input {
-            Input::Shutdown => self.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
+            NodeInput::Shutdown => self.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
             // An observer has no listener, and looks up no host names.
             input => self.quorum.handle(now, input),
         }
@@ -213,7 +213,7 @@ impl Node for ObserverNode {
         self.events.pop_front()
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.outputs.pop_front()
     }
 

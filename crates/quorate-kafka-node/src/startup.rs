@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_broker::clean_shutdown;
 use quorate_controller::features::bootstrap_feature_level;
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion, decode_records,
 };
@@ -20,7 +20,7 @@ const CLEAN_SHUTDOWN_BYTES_MAX: u64 = 4096;
 /// The reason why a node cannot start although its log can be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StartError {
+pub enum BootstrapError {
     /// `bootstrap.checkpoint` cannot be read.
     #[error(
         "{path} cannot be read: {reason}; restore the file, or remove it if the directory holds a \
@@ -83,13 +83,13 @@ pub enum StartError {
 pub fn bootstrap_records(
     vfs: &dyn Vfs,
     log_dir: &Path,
-) -> Result<Option<Vec<VersionedRecord>>, StartError> {
+) -> Result<Option<Vec<VersionedRecord>>, BootstrapError> {
     let path = log_dir.join(file_names::BOOTSTRAP_CHECKPOINT);
     if vfs.exists(&path) {
         let records = read_snapshot_records(vfs, &path)?;
         return match bootstrap_feature_level(&records, MetadataVersion::FEATURE) {
             Some(_) => Ok(Some(records)),
-            None => Err(StartError::NoFeatures { path: path.display().to_string() }),
+            None => Err(BootstrapError::NoFeatures { path: path.display().to_string() }),
         };
     }
     let before_log = file_names::snapshot_file_name(OffsetAndEpoch::default());
@@ -103,12 +103,12 @@ pub fn bootstrap_records(
 /// do not matter for a controller that joins a cluster.
 ///
 /// # Errors
-/// [`StartError::NewerFeatures`], [`StartError::BadRecords`]
+/// [`BootstrapError::NewerFeatures`], [`BootstrapError::BadRecords`]
 pub fn check_bootstrap_records(
     log_dir: &Path,
     recovered: &RecoveredState,
     bootstrap: &[VersionedRecord],
-) -> Result<(), StartError> {
+) -> Result<(), BootstrapError> {
     let is_voters =
         |(_, record): &(Offset, ControlRecord)| matches!(record, ControlRecord::Voters(_));
     if recovered.end > Offset::ZERO || !recovered.control.iter().any(is_voters) {
@@ -116,9 +116,9 @@ pub fn check_bootstrap_records(
     }
     match bootstrap_feature_level(bootstrap, MetadataVersion::FEATURE) {
         Some(level) if MetadataVersion::from_level(level).is_none() => {
-            Err(StartError::NewerFeatures { directory: log_dir.display().to_string(), level })
+            Err(BootstrapError::NewerFeatures { directory: log_dir.display().to_string(), level })
         }
-        _ => apply_bootstrap_records(bootstrap).map_err(|error| StartError::BadRecords {
+        _ => apply_bootstrap_records(bootstrap).map_err(|error| BootstrapError::BadRecords {
             directory: log_dir.display().to_string(),
             error,
         }),
@@ -142,14 +142,14 @@ fn apply_bootstrap_records(bootstrap: &[VersionedRecord]) -> Result<(), InvalidR
 pub fn take_previous_broker_epoch(
     vfs: &dyn Vfs,
     log_dir: &Path,
-) -> Result<Option<BrokerEpoch>, StartError> {
+) -> Result<Option<BrokerEpoch>, BootstrapError> {
     let path = log_dir.join(clean_shutdown::FILE_NAME);
     if !vfs.exists(&path) {
         return Ok(None);
     }
     let content = vfs.read_all(&path, CLEAN_SHUTDOWN_BYTES_MAX).ok();
     let removed = vfs.remove(&path).and_then(|()| vfs.sync_dir(log_dir));
-    removed.map_err(|error| StartError::CleanShutdownFile {
+    removed.map_err(|error| BootstrapError::CleanShutdownFile {
         path: path.display().to_string(),
         reason: error.to_string(),
     })?;
@@ -157,9 +157,12 @@ pub fn take_previous_broker_epoch(
 }
 
 /// The records of a snapshot file.
-fn read_snapshot_records(vfs: &dyn Vfs, path: &Path) -> Result<Vec<VersionedRecord>, StartError> {
+fn read_snapshot_records(
+    vfs: &dyn Vfs,
+    path: &Path,
+) -> Result<Vec<VersionedRecord>, BootstrapError> {
     let failed =
-        |reason: String| StartError::Bootstrap { path: path.display().to_string(), reason };
+        |reason: String| BootstrapError::Bootstrap { path: path.display().to_string(), reason };
     let bytes = vfs.read_all(path, u64::MAX);
     let bytes = bytes.map_err(|error| failed(error.to_string()))?;
     let mut reader = SnapshotReader::new();

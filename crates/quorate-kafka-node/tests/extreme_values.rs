@@ -214,7 +214,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
         messages::BrokerRegistrationRequest {
             broker_id: small,
             cluster_id: CLUSTER.into(),
-            incarnation_id: Uuid([7; 16]),
+            incarnation_id: Uuid::from_bytes([7; 16]),
             listeners: vec![Listener {
                 name: "PLAINTEXT".into(),
                 host: "elsewhere".into(),
@@ -228,7 +228,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
                 max_supported_version: small as i16,
                 ..Default::default()
             }],
-            log_dirs: vec![Uuid([n as u8; 16])],
+            log_dirs: vec![Uuid::from_bytes([n as u8; 16])],
             previous_broker_epoch: m,
             ..Default::default()
         }
@@ -242,7 +242,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         };
         messages::BrokerRegistrationRequest {
-            incarnation_id: Uuid([8; 16]),
+            incarnation_id: Uuid::from_bytes([8; 16]),
             listeners: vec![Listener {
                 name: "PLAINTEXT".into(),
                 host: "elsewhere".into(),
@@ -250,7 +250,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
                 ..Default::default()
             }],
             features: target.features.iter().map(feature).collect(),
-            log_dirs: vec![Uuid([(n as u8) | 64; 16])],
+            log_dirs: vec![Uuid::from_bytes([(n as u8) | 64; 16])],
             ..register.clone()
         }
     };
@@ -259,14 +259,14 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
         broker_epoch,
         current_metadata_offset: offset,
         want_fence: m % 2 == 0,
-        offline_log_dirs: vec![Uuid([m as u8; 16])],
+        offline_log_dirs: vec![Uuid::from_bytes([m as u8; 16])],
         ..Default::default()
     };
     let control = {
         use messages::controller_registration::{Feature, Listener};
         messages::ControllerRegistrationRequest {
             controller_id: small,
-            incarnation_id: Uuid([9; 16]),
+            incarnation_id: Uuid::from_bytes([9; 16]),
             listeners: vec![Listener {
                 name: "CONTROLLER".into(),
                 host: "elsewhere".into(),
@@ -307,7 +307,10 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
         messages::AssignReplicasToDirsRequest {
             broker_id: target.broker,
             broker_epoch: target.broker_epoch,
-            directories: vec![directory(target.directory), directory(Uuid([n as u8; 16]))],
+            directories: vec![
+                directory(target.directory),
+                directory(Uuid::from_bytes([n as u8; 16])),
+            ],
             ..Default::default()
         }
     };

@@ -59,7 +59,7 @@ fn static_quorum_with_running(running: i32) -> (TestCluster, NodeId) {
 }
 
 fn directory(id: NodeId) -> DirectoryId {
-    DirectoryId(Uuid([id.0 as u8 + 100; 16]))
+    DirectoryId(Uuid::from_bytes([id.0 as u8 + 100; 16]))
 }
 
 /// A controller that is formatted to join the quorum.
@@ -282,7 +282,7 @@ fn voters_including_the_leader_can_join_and_leave() {
     assert_eq!(add_voter(&mut cluster, active, controller(4)), ErrorCode::DuplicateVoter);
     assert_eq!(voters(&cluster, active).len(), 4);
 
-    let unknown_directory = DirectoryId(Uuid([1; 16]));
+    let unknown_directory = DirectoryId(Uuid::from_bytes([1; 16]));
     let left = (1..=3).map(controller).find(|id| *id != active).unwrap();
     let error = remove_voter(&mut cluster, active, left, unknown_directory);
     assert_eq!(error, ErrorCode::VoterNotFound);

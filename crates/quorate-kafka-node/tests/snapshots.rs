@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::*;
-use quorate_engine::StateMachine as _;
+use quorate_engine::ReplicatedState as _;
 use quorate_kafka_node::codec::KafkaCodec;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::{
@@ -246,7 +246,7 @@ fn bytes_applied_as_leader_count_towards_the_next_snapshot() {
 /// A newly formatted machine with a directory id of its own.
 fn add_formatted(cluster: &mut TestCluster, id: NodeId, directory: u8) {
     let disk = MemVfs::new();
-    format_disk(&disk, id, DirectoryId(Uuid([directory; 16])), None);
+    format_disk(&disk, id, DirectoryId(Uuid::from_bytes([directory; 16])), None);
     let template = cluster.machine(controller(1));
     let (bootstrap, snapshots) =
         (template.bootstrap_servers.clone(), template.snapshot_config.clone());

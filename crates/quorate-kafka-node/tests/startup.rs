@@ -301,7 +301,7 @@ fn a_static_quorum_starts_and_restarts() {
     let voters: VoterSet = ids.iter().map(voter).collect();
     for id in ids.into_iter().chain([broker(1)]) {
         let disk = MemVfs::new();
-        format_disk(&disk, id, DirectoryId(Uuid([id.0 as u8; 16])), None);
+        format_disk(&disk, id, DirectoryId(Uuid::from_bytes([id.0 as u8; 16])), None);
         cluster.add_machine(id, disk, id != broker(1));
         cluster.machine(id).static_voters = Some(voters.clone());
         cluster.machine(id).bootstrap_servers = ids.iter().map(|id| address(*id)).collect();
@@ -331,7 +331,7 @@ fn a_truncated_bootstrap_file_is_rejected_with_its_name() {
 #[test]
 fn bootstrap_features_may_be_in_the_snapshot_before_the_log() {
     let disk = MemVfs::new();
-    format_disk(&disk, controller(1), DirectoryId(Uuid([1; 16])), None);
+    format_disk(&disk, controller(1), DirectoryId(Uuid::from_bytes([1; 16])), None);
     let dir = Path::new(METADATA_LOG_DIR);
     let records = startup::bootstrap_records(&disk, dir).unwrap();
     assert!(records.as_ref().is_some_and(|records| records.len() > 1));
@@ -408,7 +408,7 @@ fn bootstrap_records_with_topics(count: u128) -> Vec<VersionedRecord> {
         version: 0,
         data: TopicRecord {
             name: format!("topic-{number}"),
-            topic_id: Uuid((number + 100).to_be_bytes()),
+            topic_id: Uuid::from_bytes((number + 100).to_be_bytes()),
             ..Default::default()
         }
         .into(),
@@ -445,7 +445,7 @@ fn inconsistent_records() -> Vec<VersionedRecord> {
     let mut records = bootstrap_records(MetadataVersion::DEFAULT);
     records.push(VersionedRecord {
         version: 0,
-        data: PartitionRecord { topic_id: Uuid([9; 16]), ..Default::default() }.into(),
+        data: PartitionRecord { topic_id: Uuid::from_bytes([9; 16]), ..Default::default() }.into(),
     });
     records
 }
@@ -465,7 +465,7 @@ fn a_controller_that_cannot_become_active_stops_with_the_reason() {
 fn no_cluster_starts_with_inconsistent_bootstrap_records() {
     let disk = MemVfs::new();
     let voters = VoterSet::of_ids([1]);
-    format_disk(&disk, controller(1), DirectoryId(Uuid([1; 16])), Some(voters));
+    format_disk(&disk, controller(1), DirectoryId(Uuid::from_bytes([1; 16])), Some(voters));
     let dir = Path::new(METADATA_LOG_DIR);
     let (_, recovered) = MetadataLog::open(Arc::new(disk), dir, LogConfig::default()).unwrap();
     let consistent = bootstrap_records(MetadataVersion::DEFAULT);
@@ -484,14 +484,14 @@ fn a_cluster_with_newer_features_can_be_joined_but_not_created() {
     };
     let newer = [VersionedRecord { version: 0, data: newer.into() }];
     let voter = Voter {
-        directory: Some(DirectoryId(Uuid([1; 16]))),
+        directory: Some(DirectoryId(Uuid::from_bytes([1; 16]))),
         endpoints: vec![endpoint(controller(1), "CONTROLLER")],
         kraft_versions: VersionRange { min: 0, max: 1 },
     };
     let voters = VoterSet::default().with_voter(controller(1), voter);
     for (voters, creates_cluster) in [(Some(voters), true), (None, false)] {
         let disk = MemVfs::new();
-        format_disk(&disk, controller(1), DirectoryId(Uuid([1; 16])), voters);
+        format_disk(&disk, controller(1), DirectoryId(Uuid::from_bytes([1; 16])), voters);
         let dir = Path::new(METADATA_LOG_DIR);
         let (_, recovered) = MetadataLog::open(Arc::new(disk), dir, LogConfig::default()).unwrap();
         let checked = startup::check_bootstrap_records(dir, &recovered, &newer);

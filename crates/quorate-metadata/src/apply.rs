@@ -1,6 +1,6 @@
 //! Applies metadata records to an image. An image is never changed in another way.
 
-use quorate_engine::{StateMachine, TransactionMarker};
+use quorate_engine::{ReplicatedState, TransactionMarker};
 use quorate_protocol::records::{
     ClearElrRecord, FeatureLevelRecord, MetadataRecord, VersionedRecord,
 };
@@ -13,17 +13,17 @@ use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, Partitio
 /// An invalid record does not change the image. Unknown tagged fields of a record are ignored.
 ///
 /// ```
-/// use quorate_engine::StateMachine;
+/// use quorate_engine::ReplicatedState;
 /// use quorate_metadata::{MetadataStateMachine, MetadataImage};
 /// use quorate_protocol::records::{RemoveTopicRecord, TopicRecord, VersionedRecord};
 /// use quorate_types::{Offset, Uuid};
 ///
-/// let topic = TopicRecord { name: "foo".into(), topic_id: Uuid([7; 16]), ..Default::default() };
+/// let topic = TopicRecord { name: "foo".into(), topic_id: Uuid::from_bytes([7; 16]), ..Default::default() };
 /// let mut image = MetadataImage::default();
 /// MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, topic), Offset(0))?;
 /// assert!(image.topics().by_name("foo").is_some());
 ///
-/// let wrong = RemoveTopicRecord { topic_id: Uuid([8; 16]), ..Default::default() };
+/// let wrong = RemoveTopicRecord { topic_id: Uuid::from_bytes([8; 16]), ..Default::default() };
 /// let error = MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, wrong), Offset(1));
 /// assert_eq!(
 ///     error.unwrap_err().to_string(),
@@ -34,7 +34,7 @@ use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, Partitio
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetadataStateMachine;
 
-impl StateMachine for MetadataStateMachine {
+impl ReplicatedState for MetadataStateMachine {
     type State = MetadataImage;
     type Record = VersionedRecord;
     type Error = InvalidRecord;

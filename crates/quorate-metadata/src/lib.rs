@@ -20,7 +20,7 @@
 //! use quorate_protocol::records::{PartitionRecord, TopicRecord};
 //! use quorate_types::{NodeId, Offset, Uuid};
 //!
-//! let topic_id = Uuid([7; 16]);
+//! let topic_id = Uuid::from_bytes([7; 16]);
 //! let topic = TopicRecord { name: "orders".into(), topic_id, ..Default::default() };
 //! let partition = PartitionRecord {
 //!     topic_id,
@@ -70,12 +70,13 @@ pub use image::MetadataImage;
 pub use image_sections::{
     Acl, AclId, AclOperation, AclPermission, Acls, BrokerRegistration, ClientQuotas, Cluster,
     ConfigChange, ConfigKind, ConfigResource, Configs, ControllerRegistration, DelegationToken,
-    DelegationTokens, Features, Listener, PatternType, ProducerIds, QuotaChange, QuotaEntity,
-    QuotaValue, ResourceType, ScramCredentials, SecurityProtocol,
+    DelegationTokens, Features, PatternType, ProducerIds, QuotaChange, QuotaEntity, QuotaValue,
+    RegisteredListener, ResourceType, ScramCredentials,
 };
 pub use invalid_record::{InvalidRecord, InvalidRecordKind};
 pub use loader::{InvalidRecords, Loader};
 pub use metadata_version::{MetadataVersion, UnknownMetadataVersion};
+pub use quorate_types::SecurityProtocol;
 pub use record_decoder::{RecordDecodeError, decode_batch, decode_records};
 pub use snapshot::{
     LoadedSnapshot, SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,

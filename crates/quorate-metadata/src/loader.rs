@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 
 use quorate_engine::{
-    AppliedState, ApplyError, Batch, StateMachine, StateSnapshot, TransactionMarker,
+    AppliedState, ApplyError, DecodedBatch, ReplicatedState, StateSnapshot, TransactionMarker,
 };
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::Offset;
@@ -20,7 +20,7 @@ use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 /// - Invalid records are counted and skipped. After one, no snapshots are written.
 ///
 /// ```
-/// use quorate_engine::Batch;
+/// use quorate_engine::DecodedBatch;
 /// use quorate_metadata::Loader;
 /// use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 /// use quorate_types::{Epoch, Offset, WallTime};
@@ -32,7 +32,7 @@ use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 /// };
 /// let records = vec![VersionedRecord::new(0, level)];
 /// let mut loader = Loader::new();
-/// loader.apply_committed(&[Batch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
+/// loader.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
 /// assert!(loader.poll_image().is_none(), "the high watermark is not known yet");
 /// loader.update_high_watermark(Offset(1));
 /// let (image, end) = loader.poll_image().unwrap();
@@ -72,7 +72,7 @@ impl Loader {
     /// applied.
     pub fn apply_committed(
         &mut self,
-        batches: &[Batch<VersionedRecord>],
+        batches: &[DecodedBatch<VersionedRecord>],
     ) -> Result<(), ApplyError<Infallible>> {
         self.applied.apply_batches(batches)?;
         self.has_metadata_record |= batches.iter().any(|batch| !batch.records.is_empty());
@@ -133,7 +133,7 @@ struct LoaderState {
     invalid_records: InvalidRecords,
 }
 
-impl StateMachine for SkipInvalidRecords {
+impl ReplicatedState for SkipInvalidRecords {
     type State = LoaderState;
     type Record = VersionedRecord;
     type Error = Infallible;

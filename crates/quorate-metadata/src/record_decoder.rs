@@ -1,6 +1,6 @@
 //! Batches of the log as records for the image.
 
-use quorate_engine::Batch;
+use quorate_engine::DecodedBatch;
 use quorate_protocol::batch::{BatchError, BatchView};
 use quorate_protocol::codec::DecodeError;
 use quorate_protocol::records::VersionedRecord;
@@ -42,12 +42,12 @@ pub fn decode_records(batch: &BatchView) -> Result<Vec<VersionedRecord>, RecordD
 }
 
 /// A batch of the log as a state machine takes it: a control batch has no records for it.
-pub fn decode_batch(batch: &BatchView) -> Result<Batch<VersionedRecord>, RecordDecodeError> {
+pub fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, RecordDecodeError> {
     let records = match batch.is_control() {
         true => Vec::new(),
         false => decode_records(batch)?,
     };
-    Ok(Batch {
+    Ok(DecodedBatch {
         base: batch.base_offset(),
         end: batch.end_offset(),
         epoch: batch.epoch(),

@@ -5,7 +5,7 @@ mod common;
 use common::{histories, reload_from_snapshot};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use quorate_engine::conformance::state_machine::Suite;
+use quorate_engine::conformance::state_machine::StateSuite;
 use quorate_metadata::MetadataStateMachine;
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::Rng;
@@ -25,7 +25,7 @@ fn random_records(rng: &mut Rng) -> Vec<VersionedRecord> {
 }
 
 quorate_engine::state_machine_tests!(
-    Suite::<MetadataStateMachine>::new(random_records)
+    StateSuite::<MetadataStateMachine>::new(random_records)
         .with_snapshots(reload_from_snapshot)
         .errors_keep_state()
         .histories(50)

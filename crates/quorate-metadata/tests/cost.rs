@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{Delta, MetadataImage, MetadataStateMachine, MetadataVersion, PartitionId};
 use quorate_protocol::records::{
     PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord, VersionedRecord,
@@ -17,7 +17,9 @@ const BROKERS: usize = 12;
 fn topic_id(n: usize) -> Uuid {
     let mut rng = Rng::new(n as u64);
     let (high, low) = (rng.next_u64().to_be_bytes(), rng.next_u64().to_be_bytes());
-    Uuid(std::array::from_fn(|place| if place < 8 { high[place] } else { low[place - 8] }))
+    Uuid::from_bytes(std::array::from_fn(
+        |place| if place < 8 { high[place] } else { low[place - 8] },
+    ))
 }
 
 fn records(topics: usize) -> impl Iterator<Item = VersionedRecord> {
@@ -38,7 +40,10 @@ fn records(topics: usize) -> impl Iterator<Item = VersionedRecord> {
                 leader: replicas[0],
                 leader_epoch: 0,
                 partition_epoch: 0,
-                directories: replicas.iter().map(|r| Uuid([*r as u8 + 1; 16])).collect(),
+                directories: replicas
+                    .iter()
+                    .map(|r| Uuid::from_bytes([*r as u8 + 1; 16]))
+                    .collect(),
                 replicas,
                 ..Default::default()
             })
@@ -158,7 +163,7 @@ fn measure(partitions: usize) {
     println!("read a partition: {}", time_per_item(took, count));
 
     let mut large = image.clone();
-    let topic = Uuid([0xff; 16]);
+    let topic = Uuid::from_bytes([0xff; 16]);
     let name = "large".to_string();
     let created = MetadataVersion::LATEST.versioned(TopicRecord {
         name,

@@ -88,7 +88,7 @@ fn the_delta_to_a_snapshot_removes_what_the_snapshot_lacks() {
 fn images_without_a_common_history_are_compared_by_directory_ids() {
     let image_with = |directory: u8| {
         let record = PartitionRecord {
-            directories: vec![Uuid([directory; 16])],
+            directories: vec![Uuid::from_bytes([directory; 16])],
             ..partition(1, 0, &[1], 1)
         };
         image([topic("a", 1), record.into()])
@@ -96,7 +96,7 @@ fn images_without_a_common_history_are_compared_by_directory_ids() {
     let delta = Delta::new(image_with(8), image_with(9));
     assert_eq!(delta.partitions().count(), 1);
     let directories = delta.local_changes(NodeId(1)).directory_ids;
-    assert_eq!(directories, [(PartitionId::new(id(1), 0), DirectoryId(Uuid([9; 16])))]);
+    assert_eq!(directories, [(PartitionId::new(id(1), 0), DirectoryId(Uuid::from_bytes([9; 16])))]);
     assert!(!delta.is_empty());
     assert!(Delta::new(image_with(8), image_with(8)).is_empty());
 }
@@ -114,7 +114,7 @@ fn a_replaced_partition_with_the_same_epochs_is_a_change() {
 
 #[test]
 fn deleting_a_topic_deletes_its_configuration_and_its_directories() {
-    let directory = DirectoryId(Uuid([9; 16]));
+    let directory = DirectoryId(Uuid::from_bytes([9; 16]));
     let config = ConfigRecord {
         resource_type: 2,
         resource_name: "a".into(),
@@ -141,7 +141,7 @@ fn deleting_a_topic_deletes_its_configuration_and_its_directories() {
 
 #[test]
 fn a_registration_change_without_directories_keeps_them() {
-    let directories = vec![Uuid([2; 16]), Uuid([1; 16])];
+    let directories = vec![Uuid::from_bytes([2; 16]), Uuid::from_bytes([1; 16])];
     let registered = RegisterBrokerRecord { log_dirs: directories, ..broker(1, 5) };
     let fence = BrokerRegistrationChangeRecord {
         broker_id: 1,
@@ -152,9 +152,12 @@ fn a_registration_change_without_directories_keeps_them() {
     let image = image([registered.into(), fence.into()]);
     let broker = image.broker(NodeId(1)).unwrap();
     assert!(broker.fenced);
-    assert_eq!(broker.directories, [DirectoryId(Uuid([1; 16])), DirectoryId(Uuid([2; 16]))]);
-    assert!(broker.has_online_dir(DirectoryId(Uuid([2; 16]))));
-    assert!(!broker.has_online_dir(DirectoryId(Uuid([3; 16]))));
+    assert_eq!(
+        broker.directories,
+        [DirectoryId(Uuid::from_bytes([1; 16])), DirectoryId(Uuid::from_bytes([2; 16]))]
+    );
+    assert!(broker.has_online_dir(DirectoryId(Uuid::from_bytes([2; 16]))));
+    assert!(!broker.has_online_dir(DirectoryId(Uuid::from_bytes([3; 16]))));
 }
 
 #[test]
@@ -230,7 +233,7 @@ fn invalid_records_are_rejected_with_a_reason_and_change_nothing() {
         broker(1, 5).into(),
         topic("a", 1),
         PartitionRecord {
-            directories: vec![Uuid([9; 16]), Uuid([9; 16])],
+            directories: vec![Uuid::from_bytes([9; 16]), Uuid::from_bytes([9; 16])],
             ..partition(1, 0, &[1, 2], 1)
         }
         .into(),

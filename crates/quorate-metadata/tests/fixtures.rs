@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_engine::{AppliedState, Batch};
+use quorate_engine::{AppliedState, DecodedBatch};
 use quorate_metadata::{
     LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotBatches,
     SnapshotLoader, SnapshotRecords, decode_batch,
@@ -29,7 +29,7 @@ fn files(cluster: &str, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-fn read_log(cluster: &str) -> Vec<Batch<VersionedRecord>> {
+fn read_log(cluster: &str) -> Vec<DecodedBatch<VersionedRecord>> {
     let mut batches = Vec::new();
     for file in files(cluster, "log") {
         for batch in split_batches(Bytes::from(fs::read(file).unwrap())) {
@@ -62,7 +62,7 @@ fn load_snapshot(id: OffsetAndEpoch, bytes: &Bytes) -> LoadedSnapshot {
     loader.finish().unwrap()
 }
 
-fn image_at(batches: &[Batch<VersionedRecord>], end: Offset) -> MetadataImage {
+fn image_at(batches: &[DecodedBatch<VersionedRecord>], end: Offset) -> MetadataImage {
     let mut replica = AppliedState::<MetadataStateMachine>::new();
     for batch in batches.iter().filter(|batch| batch.end <= end) {
         replica.apply_batch(batch).unwrap();

@@ -3,7 +3,7 @@
 mod common;
 
 use common::*;
-use quorate_engine::{Batch, StateMachine};
+use quorate_engine::{DecodedBatch, ReplicatedState};
 use quorate_metadata::{
     LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotBatches,
     SnapshotLoadError, SnapshotLoader, SnapshotRecords,
@@ -12,9 +12,9 @@ use quorate_protocol::records::*;
 use quorate_protocol::snapshot::{SnapshotHeader, SnapshotWriter};
 use quorate_types::{Epoch, Offset, OffsetAndEpoch, TopicId, Uuid, WallTime};
 
-fn batch(base: i64, records: Vec<MetadataRecord>) -> Batch<VersionedRecord> {
+fn batch(base: i64, records: Vec<MetadataRecord>) -> DecodedBatch<VersionedRecord> {
     let records = records.into_iter().map(versioned).collect();
-    Batch::data(Offset(base), Epoch(1), WallTime(base), records)
+    DecodedBatch::data(Offset(base), Epoch(1), WallTime(base), records)
 }
 
 fn poll_topics(loader: &mut Loader) -> Option<(Vec<String>, i64)> {
@@ -67,7 +67,7 @@ fn an_aborted_transaction_has_no_effect() {
 #[test]
 fn the_first_image_is_published_when_the_high_watermark_is_reached() {
     let mut loader = Loader::new();
-    let control = Batch::control(Offset(0), Offset(1), Epoch(1), WallTime(0));
+    let control = DecodedBatch::control(Offset(0), Offset(1), Epoch(1), WallTime(0));
     loader.apply_committed(&[control]).unwrap();
     loader.update_high_watermark(Offset(1));
     assert_eq!(poll_topics(&mut loader), None, "there are only control records");
@@ -124,8 +124,8 @@ fn a_snapshot_for_an_older_metadata_version_lists_unsupported_metadata() {
         feature(MetadataVersion::FEATURE, 30),
         RegisterControllerRecord::default().into(),
         RegisterBrokerRecord {
-            log_dirs: vec![Uuid([9; 16])],
-            cordoned_log_dirs: Some(vec![Uuid([9; 16])]),
+            log_dirs: vec![Uuid::from_bytes([9; 16])],
+            cordoned_log_dirs: Some(vec![Uuid::from_bytes([9; 16])]),
             ..broker(1, 1)
         }
         .into(),
@@ -154,7 +154,24 @@ fn a_snapshot_for_an_older_metadata_version_lists_unsupported_metadata() {
 fn large_image() -> MetadataImage {
     let topics = (0..1500u16).flat_map(|n| {
         let id = |n: u16| {
-            TopicId(Uuid([(n >> 8) as u8, n as u8, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1]))
+            TopicId(Uuid::from_bytes([
+                (n >> 8) as u8,
+                n as u8,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+                1,
+            ]))
         };
         let topic = TopicRecord { name: format!("t{n}"), topic_id: id(n).0, ..Default::default() };
         let partitions = (0..if n == 700 { 3000 } else { 1 }).map(move |index| {
@@ -174,7 +191,24 @@ fn large_image() -> MetadataImage {
     });
     let others = (0..1500u16).flat_map(|n| {
         let acl = AccessControlEntryRecord {
-            id: Uuid([(n >> 8) as u8, n as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
+            id: Uuid::from_bytes([
+                (n >> 8) as u8,
+                n as u8,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+            ]),
             ..Default::default()
         };
         let quota = ClientQuotaRecord {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;
 
-use crate::io::{AcceptedPeer, ConnId, Output};
+use crate::io::{AcceptedPeer, ConnId, NodeOutput};
 use crate::metrics::{RequestCounts, RequestMetrics};
 
 /// The place of a response in the order of its connection.
@@ -44,7 +44,7 @@ pub struct AcceptedConnections {
     request_counts: RequestCounts,
     /// The current time.
     now: MonoTime,
-    outputs: Vec<Output>,
+    outputs: Vec<NodeOutput>,
 }
 
 impl AcceptedConnections {
@@ -108,18 +108,18 @@ impl AcceptedConnections {
         connection.ready_responses.insert(slot.request_index, frame);
         while let Some(frame) = connection.ready_responses.remove(&connection.response_count) {
             connection.response_count += 1;
-            self.outputs.push(Output::Send { conn: slot.conn, frame });
+            self.outputs.push(NodeOutput::Send { conn: slot.conn, frame });
         }
     }
 
     /// The client of a connection has authenticated, so it may send larger frames.
     pub fn set_authenticated(&mut self, conn: ConnId) {
-        self.outputs.push(Output::Authenticated { conn });
+        self.outputs.push(NodeOutput::Authenticated { conn });
     }
 
     /// Stops reading a connection for that time.
     pub(crate) fn throttle(&mut self, conn: ConnId, duration: Duration) {
-        self.outputs.push(Output::Throttle { conn, duration });
+        self.outputs.push(NodeOutput::Throttle { conn, duration });
     }
 
     /// Counts a response in the request metrics.
@@ -136,12 +136,12 @@ impl AcceptedConnections {
     /// Closes a connection, for example after an invalid request.
     pub fn close_connection(&mut self, conn: ConnId) {
         if self.connections.remove(&conn).is_some() {
-            self.outputs.push(Output::Close { conn });
+            self.outputs.push(NodeOutput::Close { conn });
         }
     }
 
     /// Moves the outputs to `out`.
-    pub fn drain_outputs(&mut self, out: &mut impl Extend<Output>) {
+    pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         out.extend(self.outputs.drain(..));
     }
 }
@@ -154,7 +154,7 @@ mod tests {
         let outputs = connections.outputs.drain(..);
         outputs
             .map(|output| match output {
-                Output::Send { frame, .. } => frame,
+                NodeOutput::Send { frame, .. } => frame,
                 other => panic!("{other:?} is not a frame"),
             })
             .collect()

@@ -4,9 +4,10 @@
 //! the log. It reads, writes the content of the node's own snapshots, and deletes old files. Publishing and
 //! installing snapshots is left to the owner of the log.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::batch::BatchView;
 use quorate_storage::{LogReader, MetadataLog, RetentionCleaner, StorageError};
 use quorate_types::Offset;
@@ -34,7 +35,7 @@ impl BackgroundWorker {
 
     /// The snapshot that this node is writing.
     pub(crate) fn snapshot_writer(&self) -> MutexGuard<'_, SnapshotFileWriter> {
-        self.snapshot_writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot_writer.lock()
     }
 
     /// Executes a job. `None` if it is not a background job.

@@ -22,11 +22,11 @@ use quorate_protocol::messages::{Request, Response};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, VersionRange};
 
-use crate::io::{Address, ConnId, Input, Output};
+use crate::io::{Address, ConnId, NodeInput, NodeOutput};
 
 /// The reason why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestError {
+pub enum OutboundError {
     /// There was no response in time.
     TimedOut,
     /// The connection failed.
@@ -45,7 +45,7 @@ pub enum PoolEvent {
         /// The id that the caller chose.
         id: u64,
         /// The result.
-        result: Result<Response, RequestError>,
+        result: Result<Response, OutboundError>,
     },
     /// A login failed. Reported once per reason.
     LoginFailed {
@@ -148,7 +148,7 @@ pub struct ConnectionPool {
     connections: BTreeMap<Address, PeerConnection>,
     addresses: BTreeMap<ConnId, Address>,
     events: VecDeque<PoolEvent>,
-    outputs: Vec<Output>,
+    outputs: Vec<NodeOutput>,
 }
 
 impl ConnectionPool {
@@ -195,7 +195,7 @@ impl ConnectionPool {
 
     /// Fails a request whose receiver has no address.
     pub fn fail_request(&mut self, id: u64) {
-        let result = Err(RequestError::Disconnected);
+        let result = Err(OutboundError::Disconnected);
         self.events.push_back(PoolEvent::Response { id, result });
     }
 
@@ -211,16 +211,16 @@ impl ConnectionPool {
     }
 
     /// Whether an input is for one of these connections.
-    pub fn accepts_input(&self, input: &Input) -> bool {
+    pub fn accepts_input(&self, input: &NodeInput) -> bool {
         input.conn().is_some_and(|conn| self.addresses.contains_key(&conn))
     }
 
     /// Handles an input of one of these connections. Others are ignored.
-    pub fn handle(&mut self, now: MonoTime, input: Input) {
+    pub fn handle(&mut self, now: MonoTime, input: NodeInput) {
         let Some(address) = input.conn().and_then(|conn| self.addresses.get(&conn)).cloned() else {
             // A connection that was closed before it was established.
-            if let Input::Connected { conn } = input {
-                self.outputs.push(Output::Close { conn });
+            if let NodeInput::Connected { conn } = input {
+                self.outputs.push(NodeOutput::Close { conn });
             }
             return;
         };
@@ -229,11 +229,11 @@ impl ConnectionPool {
         };
 
         match input {
-            Input::Connected { .. } => {
+            NodeInput::Connected { .. } => {
                 let first = connection.protocol.on_connected().map(ProtocolEvent::Continue);
                 self.continue_handshake(now, &address, first);
             }
-            Input::ConnectFailed { refused, .. } => {
+            NodeInput::ConnectFailed { refused, .. } => {
                 // A peer that only does not respond may still be alive.
                 let is_down = std::mem::take(&mut connection.may_be_down) && refused;
                 self.mark_disconnected(now, &address);
@@ -241,8 +241,8 @@ impl ConnectionPool {
                     self.events.push_back(PoolEvent::PeerDown { address });
                 }
             }
-            Input::Frame { frame, .. } => self.on_frame(now, &address, &frame),
-            Input::Closed { .. } => self.on_closed(now, &address),
+            NodeInput::Frame { frame, .. } => self.on_frame(now, &address, &frame),
+            NodeInput::Closed { .. } => self.on_closed(now, &address),
             _ => {}
         }
     }
@@ -285,7 +285,7 @@ impl ConnectionPool {
                 self.events.push_back(PoolEvent::Response { id, result });
             }
             (Some(id), _) => {
-                let result = Err(RequestError::Malformed);
+                let result = Err(OutboundError::Malformed);
                 self.events.push_back(PoolEvent::Response { id, result });
                 self.disconnect(now, address);
             }
@@ -324,7 +324,7 @@ impl ConnectionPool {
         // A peer that only does not respond may still be alive.
         connection.may_be_down = false;
         if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
-            self.events.push_back(PoolEvent::Response { id, result: Err(RequestError::TimedOut) });
+            self.events.push_back(PoolEvent::Response { id, result: Err(OutboundError::TimedOut) });
         }
         self.disconnect(now, address);
     }
@@ -338,7 +338,7 @@ impl ConnectionPool {
             connection.queued.drain(..).partition(|request| request.expires <= now);
         connection.queued = queued;
         for QueuedRequest { id, .. } in expired {
-            self.events.push_back(PoolEvent::Response { id, result: Err(RequestError::TimedOut) });
+            self.events.push_back(PoolEvent::Response { id, result: Err(OutboundError::TimedOut) });
         }
     }
 
@@ -353,7 +353,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes all connections. Their requests end with [`RequestError::Disconnected`].
+    /// Closes all connections. Their requests end with [`OutboundError::Disconnected`].
     pub fn close_all(&mut self, now: MonoTime) {
         let addresses: Vec<Address> = self.addresses.values().cloned().collect();
         for address in addresses {
@@ -372,7 +372,7 @@ impl ConnectionPool {
     }
 
     /// Moves the outputs to `out`.
-    pub fn drain_outputs(&mut self, out: &mut impl Extend<Output>) {
+    pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         out.extend(self.outputs.drain(..));
     }
 
@@ -396,7 +396,7 @@ impl ConnectionPool {
                 connection
                     .sent
                     .push_back(SentRequest { id: None, expires: now + self.handshake_timeout });
-                self.outputs.push(Output::Send { conn, frame });
+                self.outputs.push(NodeOutput::Send { conn, frame });
             }
             Ok(ProtocolEvent::Ready { renew_after }) => {
                 connection.state = ConnectionState::Ready { conn };
@@ -450,10 +450,10 @@ impl ConnectionPool {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
                             connection.sent.push_back(SentRequest { id: Some(id), expires });
-                            self.outputs.push(Output::Send { conn, frame });
+                            self.outputs.push(NodeOutput::Send { conn, frame });
                         }
                         Err(_) => {
-                            let result = Err(RequestError::Unsupported);
+                            let result = Err(OutboundError::Unsupported);
                             self.events.push_back(PoolEvent::Response { id, result });
                         }
                     }
@@ -471,13 +471,13 @@ impl ConnectionPool {
         let conn = self.conn_ids.allocate();
         connection.state = ConnectionState::Connecting { conn };
         self.addresses.insert(conn, address.clone());
-        self.outputs.push(Output::Connect { conn, to: address.clone() });
+        self.outputs.push(NodeOutput::Connect { conn, to: address.clone() });
     }
 
     /// Closes a connection.
     fn disconnect(&mut self, now: MonoTime, address: &Address) {
         if let Some(conn) = self.connections.get(address).and_then(PeerConnection::conn) {
-            self.outputs.push(Output::Close { conn });
+            self.outputs.push(NodeOutput::Close { conn });
         }
         self.mark_disconnected(now, address);
     }
@@ -497,7 +497,7 @@ impl ConnectionPool {
         let sent = connection.sent.drain(..).filter_map(|sent| sent.id);
         let queued = connection.queued.drain(..).map(|request| request.id);
         for id in sent.chain(queued) {
-            let result = Err(RequestError::Disconnected);
+            let result = Err(OutboundError::Disconnected);
             self.events.push_back(PoolEvent::Response { id, result });
         }
     }

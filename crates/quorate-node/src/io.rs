@@ -46,7 +46,7 @@ impl AcceptedPeer {
 
 /// An input of a node.
 #[derive(Debug)]
-pub enum Input {
+pub enum NodeInput {
     /// A listener accepted a connection.
     Accepted {
         /// The new connection.
@@ -88,27 +88,27 @@ pub enum Input {
     /// A disk job has finished.
     Disk(DiskDone),
     /// Shut down: transfer the leadership, respond to pending requests if possible, then return
-    /// [`Output::Stopped`].
+    /// [`NodeOutput::Stopped`].
     Shutdown,
 }
 
-impl Input {
+impl NodeInput {
     /// The connection of the input, if it has one.
     pub fn conn(&self) -> Option<ConnId> {
         match self {
-            Input::Accepted { conn, .. }
-            | Input::Connected { conn }
-            | Input::ConnectFailed { conn, .. }
-            | Input::Frame { conn, .. }
-            | Input::Closed { conn } => Some(*conn),
-            Input::Resolved { .. } | Input::Disk(_) | Input::Shutdown => None,
+            NodeInput::Accepted { conn, .. }
+            | NodeInput::Connected { conn }
+            | NodeInput::ConnectFailed { conn, .. }
+            | NodeInput::Frame { conn, .. }
+            | NodeInput::Closed { conn } => Some(*conn),
+            NodeInput::Resolved { .. } | NodeInput::Disk(_) | NodeInput::Shutdown => None,
         }
     }
 
     /// Whether it is a request that elections and replication depend on. A driver passes these on first,
     /// because a quorum without them looks for another leader.
     pub fn is_urgent(&self) -> bool {
-        let Input::Frame { frame, .. } = self else {
+        let NodeInput::Frame { frame, .. } = self else {
             return false;
         };
         // A request starts with its API key.
@@ -125,15 +125,15 @@ impl Input {
 
 /// An output of a node: something for the driver to do.
 #[derive(Debug)]
-pub enum Output {
-    /// Connect, then report [`Input::Connected`] or [`Input::ConnectFailed`].
+pub enum NodeOutput {
+    /// Connect, then report [`NodeInput::Connected`] or [`NodeInput::ConnectFailed`].
     Connect {
         /// The id of the new connection.
         conn: ConnId,
         /// The receiver.
         to: Address,
     },
-    /// Look up host names, then report [`Input::Resolved`]. A name without a timely result has no address.
+    /// Look up host names, then report [`NodeInput::Resolved`]. A name without a timely result has no address.
     Resolve {
         /// The id of the lookup.
         lookup: u64,
@@ -160,7 +160,7 @@ pub enum Output {
         /// The throttle time.
         duration: Duration,
     },
-    /// Close the connection once all frames are written. [`Input::Closed`] follows.
+    /// Close the connection once all frames are written. [`NodeInput::Closed`] follows.
     Close {
         /// The connection.
         conn: ConnId,
@@ -195,7 +195,7 @@ pub trait Node {
     type Metrics;
 
     /// Accepts an input.
-    fn handle(&mut self, now: Now, input: Input);
+    fn handle(&mut self, now: Now, input: NodeInput);
 
     /// Processes all inputs and expired timers.
     fn drive(&mut self, now: Now);
@@ -207,7 +207,7 @@ pub trait Node {
     }
 
     /// The next output.
-    fn poll(&mut self) -> Option<Output>;
+    fn poll(&mut self) -> Option<NodeOutput>;
 
     /// When to call [`drive`](Node::drive) without an input.
     fn deadline(&self) -> Option<MonoTime>;

@@ -4,7 +4,7 @@
 //! requests and connections to make. There is no thread and no `async`, and the same inputs at the same times
 //! give the same outputs. So a simulator runs exactly the code that the runtime (`quorate-runtime`) runs.
 //!
-//! - [`io::Node`] is the interface to a driver: [`Input`](io::Input)s, [`Output`](io::Output)s, events and a
+//! - [`io::Node`] is the interface to a driver: [`NodeInput`](io::NodeInput)s, [`NodeOutput`](io::NodeOutput)s, events and a
 //!   deadline.
 //! - [`replica::Replica`] combines the quorum with the engine. Its [`Codec`](replica::Codec) stores the records
 //!   and snapshots of a state machine.
@@ -26,26 +26,26 @@
 //! ```
 //! use std::collections::VecDeque;
 //! use quorate_node::events::NodeEvent;
-//! use quorate_node::io::{ConnId, Input, Node, Now, Output};
+//! use quorate_node::io::{ConnId, NodeInput, Node, Now, NodeOutput};
 //! use quorate_node::metrics::NodeMetrics;
 //! use quorate_types::{MonoTime, WallTime};
 //!
 //! #[derive(Default)]
-//! struct Echo(VecDeque<Output>);
+//! struct Echo(VecDeque<NodeOutput>);
 //!
 //! impl Node for Echo {
 //!     type Event = NodeEvent;
 //!     type Metrics = NodeMetrics;
 //!
-//!     fn handle(&mut self, _: Now, input: Input) {
+//!     fn handle(&mut self, _: Now, input: NodeInput) {
 //!         match input {
-//!             Input::Frame { conn, frame } => self.0.push_back(Output::Send { conn, frame }),
-//!             Input::Shutdown => self.0.push_back(Output::Stopped { fault: None }),
+//!             NodeInput::Frame { conn, frame } => self.0.push_back(NodeOutput::Send { conn, frame }),
+//!             NodeInput::Shutdown => self.0.push_back(NodeOutput::Stopped { fault: None }),
 //!             _ => {}
 //!         }
 //!     }
 //!     fn drive(&mut self, _: Now) {}
-//!     fn poll(&mut self) -> Option<Output> {
+//!     fn poll(&mut self) -> Option<NodeOutput> {
 //!         self.0.pop_front()
 //!     }
 //!     fn deadline(&self) -> Option<MonoTime> {
@@ -55,9 +55,9 @@
 //!
 //! let now = Now { mono: MonoTime::ZERO, wall: WallTime(1_700_000_000_000) };
 //! let mut echo = Echo::default();
-//! echo.handle(now, Input::Frame { conn: ConnId::Accepted(1), frame: "hello".into() });
+//! echo.handle(now, NodeInput::Frame { conn: ConnId::Accepted(1), frame: "hello".into() });
 //! echo.drive(now);
-//! assert!(matches!(echo.poll(), Some(Output::Send { frame, .. }) if frame == "hello"));
+//! assert!(matches!(echo.poll(), Some(NodeOutput::Send { frame, .. }) if frame == "hello"));
 //! ```
 #![forbid(unsafe_code)]
 

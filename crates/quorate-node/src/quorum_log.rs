@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use quorate_engine::{AppendError, Log};
+use quorate_engine::{Log, LogAppendError};
 use quorate_protocol::batch::{MAX_BATCH_BYTES, data_batch_size};
 use quorate_types::{Epoch, Offset};
 
@@ -48,17 +48,17 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         _epoch: Epoch,
         base: Offset,
         batches: &[&[RecordOf<C>]],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         if base != self.end() {
-            return Err(AppendError::NotLeader);
+            return Err(LogAppendError::NotLeader);
         }
 
         // All batches are encoded before any is kept, because an append is all or nothing.
         let mut encoded = Vec::with_capacity(batches.len());
         for records in batches {
-            let values = C::encode_records(records).map_err(|_| AppendError::TooLarge)?;
+            let values = C::encode_records(records).map_err(|_| LogAppendError::TooLarge)?;
             if data_batch_size(values.iter().map(Bytes::len)) > MAX_BATCH_BYTES {
-                return Err(AppendError::TooLarge);
+                return Err(LogAppendError::TooLarge);
             }
             encoded.push(values);
         }
@@ -66,11 +66,11 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         Ok(())
     }
 
-    fn flush(&mut self, epoch: Epoch) -> Result<(), AppendError> {
+    fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
         let batches = std::mem::take(&mut self.batches);
         let appended = self.quorum.append(self.now, epoch, self.base, &batches);
         self.base = self.quorum.raft().log_end();
-        appended.map_err(|_| AppendError::NotLeader)
+        appended.map_err(|_| LogAppendError::NotLeader)
     }
 
     fn resign(&mut self, epoch: Epoch) {
@@ -84,7 +84,7 @@ mod tests {
     use std::sync::Arc;
 
     use quorate_engine::conformance::log::LogUnderTest;
-    use quorate_engine::{Batch, Controller, EarlyReturn, Proposal, StateMachine};
+    use quorate_engine::{CommandHandler, DecodedBatch, EarlyReturn, Proposal, ReplicatedState};
     use quorate_protocol::batch::BatchView;
     use quorate_protocol::snapshot::SnapshotHeader;
     use quorate_raft::{Config, Role};
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use crate::connection_pool::ConnIdAllocator;
     use crate::disk::{DiskJob, DiskWorker};
-    use crate::io::{Input, Output};
+    use crate::io::{NodeInput, NodeOutput};
     use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent};
     use crate::replica::{LoadedState, decode_batches};
     use crate::snapshots::{SnapshotConfig, SnapshotContent};
@@ -106,7 +106,7 @@ mod tests {
     /// A controller without a state, whose records are bytes.
     struct BytesController;
 
-    impl StateMachine for BytesController {
+    impl ReplicatedState for BytesController {
         type State = ();
         type Record = Bytes;
         type Error = std::convert::Infallible;
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    impl Controller for BytesController {
+    impl CommandHandler for BytesController {
         type Command = ();
         type Response = ();
         type SoftState = ();
@@ -134,23 +134,23 @@ mod tests {
     }
 
     impl Codec for BytesController {
-        type Controller = BytesController;
+        type Handler = BytesController;
         type SnapshotLoader = ();
 
         fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, String> {
             Ok(records.to_vec())
         }
 
-        fn decode_batch(batch: &BatchView) -> Result<Batch<Bytes>, String> {
+        fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<Bytes>, String> {
             let (base, epoch, at) = (batch.base_offset(), batch.epoch(), batch.timestamp());
             if batch.is_control() {
-                return Ok(Batch::control(base, batch.end_offset(), epoch, at));
+                return Ok(DecodedBatch::control(base, batch.end_offset(), epoch, at));
             }
             let records = batch
                 .record_values()
                 .collect::<Result<Vec<Bytes>, _>>()
                 .map_err(|error| error.to_string())?;
-            Ok(Batch::data(base, epoch, at, records))
+            Ok(DecodedBatch::data(base, epoch, at, records))
         }
 
         fn snapshot_content(
@@ -217,7 +217,7 @@ mod tests {
                 let jobs: Vec<DiskJob> = outputs
                     .drain(..)
                     .filter_map(|output| match output {
-                        Output::Disk(job) => Some(job),
+                        NodeOutput::Disk(job) => Some(job),
                         _ => None,
                     })
                     .collect();
@@ -226,7 +226,7 @@ mod tests {
                 }
 
                 for done in self.disk.execute_jobs(jobs) {
-                    self.quorum.handle(self.now, Input::Disk(done));
+                    self.quorum.handle(self.now, NodeInput::Disk(done));
                 }
             }
         }
@@ -270,8 +270,8 @@ mod tests {
             }
         }
 
-        fn commit(&mut self) -> Vec<Batch<Bytes>> {
-            let mut committed: Vec<Batch<Bytes>> = Vec::new();
+        fn commit(&mut self) -> Vec<DecodedBatch<Bytes>> {
+            let mut committed: Vec<DecodedBatch<Bytes>> = Vec::new();
             loop {
                 self.run_disk_jobs();
                 let from = committed.last().map_or(Offset::ZERO, |batch| batch.end);

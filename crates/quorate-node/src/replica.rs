@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_engine::{
-    self as engine, Batch, CommandError, CommandId, Controller, Engine, EngineConfig, EngineError,
-    Priority, StateMachine,
+    self as engine, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
+    EngineError, Priority, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::messages::Response;
@@ -35,7 +35,7 @@ const APPLY_BYTES: usize = 128 * 1024;
 /// Stores the records and snapshots of a state machine.
 pub trait Codec {
     /// The state machine and the logic that changes it.
-    type Controller: Controller;
+    type Handler: CommandHandler;
     /// The progress of loading a snapshot.
     type SnapshotLoader;
 
@@ -49,7 +49,7 @@ pub trait Codec {
     ///
     /// # Errors
     /// If a record cannot be decoded. The node stops, because it cannot apply anything after it.
-    fn decode_batch(batch: &BatchView) -> Result<Batch<RecordOf<Self>>, String>;
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<RecordOf<Self>>, String>;
 
     /// The content of a snapshot of `state`, whose end is `id`.
     ///
@@ -74,10 +74,10 @@ pub trait Codec {
 }
 
 /// The state that a codec stores.
-pub type StateOf<C> = <<C as Codec>::Controller as StateMachine>::State;
+pub type StateOf<C> = <<C as Codec>::Handler as ReplicatedState>::State;
 
 /// The records that a codec stores.
-pub type RecordOf<C> = <<C as Codec>::Controller as StateMachine>::Record;
+pub type RecordOf<C> = <<C as Codec>::Handler as ReplicatedState>::Record;
 
 /// The state in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct LoadedState<S> {
 }
 
 /// An event of a replica for its node.
-pub enum ReplicaEvent<C: Controller> {
+pub enum ReplicaEvent<C: CommandHandler> {
     /// The response to a request of a peer; see [`QuorumEvent::Response`].
     PeerResponse {
         /// The token of the request.
@@ -99,7 +99,7 @@ pub enum ReplicaEvent<C: Controller> {
         /// The response.
         response: Box<Response>,
     },
-    /// The response to a command; see [`engine::Output::Response`].
+    /// The response to a command; see [`engine::EngineOutput::Response`].
     CommandResponse {
         /// The command.
         id: CommandId,
@@ -153,8 +153,8 @@ pub struct Replica<C: Codec> {
     /// The replica's part in the quorum.
     pub quorum: Quorum,
     /// The engine, which runs the controller. Commands go through [`Replica::submit`].
-    pub engine: Engine<C::Controller>,
-    unconfirmed_responses: UnconfirmedResponses<<C::Controller as Controller>::Response>,
+    pub engine: Engine<C::Handler>,
+    unconfirmed_responses: UnconfirmedResponses<<C::Handler as CommandHandler>::Response>,
     snapshot_loader: Option<C::SnapshotLoader>,
     published_end: Offset,
     /// Whether everything is published that was committed when this node started.
@@ -163,7 +163,7 @@ pub struct Replica<C: Codec> {
     engine_has_run: bool,
     /// Whether more committed batches may wait for the next round.
     has_more_committed: bool,
-    events: VecDeque<ReplicaEvent<C::Controller>>,
+    events: VecDeque<ReplicaEvent<C::Handler>>,
 }
 
 impl<C: Codec> Replica<C> {
@@ -173,7 +173,7 @@ impl<C: Codec> Replica<C> {
     /// If the recovered state does not allow this node to take part safely.
     pub fn new(
         quorum: QuorumConfig,
-        controller: C::Controller,
+        controller: C::Handler,
         engine: EngineConfig,
         recovered: PersistentState,
         conn_ids: ConnIdAllocator,
@@ -202,7 +202,7 @@ impl<C: Codec> Replica<C> {
         &mut self,
         id: CommandId,
         priority: Priority,
-        command: <C::Controller as Controller>::Command,
+        command: <C::Handler as CommandHandler>::Command,
         expires_at: Option<MonoTime>,
     ) {
         if priority == Priority::Admin {
@@ -238,7 +238,7 @@ impl<C: Codec> Replica<C> {
     }
 
     /// The next event.
-    pub fn poll(&mut self) -> Option<ReplicaEvent<C::Controller>> {
+    pub fn poll(&mut self) -> Option<ReplicaEvent<C::Handler>> {
         self.events.pop_front()
     }
 
@@ -358,11 +358,11 @@ impl<C: Codec> Replica<C> {
         while let Some(output) = self.engine.poll() {
             any = true;
             let event = match output {
-                engine::Output::Stable { .. } => {
+                engine::EngineOutput::Stable { .. } => {
                     self.publish_state(now);
                     continue;
                 }
-                engine::Output::Response { id, result } => {
+                engine::EngineOutput::Response { id, result } => {
                     let stable_end = self.engine.stable_end();
                     let begin_read = || self.quorum.begin_linearizable_read(now);
                     match self.unconfirmed_responses.on_result(id, result, stable_end, begin_read) {
@@ -370,9 +370,9 @@ impl<C: Codec> Replica<C> {
                         None => continue,
                     }
                 }
-                engine::Output::Active { epoch } => ReplicaEvent::Active { epoch },
-                engine::Output::Inactive { .. } => ReplicaEvent::Inactive,
-                engine::Output::Error(error) => ReplicaEvent::EngineError(error),
+                engine::EngineOutput::Active { epoch } => ReplicaEvent::Active { epoch },
+                engine::EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
+                engine::EngineOutput::Error(error) => ReplicaEvent::EngineError(error),
             };
             self.events.push_back(event);
         }
@@ -409,7 +409,7 @@ impl<C: Codec> Replica<C> {
 /// If a record cannot be decoded, or the codec panics.
 pub fn decode_batches<C: Codec>(
     batches: Vec<EncodedBatch>,
-) -> Result<Vec<Batch<RecordOf<C>>>, String> {
+) -> Result<Vec<DecodedBatch<RecordOf<C>>>, String> {
     let decode = |batch: EncodedBatch| {
         let view = BatchView::new(batch.bytes).map_err(|error| error.to_string())?;
         C::decode_batch(&view)

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
-use quorate_node::io::{Address, ConnId, Input, Output};
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
+use quorate_node::io::{Address, ConnId, NodeInput, NodeOutput};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{
@@ -37,7 +37,7 @@ impl PoolTest {
         let mut test = PoolTest::new();
         test.send(1, vote_request());
         let conn = test.requested_connection();
-        test.pool.handle(test.now, Input::Connected { conn });
+        test.pool.handle(test.now, NodeInput::Connected { conn });
         let api_versions = test.sent_headers();
         test.respond(conn, &api_versions[0], &api_versions_response(versions));
         (test, conn)
@@ -47,7 +47,7 @@ impl PoolTest {
         self.pool.send_request(self.now, &self.peer, id, request, REQUEST_TIMEOUT);
     }
 
-    fn take_outputs(&mut self) -> Vec<Output> {
+    fn take_outputs(&mut self) -> Vec<NodeOutput> {
         let mut out = Vec::new();
         self.pool.drain_outputs(&mut out);
         out
@@ -56,15 +56,15 @@ impl PoolTest {
     /// The requested connection.
     fn requested_connection(&mut self) -> ConnId {
         match &self.take_outputs()[..] {
-            [Output::Connect { conn, to }] if *to == self.peer => *conn,
+            [NodeOutput::Connect { conn, to }] if *to == self.peer => *conn,
             other => panic!("expected Connect, got {other:?}"),
         }
     }
 
     /// The headers of the sent requests.
     fn sent_headers(&mut self) -> Vec<RequestHeader> {
-        let header = |output: &Output| match output {
-            Output::Send { frame, .. } => {
+        let header = |output: &NodeOutput| match output {
+            NodeOutput::Send { frame, .. } => {
                 RequestHeader::read_from(&mut Reader::from_shared(frame)).unwrap()
             }
             other => panic!("expected Send, got {other:?}"),
@@ -78,7 +78,7 @@ impl PoolTest {
     }
 
     fn receive_frame(&mut self, conn: ConnId, frame: Bytes) {
-        self.pool.handle(self.now, Input::Frame { conn, frame });
+        self.pool.handle(self.now, NodeInput::Frame { conn, frame });
     }
 
     fn advance_time(&mut self, time: Duration) {
@@ -132,7 +132,7 @@ fn a_connection_starts_with_api_versions_before_requests_are_sent() {
     test.send(1, vote_request());
     test.send(2, create_topics_request());
     let conn = test.requested_connection();
-    test.pool.handle(test.now, Input::Connected { conn });
+    test.pool.handle(test.now, NodeInput::Connected { conn });
     let api_versions = test.sent_headers();
     assert_eq!(api_versions.len(), 1);
     assert_eq!(api_versions[0].api_key, ApiKey::ApiVersions.code());
@@ -175,12 +175,12 @@ fn a_peer_that_rejects_api_versions_is_disconnected() {
     let mut test = PoolTest::new();
     test.send(1, vote_request());
     let conn = test.requested_connection();
-    test.pool.handle(test.now, Input::Connected { conn });
+    test.pool.handle(test.now, NodeInput::Connected { conn });
     let api_versions = test.sent_headers();
     let error_response =
         ApiVersionsResponse { error_code: ErrorCode::InvalidRequest, ..Default::default() };
     test.respond(conn, &api_versions[0], &error_response.into());
-    assert!(matches!(&test.take_outputs()[..], [Output::Close { .. }]));
+    assert!(matches!(&test.take_outputs()[..], [NodeOutput::Close { .. }]));
     assert_eq!(test.events(), ["1 Disconnected"]);
 }
 
@@ -202,7 +202,7 @@ fn an_unexpected_response_closes_the_connection() {
     test.respond(conn, &sent[1], &CreateTopicsResponse::default().into());
     assert_eq!(test.events(), ["1 Malformed", "2 Disconnected"]);
     assert!(
-        matches!(&test.take_outputs()[..], [Output::Close { conn: closed }] if *closed == conn)
+        matches!(&test.take_outputs()[..], [NodeOutput::Close { conn: closed }] if *closed == conn)
     );
     // Later frames of that connection are ignored.
     test.respond(conn, &sent[0], &VoteResponse::default().into());
@@ -213,7 +213,7 @@ fn an_unexpected_response_closes_the_connection() {
     test.respond(conn, &sent[0], &VoteResponse::default().into());
     test.respond(conn, &sent[0], &VoteResponse::default().into());
     assert_eq!(test.events(), ["1 succeeded"]);
-    assert!(matches!(&test.take_outputs()[..], [Output::Close { .. }]));
+    assert!(matches!(&test.take_outputs()[..], [NodeOutput::Close { .. }]));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_timeout_closes_the_connection_and_fails_later_requests() {
     test.advance_time(REQUEST_TIMEOUT / 2);
     assert_eq!(test.events(), ["1 TimedOut", "2 Disconnected"]);
     assert!(
-        matches!(&test.take_outputs()[..], [Output::Close { conn: closed }] if *closed == conn)
+        matches!(&test.take_outputs()[..], [NodeOutput::Close { conn: closed }] if *closed == conn)
     );
 }
 
@@ -236,12 +236,12 @@ fn a_timeout_of_api_versions_closes_the_connection() {
     test.send(1, vote_request());
     let conn = test.requested_connection();
     test.advance_time(REQUEST_TIMEOUT / 2);
-    test.pool.handle(test.now, Input::Connected { conn });
+    test.pool.handle(test.now, NodeInput::Connected { conn });
     test.sent_headers();
     test.advance_time(REQUEST_TIMEOUT / 2);
     assert_eq!(test.events(), ["1 TimedOut"], "the timeout of the request");
     test.advance_time(REQUEST_TIMEOUT / 2);
-    assert!(matches!(&test.take_outputs()[..], [Output::Close { .. }]));
+    assert!(matches!(&test.take_outputs()[..], [NodeOutput::Close { .. }]));
     assert!(test.events().is_empty());
 }
 
@@ -260,7 +260,7 @@ fn after_a_failure_the_next_connection_waits_for_the_backoff() {
     let mut test = PoolTest::new();
     test.send(1, vote_request());
     let conn = test.requested_connection();
-    test.pool.handle(test.now, Input::ConnectFailed { conn, refused: true });
+    test.pool.handle(test.now, NodeInput::ConnectFailed { conn, refused: true });
     assert_eq!(test.events(), ["1 Disconnected"]);
     test.send(2, vote_request());
     assert!(test.take_outputs().is_empty());
@@ -278,11 +278,11 @@ fn a_peer_is_down_only_if_an_established_connection_broke_and_the_next_is_refuse
             let mut test = PoolTest::new();
             test.send(1, vote_request());
             let conn = test.requested_connection();
-            test.pool.handle(test.now, Input::Connected { conn });
+            test.pool.handle(test.now, NodeInput::Connected { conn });
             (test, conn)
         };
         test.take_outputs();
-        test.pool.handle(test.now, Input::Closed { conn });
+        test.pool.handle(test.now, NodeInput::Closed { conn });
         assert_eq!(test.events(), ["1 Disconnected"]);
         if !established {
             // A peer that closes a new connection may only be busy.
@@ -291,7 +291,7 @@ fn a_peer_is_down_only_if_an_established_connection_broke_and_the_next_is_refuse
             test.advance_time(BACKOFF);
         }
         let again = test.requested_connection();
-        test.pool.handle(test.now, Input::ConnectFailed { conn: again, refused });
+        test.pool.handle(test.now, NodeInput::ConnectFailed { conn: again, refused });
         test.events()
     };
     assert_eq!(outcome(true, true), ["peer:9093 is down"]);
@@ -305,16 +305,16 @@ fn a_dying_peer_that_accepts_one_more_connection_is_found_down() {
     let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
     test.take_outputs();
     // The kernel of the peer still accepts a connection, then resets it.
-    test.pool.handle(test.now, Input::Closed { conn });
+    test.pool.handle(test.now, NodeInput::Closed { conn });
     let second = test.requested_connection();
-    test.pool.handle(test.now, Input::Connected { conn: second });
+    test.pool.handle(test.now, NodeInput::Connected { conn: second });
     test.take_outputs();
-    test.pool.handle(test.now, Input::Closed { conn: second });
+    test.pool.handle(test.now, NodeInput::Closed { conn: second });
     assert_eq!(test.events(), ["1 Disconnected"]);
     assert!(test.pool.deadline().is_some(), "the node reconnects");
     test.advance_time(BACKOFF);
     let third = test.requested_connection();
-    test.pool.handle(test.now, Input::ConnectFailed { conn: third, refused: true });
+    test.pool.handle(test.now, NodeInput::ConnectFailed { conn: third, refused: true });
     assert_eq!(test.events(), ["peer:9093 is down"]);
     // This is reported once, and there is no further attempt without a request.
     test.advance_time(BACKOFF);
@@ -325,11 +325,11 @@ fn a_dying_peer_that_accepts_one_more_connection_is_found_down() {
 fn a_reestablished_connection_is_used_again() {
     let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
     test.take_outputs();
-    test.pool.handle(test.now, Input::Closed { conn });
+    test.pool.handle(test.now, NodeInput::Closed { conn });
     assert_eq!(test.events(), ["1 Disconnected"]);
     let again = test.requested_connection();
     test.send(2, vote_request());
-    test.pool.handle(test.now, Input::Connected { conn: again });
+    test.pool.handle(test.now, NodeInput::Connected { conn: again });
     let api_versions = test.sent_headers();
     test.respond(again, &api_versions[0], &api_versions_response(&VERSIONS));
     let sent = test.sent_headers();
@@ -344,7 +344,7 @@ fn a_request_without_an_address_fails_at_once() {
     let event = test.pool.poll();
     assert!(matches!(
         event,
-        Some(PoolEvent::Response { id: 9, result: Err(RequestError::Disconnected) })
+        Some(PoolEvent::Response { id: 9, result: Err(OutboundError::Disconnected) })
     ));
 }
 
@@ -352,13 +352,15 @@ fn a_request_without_an_address_fails_at_once() {
 fn closing_all_connections_includes_one_that_is_not_established_yet() {
     let (mut test, ready) = PoolTest::with_connection(&[]);
     test.pool.close_all(test.now);
-    assert!(matches!(test.take_outputs()[..], [Output::Close { conn }] if conn == ready));
+    assert!(matches!(test.take_outputs()[..], [NodeOutput::Close { conn }] if conn == ready));
 
     let mut test = PoolTest::new();
     test.send(1, vote_request());
     let conn = test.requested_connection();
     test.pool.close_all(test.now);
     test.take_outputs();
-    test.pool.handle(test.now, Input::Connected { conn });
-    assert!(matches!(test.take_outputs()[..], [Output::Close { conn: closed }] if closed == conn));
+    test.pool.handle(test.now, NodeInput::Connected { conn });
+    assert!(
+        matches!(test.take_outputs()[..], [NodeOutput::Close { conn: closed }] if closed == conn)
+    );
 }

@@ -12,7 +12,7 @@
 //! `quorate-controller` pass it to a controller.
 //!
 //! ```
-//! use quorate_placement::conformance::{self, Property, Suite};
+//! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
 //! use quorate_placement::{
 //!     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 //! };
@@ -37,12 +37,13 @@
 //!     }
 //! }
 //!
-//! Suite::new().required_only().check(&FewestReplicas).unwrap(); // a controller accepts its results
+//! PlacerSuite::new().required_only().check(&FewestReplicas).unwrap(); // a controller accepts its results
 //! let violation = conformance::check(&FewestReplicas).unwrap_err(); // but they are not distributed among racks
-//! assert_eq!(violation.property, Property::RackSpread);
+//! assert_eq!(violation.property, PlacerProperty::RackSpread);
 //! ```
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod placer;
 #[cfg(any(test, feature = "proptest"))]

@@ -16,13 +16,13 @@
 //!
 //! ```
 //! use proptest::prelude::*;
-//! use quorate_placement::conformance::{Property, check_case};
+//! use quorate_placement::conformance::{PlacerProperty, check_case};
 //! use quorate_placement::{StripedPlacer, proptest_strategies};
 //!
 //! let config = ProptestConfig::default();
 //! # let config = ProptestConfig::with_cases(4);
 //! proptest!(config, |((topic, spec, brokers) in proptest_strategies::any_request(), seed: u64)| {
-//!     for property in Property::ALL {
+//!     for property in PlacerProperty::ALL {
 //!         check_case(property, &StripedPlacer, seed, &topic, spec, &brokers)?;
 //!     }
 //! });
@@ -119,7 +119,7 @@ mod tests {
     use proptest::test_runner::{Config, TestError, TestRunner};
 
     use super::*;
-    use crate::conformance::{Property, check_case};
+    use crate::conformance::{PlacerProperty, check_case};
     use crate::placer::ReplicaPlacer;
     use crate::striped::StripedPlacer;
 
@@ -128,7 +128,7 @@ mod tests {
 
         #[test]
         fn the_striped_placer_conforms((topic, spec, brokers) in any_request(), seed: u64) {
-            for property in Property::ALL {
+            for property in PlacerProperty::ALL {
                 let checked = check_case(property, &StripedPlacer, seed, &topic, spec, &brokers);
                 if let Err(violation) = checked {
                     prop_assert!(false, "{violation}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_placement::conformance::{Property, check_cluster};
+use quorate_placement::conformance::{PlacerProperty, check_cluster};
 use quorate_placement::rebalance::{
     AssignedPartition, Goal, Measure, RebalanceError, RebalanceOptions, rebalance,
 };
@@ -336,7 +336,7 @@ fn plans_for_random_clusters_are_balanced_and_planning_again_changes_nothing() {
         };
         // A partition with one replica can only be led where it is.
         let has_single_replicas = planned.iter().any(|replicas| replicas.len() == 1);
-        let is_accepted = fault.property == Property::LeaderBalance && has_single_replicas;
+        let is_accepted = fault.property == PlacerProperty::LeaderBalance && has_single_replicas;
         assert!(is_accepted, "seed {seed}: {fault}");
     }
 }

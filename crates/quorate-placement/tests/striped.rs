@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_placement::conformance::Suite;
+use quorate_placement::conformance::PlacerSuite;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescription, UsableBroker,
 };
@@ -138,7 +138,7 @@ fn all_brokers_are_used_if_necessary() {
 #[test]
 fn it_conforms_for_many_seeds() {
     for seed in 0..10 {
-        Suite::new().seed(seed).check(&StripedPlacer).unwrap();
+        PlacerSuite::new().seed(seed).check(&StripedPlacer).unwrap();
     }
 }
 

@@ -42,7 +42,7 @@ pub struct Config {
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,
     /// The number of appends that may wait for the disk before
-    /// [`AppendError::Full`](crate::AppendError::Full).
+    /// [`RaftAppendError::Full`](crate::RaftAppendError::Full).
     pub max_unflushed_appends: usize,
     /// The limit in bytes for the records in a fetch response, which the driver applies. A larger
     /// batch is sent alone.

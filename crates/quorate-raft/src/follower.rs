@@ -15,7 +15,7 @@ use crate::rpc::{
     AddVoterRequest, FetchRequest, FetchResult, PeerFetchResponse, RemoveVoterRequest, Request,
     UpdateVoterRequest,
 };
-use crate::{Batch, DiskOp, FatalError, Raft};
+use crate::{DiskOp, FatalError, Raft, RaftBatch};
 
 impl<P> Raft<P> {
     /// Without a known leader, sends a fetch to a peer that may know it.
@@ -152,7 +152,7 @@ impl<P> Raft<P> {
 
     /// Appends the batches that continue this log, up to the first that does not. Returns whether
     /// there were any.
-    fn append_batches(&mut self, mut batches: Vec<Batch<P>>) -> bool {
+    fn append_batches(&mut self, mut batches: Vec<RaftBatch<P>>) -> bool {
         let mut count = 0;
         for batch in &batches {
             if !self.continues_log(batch) {
@@ -170,7 +170,7 @@ impl<P> Raft<P> {
         true
     }
 
-    fn continues_log(&self, batch: &Batch<P>) -> bool {
+    fn continues_log(&self, batch: &RaftBatch<P>) -> bool {
         let has_next_offsets = batch.base == self.log.end()
             && batch.end > batch.base
             && is_valid_offset(batch.end)

@@ -15,7 +15,7 @@ use quorate_types::{Offset, ReplicaKey, VoterSet};
 
 use crate::leader_state::LeaderState;
 use crate::role::RoleState;
-use crate::{Output, Raft};
+use crate::{Raft, RaftOutput};
 
 impl<P> Raft<P> {
     /// Moves the high watermark as far as role and disk allow.
@@ -74,7 +74,7 @@ impl<P> Raft<P> {
         let durable_end = self.log.durable_end();
         assert!(to <= durable_end, "high watermark {to} is beyond the durable end {durable_end}");
         self.high_watermark = Some(to);
-        self.push_output(Output::HighWatermark(to));
+        self.push_output(RaftOutput::HighWatermark(to));
     }
 }
 
@@ -98,7 +98,7 @@ fn committed_end(
     let majority_end = reached_by_majority(ends.collect())??;
 
     // The followers can form a majority before the leader's own sync ends. Raft would allow the
-    // commit (Ongaro's thesis, 10.2.1), but `Output::HighWatermark` promises durable records: a
+    // commit (Ongaro's thesis, 10.2.1), but `RaftOutput::HighWatermark` promises durable records: a
     // snapshot of the applied state must not be ahead of the log after a crash.
     let end = majority_end.min(durable_end);
 

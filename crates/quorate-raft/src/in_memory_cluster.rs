@@ -11,8 +11,8 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 
 use crate::rpc::{self, PeerResponse, Response};
 use crate::{
-    AppendError, Batch, Config, Destination, DiskOp, ElectionState, Input, LogSummary, OutboundId,
-    Output, PersistentState, Raft, RecoveryError, RequestId, Role, RpcError,
+    Config, Destination, DiskOp, ElectionState, LogSummary, OutboundId, PersistentState, Raft,
+    RaftAppendError, RaftBatch, RaftInput, RaftOutput, RecoveryError, RequestId, Role, RpcError,
 };
 
 /// The events of a node of an [`InMemoryCluster`] for its state machine.
@@ -32,7 +32,7 @@ struct InMemoryNode<R> {
     raft: Option<Raft<Vec<R>>>,
     /// The content of the disk: the vote and the log.
     election: Option<ElectionState>,
-    log: Vec<Batch<Vec<R>>>,
+    log: Vec<RaftBatch<Vec<R>>>,
     events: VecDeque<ClusterEvent>,
 }
 
@@ -47,7 +47,7 @@ struct PendingRequest {
 #[derive(Debug)]
 struct Message<R> {
     to: NodeId,
-    input: Input<Vec<R>>,
+    input: RaftInput<Vec<R>>,
 }
 
 /// A static quorum of voters in memory, each with a log of records `R`. The payload of a batch is
@@ -133,7 +133,7 @@ impl<R: Clone> InMemoryCluster<R> {
 
         let ids: Vec<NodeId> = self.running_nodes().collect();
         for id in ids {
-            self.deliver_input(id, Input::Tick);
+            self.deliver_input(id, RaftInput::Tick);
         }
     }
 
@@ -145,23 +145,23 @@ impl<R: Clone> InMemoryCluster<R> {
     /// Appends each item of `batches` as one batch to the log of the leader.
     ///
     /// # Errors
-    /// As [`Raft::append`]; [`AppendError::NotLeader`] for a node that is down.
+    /// As [`Raft::append`]; [`RaftAppendError::NotLeader`] for a node that is down.
     pub fn append(
         &mut self,
         id: NodeId,
         epoch: Epoch,
         base: Offset,
         batches: &[Vec<R>],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), RaftAppendError> {
         let now = self.now;
         let Some(raft) = self.raft_mut(id) else {
-            return Err(AppendError::NotLeader);
+            return Err(RaftAppendError::NotLeader);
         };
 
         let mut numbered = Vec::new();
         let mut end = base;
         for records in batches {
-            let batch = Batch::data(end, records.len() as i64, epoch, records.clone());
+            let batch = RaftBatch::data(end, records.len() as i64, epoch, records.clone());
             end = batch.end;
             numbered.push(batch);
         }
@@ -173,7 +173,7 @@ impl<R: Clone> InMemoryCluster<R> {
 
     /// Makes a leader resign.
     pub fn resign(&mut self, id: NodeId, epoch: Epoch) {
-        self.deliver_input(id, Input::Resign { epoch });
+        self.deliver_input(id, RaftInput::Resign { epoch });
     }
 
     /// Crashes a node. Its disk is kept.
@@ -198,7 +198,7 @@ impl<R: Clone> InMemoryCluster<R> {
         }
 
         for peer in self.running_nodes().collect::<Vec<_>>() {
-            self.queue_input(peer, Input::PeerDown { node: id });
+            self.queue_input(peer, RaftInput::PeerDown { node: id });
         }
     }
 
@@ -249,9 +249,9 @@ impl<R: Clone> InMemoryCluster<R> {
     }
 
     /// The committed batches of a node from `from` on.
-    pub fn committed_batches(&self, id: NodeId, from: Offset) -> Vec<Batch<Vec<R>>> {
+    pub fn committed_batches(&self, id: NodeId, from: Offset) -> Vec<RaftBatch<Vec<R>>> {
         let end = self.high_watermark(id);
-        let within = |batch: &&Batch<Vec<R>>| batch.base >= from && batch.end <= end;
+        let within = |batch: &&RaftBatch<Vec<R>>| batch.base >= from && batch.end <= end;
         let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
         log.iter().filter(within).cloned().collect()
     }
@@ -260,7 +260,7 @@ impl<R: Clone> InMemoryCluster<R> {
         self.nodes.get_mut(&id)?.raft.as_mut()
     }
 
-    fn deliver_input(&mut self, id: NodeId, input: Input<Vec<R>>) {
+    fn deliver_input(&mut self, id: NodeId, input: RaftInput<Vec<R>>) {
         let now = self.now;
         if let Some(raft) = self.raft_mut(id) {
             raft.handle(now, input);
@@ -272,20 +272,20 @@ impl<R: Clone> InMemoryCluster<R> {
     fn process_outputs(&mut self, id: NodeId) {
         while let Some(output) = self.raft_mut(id).and_then(Raft::poll) {
             match output {
-                Output::Disk { seq, op } => {
+                RaftOutput::Disk { seq, op } => {
                     if let Some(node) = self.nodes.get_mut(&id) {
                         node.write_to_disk(op);
                     }
-                    self.queue_input(id, Input::Durable { upto: seq });
+                    self.queue_input(id, RaftInput::Durable { upto: seq });
                 }
-                Output::SendRequest { call, to, body, .. } => {
+                RaftOutput::SendRequest { call, to, body, .. } => {
                     self.send_request(id, call, &to, body)
                 }
-                Output::SendResponse { to, body } => self.send_response(id, to, body),
-                Output::HighWatermark(end) => {
+                RaftOutput::SendResponse { to, body } => self.send_response(id, to, body),
+                RaftOutput::HighWatermark(end) => {
                     self.push_event(id, ClusterEvent::HighWatermark(end));
                 }
-                Output::Leader { epoch, epoch_start, .. } => {
+                RaftOutput::Leader { epoch, epoch_start, .. } => {
                     let event = match epoch_start {
                         Some(start) => ClusterEvent::BecameLeader(epoch, start),
                         None => ClusterEvent::BecameFollower(epoch),
@@ -293,11 +293,11 @@ impl<R: Clone> InMemoryCluster<R> {
                     self.push_event(id, event);
                 }
                 // This quorum has no snapshots, reads, voter changes or disk failures.
-                Output::LoadSnapshot { .. }
-                | Output::ReadConfirmed { .. }
-                | Output::VotersChanged { .. }
-                | Output::Fatal { .. }
-                | Output::Stopped => {}
+                RaftOutput::LoadSnapshot { .. }
+                | RaftOutput::ReadConfirmed { .. }
+                | RaftOutput::VotersChanged { .. }
+                | RaftOutput::Fatal { .. }
+                | RaftOutput::Stopped => {}
             }
         }
     }
@@ -308,7 +308,7 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    fn queue_input(&mut self, to: NodeId, input: Input<Vec<R>>) {
+    fn queue_input(&mut self, to: NodeId, input: RaftInput<Vec<R>>) {
         self.messages.push_back(Message { to, input });
     }
 
@@ -318,7 +318,7 @@ impl<R: Clone> InMemoryCluster<R> {
         call: OutboundId,
         result: Result<PeerResponse<Vec<R>>, RpcError>,
     ) {
-        self.queue_input(to, Input::Response { call, result });
+        self.queue_input(to, RaftInput::Response { call, result });
     }
 
     fn send_request(
@@ -334,7 +334,7 @@ impl<R: Clone> InMemoryCluster<R> {
                 self.last_request += 1;
                 let from = RequestId(self.last_request);
                 self.pending_requests.insert(from, PendingRequest { caller, call, to });
-                self.queue_input(to, Input::Request { from, body });
+                self.queue_input(to, RaftInput::Request { from, body });
             }
             _ => self.queue_response(caller, call, Err(RpcError::Disconnected)),
         }
@@ -363,7 +363,7 @@ impl<R> InMemoryNode<R> {
             DiskOp::SaveElection(state) => self.election = Some(state),
             DiskOp::Append(batches) => self.log.extend(batches),
             DiskOp::AppendControl { base, epoch, records } => {
-                self.log.push(Batch::control(base, epoch, records, Vec::new()))
+                self.log.push(RaftBatch::control(base, epoch, records, Vec::new()))
             }
             DiskOp::Truncate { end } => self.log.retain(|batch| batch.end <= end),
             // There are no snapshots to fetch.
@@ -401,7 +401,7 @@ mod tests {
         quorum.crash(first);
         assert_eq!(quorum.running_nodes().count(), 2);
         let refused = quorum.append(first, epoch, Offset(4), &[vec![40]]);
-        assert_eq!(refused, Err(AppendError::NotLeader));
+        assert_eq!(refused, Err(RaftAppendError::NotLeader));
         let second = run_until_committed(&mut quorum, Offset(5));
         let epoch = quorum.raft(second).unwrap().epoch();
         quorum.append(second, epoch, Offset(5), &[vec![40]]).unwrap();

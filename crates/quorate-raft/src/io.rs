@@ -32,7 +32,7 @@ pub struct DiskSeq(pub u64);
 /// A batch of the log. Raft reads its bounds and its control records. The payload is passed on to
 /// the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch<P> {
+pub struct RaftBatch<P> {
     /// The offset of the first record.
     pub base: Offset,
     /// The offset after the last record.
@@ -45,32 +45,38 @@ pub struct Batch<P> {
     pub payload: P,
 }
 
-impl<P> Batch<P> {
+impl<P> RaftBatch<P> {
     /// A batch of control records, as in [`DiskOp::AppendControl`].
     pub fn control(
         base: Offset,
         epoch: Epoch,
         control: Vec<ControlRecord>,
         payload: P,
-    ) -> Batch<P> {
-        Batch { base, end: base + control.len() as i64, epoch, control_records: control, payload }
+    ) -> RaftBatch<P> {
+        RaftBatch {
+            base,
+            end: base + control.len() as i64,
+            epoch,
+            control_records: control,
+            payload,
+        }
     }
 
     /// A batch of `count` data records.
-    pub fn data(base: Offset, count: i64, epoch: Epoch, payload: P) -> Batch<P> {
-        Batch { base, end: base + count, epoch, control_records: Vec::new(), payload }
+    pub fn data(base: Offset, count: i64, epoch: Epoch, payload: P) -> RaftBatch<P> {
+        RaftBatch { base, end: base + count, epoch, control_records: Vec::new(), payload }
     }
 }
 
 /// The events that the driver reports.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Input<P> {
+pub enum RaftInput<P> {
     /// Time has passed. Due at [`Raft::deadline`](crate::Raft::deadline); earlier ticks have no
     /// effect.
     Tick,
     /// A peer has sent a request. The driver has checked cluster id, topic and partition.
     Request {
-        /// The id for the [`Output::SendResponse`], which may follow much later.
+        /// The id for the [`RaftOutput::SendResponse`], which may follow much later.
         from: RequestId,
         /// The request.
         body: rpc::Request,
@@ -129,8 +135,8 @@ pub enum Input<P> {
         /// The earliest remaining snapshot.
         earliest: OffsetAndEpoch,
     },
-    /// A linearizable read has begun. Ends with [`Output::ReadConfirmed`]. It fails if this node does
-    /// not lead, or if an [`Output::Leader`] comes first.
+    /// A linearizable read has begun. Ends with [`RaftOutput::ReadConfirmed`]. It fails if this node does
+    /// not lead, or if an [`RaftOutput::Leader`] comes first.
     Read {
         /// The read.
         id: ReadId,
@@ -140,7 +146,7 @@ pub enum Input<P> {
         /// The epoch.
         epoch: Epoch,
     },
-    /// Stop the node. A leader resigns first. Ends with [`Output::Stopped`].
+    /// Stop the node. A leader resigns first. Ends with [`RaftOutput::Stopped`].
     Shutdown {
         /// The timeout for the resignation.
         within: Duration,
@@ -149,8 +155,8 @@ pub enum Input<P> {
 
 /// The actions that the driver executes.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Output<P> {
-    /// Execute a disk operation after all earlier ones. One [`Input::Durable`] may report many.
+pub enum RaftOutput<P> {
+    /// Execute a disk operation after all earlier ones. One [`RaftInput::Durable`] may report many.
     Disk {
         /// The number of the operation.
         seq: DiskSeq,
@@ -224,7 +230,7 @@ pub enum DiskOp<P> {
     /// Replace `quorum-state` (temporary file, sync, rename, directory sync).
     SaveElection(ElectionState),
     /// Append these batches, at least one. The first starts at the end of the log.
-    Append(Vec<Batch<P>>),
+    Append(Vec<RaftBatch<P>>),
     /// Encode and append a batch of control records.
     AppendControl {
         /// The offset of the first record.
@@ -250,7 +256,7 @@ pub enum DiskOp<P> {
         payload: P,
     },
     /// Check the partial file, rename it to a snapshot, and reset the log to the end of the
-    /// snapshot. Report [`Input::SnapshotInstalled`], then [`Input::Durable`].
+    /// snapshot. Report [`RaftInput::SnapshotInstalled`], then [`RaftInput::Durable`].
     InstallSnapshot {
         /// The snapshot.
         id: OffsetAndEpoch,
@@ -301,14 +307,14 @@ pub enum RpcError {
 /// The reason why records were not appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AppendError {
+pub enum RaftAppendError {
     /// This node does not lead that epoch.
     #[error("not the leader of that epoch")]
     NotLeader,
     /// The batches do not start at the end of the log.
     #[error("the batches do not start at the end of the log")]
     UnexpectedBaseOffset,
-    /// Too many appends wait for the disk. Try again after the next [`Input::Durable`].
+    /// Too many appends wait for the disk. Try again after the next [`RaftInput::Durable`].
     #[error("too many appends wait for the disk")]
     Full,
     /// The batches are empty, not contiguous, or not of the leader's epoch.

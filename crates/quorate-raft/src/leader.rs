@@ -13,36 +13,36 @@ use crate::explain::explain;
 use crate::leader_state::LeaderState;
 use crate::role::RoleState;
 use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
-use crate::{AppendError, Batch, Raft, RequestId};
+use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
 
 impl<P> Raft<P> {
     /// Appends records of the state machine. The batches must be contiguous from `base`, belong to
     /// `epoch`, and contain no control records. Appended records are not committed yet.
     ///
     /// # Errors
-    /// Nothing was appended; see [`AppendError`].
+    /// Nothing was appended; see [`RaftAppendError`].
     pub fn append(
         &mut self,
         now: MonoTime,
         epoch: Epoch,
         base: Offset,
-        batches: Vec<Batch<P>>,
-    ) -> Result<(), AppendError> {
+        batches: Vec<RaftBatch<P>>,
+    ) -> Result<(), RaftAppendError> {
         self.now = self.now.max(now);
 
         // The state machine has decided on these records with the log as it knew it. If that was in
         // another epoch or at another end, there may be records that it has not seen.
         if self.is_failed() || self.check_is_leader(Some(epoch)).is_err() {
-            return Err(AppendError::NotLeader);
+            return Err(RaftAppendError::NotLeader);
         }
         if base != self.log.end() {
-            return Err(AppendError::UnexpectedBaseOffset);
+            return Err(RaftAppendError::UnexpectedBaseOffset);
         }
         if !are_valid_appends(&batches, base, epoch) {
-            return Err(AppendError::Invalid);
+            return Err(RaftAppendError::Invalid);
         }
         if self.is_full() {
-            return Err(AppendError::Full);
+            return Err(RaftAppendError::Full);
         }
 
         for batch in &batches {
@@ -301,7 +301,7 @@ fn has_valid_numbers(fetch: &FetchRequest) -> bool {
 
 /// Whether the batches are contiguous data batches of the epoch, starting at `base`. Control
 /// records are refused, because a voter set among them would bypass the rules of voter changes.
-fn are_valid_appends<P>(batches: &[Batch<P>], base: Offset, epoch: Epoch) -> bool {
+fn are_valid_appends<P>(batches: &[RaftBatch<P>], base: Offset, epoch: Epoch) -> bool {
     let mut end = base;
     for batch in batches {
         let is_next = batch.base == end && batch.end > batch.base && batch.epoch == epoch;

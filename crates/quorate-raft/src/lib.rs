@@ -5,8 +5,8 @@
 //! voter changes (KIP-853). Its peers can be controllers and brokers of Kafka 4.0 to 4.4.
 //!
 //! It reads no clock, socket, file or random source: the time and a seeded generator are arguments,
-//! [`Input`]s go in, [`Output`]s come out, and [`Raft::deadline`] is the time of the next tick. Of a
-//! [`Batch`] it reads only the bounds and the control records. The bytes are an opaque payload, so it
+//! [`RaftInput`]s go in, [`RaftOutput`]s come out, and [`Raft::deadline`] is the time of the next tick. Of a
+//! [`RaftBatch`] it reads only the bounds and the control records. The bytes are an opaque payload, so it
 //! knows neither Kafka's wire format nor metadata records.
 //!
 //! # Raft and KRaft
@@ -39,7 +39,7 @@
 //!
 //! # How to drive it
 //! After each [`Raft::handle`] or [`Raft::append`] take all outputs with [`Raft::poll`] and execute them
-//! in order. Report finished disk operations with [`Input::Durable`]. Raft withholds outputs that depend
+//! in order. Report finished disk operations with [`RaftInput::Durable`]. Raft withholds outputs that depend
 //! on the disk, so the driver does not have to:
 //!
 //! | Output | is withheld until this is durable |
@@ -76,7 +76,7 @@
 //! - Only synced records count for the high watermark, also on the leader. A leader whose disk hangs
 //!   resigns.
 //! - A leader that responds to its followers has a lease: they deny votes, also of larger epochs.
-//! - If the process of the leader is gone ([`Input::PeerDown`]) or the leader has resigned, its followers
+//! - If the process of the leader is gone ([`RaftInput::PeerDown`]) or the leader has resigned, its followers
 //!   campaign at once instead of after the fetch timeout.
 //! - Valid batches before a damaged one in a fetch response are used.
 //! - Contradictory messages are ignored where Kafka ends its process. A missing `quorum-state` is an error.
@@ -96,7 +96,7 @@
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
 //! use quorate_raft::{
-//!     Batch, Config, Destination, DiskOp, Input, Output, PersistentState, Raft, RequestId, Role,
+//!     RaftBatch, Config, Destination, DiskOp, RaftInput, RaftOutput, PersistentState, Raft, RequestId, Role,
 //! };
 //! use quorate_types::{MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 //!
@@ -110,43 +110,43 @@
 //! }
 //!
 //! // The content of the disks: here all nodes share the leader's log.
-//! let mut log: Vec<Batch<&str>> = Vec::new();
+//! let mut log: Vec<RaftBatch<&str>> = Vec::new();
 //! let mut callers = BTreeMap::new();
 //! let mut now = MonoTime::ZERO;
 //! let mut appended = false;
 //! let mut committed = BTreeMap::new();
 //! while committed.values().filter(|end| **end == Offset(11)).count() < 3 {
 //!     // The driver executes the outputs of all nodes. Without any it advances the time.
-//!     let mut inputs: VecDeque<(NodeId, Input<&str>)> = VecDeque::new();
+//!     let mut inputs: VecDeque<(NodeId, RaftInput<&str>)> = VecDeque::new();
 //!     for (id, raft) in &mut nodes {
 //!         while let Some(output) = raft.poll() {
 //!             match output {
-//!                 Output::Disk { seq, op } => {
+//!                 RaftOutput::Disk { seq, op } => {
 //!                     match op {
 //!                         DiskOp::AppendControl { base, epoch, records } => {
-//!                             log.push(Batch::control(base, epoch, records, ""));
+//!                             log.push(RaftBatch::control(base, epoch, records, ""));
 //!                         }
 //!                         DiskOp::Append(batches) if raft.role() == Role::Leader => {
 //!                             log.extend(batches);
 //!                         }
 //!                         _ => {}
 //!                     }
-//!                     inputs.push_back((*id, Input::Durable { upto: seq }));
+//!                     inputs.push_back((*id, RaftInput::Durable { upto: seq }));
 //!                 }
-//!                 Output::SendRequest { call, to: Destination::Node { id: to, .. }, body, .. } => {
+//!                 RaftOutput::SendRequest { call, to: Destination::Node { id: to, .. }, body, .. } => {
 //!                     let from = RequestId(callers.len() as u64);
 //!                     callers.insert(from, (*id, call));
-//!                     inputs.push_back((to, Input::Request { from, body }));
+//!                     inputs.push_back((to, RaftInput::Request { from, body }));
 //!                 }
-//!                 Output::SendResponse { to, body } => {
+//!                 RaftOutput::SendResponse { to, body } => {
 //!                     let (caller, call) = callers[&to];
 //!                     let read_log = |range: std::ops::Range<Offset>| {
 //!                         log.iter().filter(|batch| range.contains(&batch.base)).cloned().collect()
 //!                     };
 //!                     let response = body.into_peer_response(read_log, |_| (0, "")).unwrap();
-//!                     inputs.push_back((caller, Input::Response { call, result: Ok(response) }));
+//!                     inputs.push_back((caller, RaftInput::Response { call, result: Ok(response) }));
 //!                 }
-//!                 Output::HighWatermark(end) => {
+//!                 RaftOutput::HighWatermark(end) => {
 //!                     committed.insert(*id, end);
 //!                 }
 //!                 _ => {}
@@ -158,13 +158,13 @@
 //!         if raft.role() == Role::Leader && !appended {
 //!             appended = true;
 //!             let (epoch, base) = (raft.epoch(), raft.log_end());
-//!             raft.append(now, epoch, base, vec![Batch::data(base, 10, epoch, "ten records")])?;
+//!             raft.append(now, epoch, base, vec![RaftBatch::data(base, 10, epoch, "ten records")])?;
 //!         }
 //!     }
 //!
 //!     if inputs.is_empty() {
 //!         now = nodes.values().filter_map(Raft::deadline).min().unwrap_or(now).max(now);
-//!         inputs.extend(nodes.keys().map(|id| (*id, Input::Tick)));
+//!         inputs.extend(nodes.keys().map(|id| (*id, RaftInput::Tick)));
 //!     }
 //!     for (id, input) in inputs {
 //!         if let Some(raft) = nodes.get_mut(&id) {
@@ -209,8 +209,8 @@ pub use config::Config;
 pub use identity::IdentityConflict;
 pub use in_memory_cluster::{ClusterEvent, InMemoryCluster};
 pub use io::{
-    AppendError, Batch, Destination, DiskOp, DiskSeq, FatalError, Input, OutboundId, Output,
-    ReadId, RequestId, RpcError,
+    Destination, DiskOp, DiskSeq, FatalError, OutboundId, RaftAppendError, RaftBatch, RaftInput,
+    RaftOutput, ReadId, RequestId, RpcError,
 };
 pub use membership::UpgradeError;
 pub use raft::Raft;

@@ -2,11 +2,11 @@
 //!
 //! A leader that has been replaced may not know it yet, so its state alone cannot answer a read.
 //!
-//! 1. The driver reports a read with [`Input::Read`](crate::Input::Read).
+//! 1. The driver reports a read with [`RaftInput::Read`](crate::RaftInput::Read).
 //! 2. The leader sends BeginQuorumEpoch to the other voters. All reads that wait share the requests.
 //! 3. A voter that accepts the request was in the leader's epoch after the read had begun. If a
 //!    majority accepts it, no later leader committed anything before the read.
-//! 4. [`Output::ReadConfirmed`](crate::Output::ReadConfirmed) returns the high watermark. The state
+//! 4. [`RaftOutput::ReadConfirmed`](crate::RaftOutput::ReadConfirmed) returns the high watermark. The state
 //!    machine answers the read when it has applied all records before that offset.
 //!
 //! Fetches cannot confirm a read, because they may have been sent before it began. The leader's
@@ -18,7 +18,7 @@ use quorate_types::{NodeId, ReplicaKey, VoterSet};
 
 use crate::high_watermark::reached_by_majority;
 use crate::role::RoleState;
-use crate::{Output, Raft, ReadId};
+use crate::{Raft, RaftOutput, ReadId};
 
 /// The reads of a leader.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +88,7 @@ impl<P> Raft<P> {
             && let Some(end) = leader_state.high_watermark
             && let Some(upto) = leader_state.reads.take_confirmed(local, voters)
         {
-            self.push_output(Output::ReadConfirmed { upto, end });
+            self.push_output(RaftOutput::ReadConfirmed { upto, end });
         }
     }
 }

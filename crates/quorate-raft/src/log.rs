@@ -16,7 +16,7 @@ use std::ops::Range;
 use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 
 use crate::rpc::FetchResult;
-use crate::{Batch, DiskSeq, LogSummary};
+use crate::{DiskSeq, LogSummary, RaftBatch};
 
 /// The effect of a pending disk operation on the durable end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Log {
     }
 
     /// Adds a batch at the end.
-    pub(crate) fn append<P>(&mut self, batch: &Batch<P>) {
+    pub(crate) fn append<P>(&mut self, batch: &RaftBatch<P>) {
         assert_eq!(batch.base, self.end, "a batch starts where the log ends");
         assert!(batch.end > batch.base, "the batch at {} has no records", batch.base);
 
@@ -302,8 +302,8 @@ mod tests {
     /// Epoch 1 at 0..4, epoch 3 at 4..10.
     fn two_epoch_log() -> Log {
         let mut log = Log::default();
-        log.append(&Batch::data(Offset(0), 4, Epoch(1), ()));
-        log.append(&Batch::data(Offset(4), 6, Epoch(3), ()));
+        log.append(&RaftBatch::data(Offset(0), 4, Epoch(1), ()));
+        log.append(&RaftBatch::data(Offset(4), 6, Epoch(3), ()));
         log.add_append_op(DiskSeq(1));
         log
     }
@@ -367,7 +367,7 @@ mod tests {
         let mut log = two_epoch_log();
         assert_eq!(log.durable_end(), Offset(0));
         log.truncate(Offset(6), DiskSeq(2));
-        log.append(&Batch::data(Offset(6), 2, Epoch(4), ()));
+        log.append(&RaftBatch::data(Offset(6), 2, Epoch(4), ()));
         log.add_append_op(DiskSeq(3));
         log.mark_durable(DiskSeq(1));
         assert_eq!(log.durable_end(), Offset(6), "what seq 1 wrote above 6 is gone");
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(log.durable_end(), Offset(300));
         assert_eq!(log.end_offset_and_epoch(), OffsetAndEpoch::new(300, 5));
         assert_eq!(log.validate_offset_and_epoch(Offset(300), Epoch(5)), FetchResult::Nothing);
-        log.append(&Batch::data(Offset(300), 2, Epoch(5), ()));
+        log.append(&RaftBatch::data(Offset(300), 2, Epoch(5), ()));
         assert_eq!(
             log.end_offset_and_epoch(),
             OffsetAndEpoch::new(302, 5),
@@ -402,7 +402,7 @@ mod tests {
     fn log_of(batches: &[(i32, i64)]) -> Log {
         let mut log = Log::default();
         for (epoch, count) in batches {
-            log.append(&Batch::data(log.end(), *count, Epoch(*epoch), ()));
+            log.append(&RaftBatch::data(log.end(), *count, Epoch(*epoch), ()));
         }
         log
     }

@@ -22,8 +22,8 @@ use crate::role::{Role, RoleState};
 use crate::rpc::{LeaderAndEpoch, Request, Response};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
-    Config, Destination, DiskOp, DiskSeq, ElectionState, FatalError, Input, OutboundId, Output,
-    PersistentState, RecoveryError, RequestId,
+    Config, Destination, DiskOp, DiskSeq, ElectionState, FatalError, OutboundId, PersistentState,
+    RaftInput, RaftOutput, RecoveryError, RequestId,
 };
 
 /// The Raft state machine of a node. The [crate](crate) documentation describes how it is driven.
@@ -62,7 +62,7 @@ pub struct Raft<P> {
     failed: bool,
     last_reported: LastReportedState,
     deadline: Option<MonoTime>,
-    outputs: VecDeque<Output<P>>,
+    outputs: VecDeque<RaftOutput<P>>,
 }
 
 /// The state that was last reported to the driver.
@@ -116,7 +116,7 @@ impl<P> Raft<P> {
         // Only a snapshot is known to be committed. The next leader may truncate the records after
         // it.
         if let Some(snapshot) = raft.log.latest_snapshot() {
-            raft.push_output(Output::LoadSnapshot { snapshot });
+            raft.push_output(RaftOutput::LoadSnapshot { snapshot });
             raft.raise_high_watermark(snapshot.offset);
         }
 
@@ -126,48 +126,48 @@ impl<P> Raft<P> {
     }
 
     /// Handles an input. Take all outputs before the next call.
-    pub fn handle(&mut self, now: MonoTime, input: Input<P>) {
+    pub fn handle(&mut self, now: MonoTime, input: RaftInput<P>) {
         self.now = self.now.max(now);
 
         match input {
-            Input::Request { from, body } => self.on_request(from, body),
-            Input::RequestCancelled { from } => self.pending_fetches.remove(from),
-            Input::Response { call, result } if self.failed => {
+            RaftInput::Request { from, body } => self.on_request(from, body),
+            RaftInput::RequestCancelled { from } => self.pending_fetches.remove(from),
+            RaftInput::Response { call, result } if self.failed => {
                 self.on_response_after_failure(call, result.is_ok());
             }
             // This includes `Durable`: after a failed sync the kernel may drop the unwritten pages,
             // so a later sync that succeeds proves nothing.
             _ if self.failed => {}
-            Input::Tick => {}
-            Input::Response { call, result } => self.on_response(call, result),
-            Input::PeerDown { node } => self.on_peer_down(node),
-            Input::Durable { upto } => self.on_durable(upto),
-            Input::DiskFailed { seq } => self.fail_permanently(FatalError::Disk { seq }),
-            Input::SnapshotInstalled { id, size, voters, version } => {
+            RaftInput::Tick => {}
+            RaftInput::Response { call, result } => self.on_response(call, result),
+            RaftInput::PeerDown { node } => self.on_peer_down(node),
+            RaftInput::Durable { upto } => self.on_durable(upto),
+            RaftInput::DiskFailed { seq } => self.fail_permanently(FatalError::Disk { seq }),
+            RaftInput::SnapshotInstalled { id, size, voters, version } => {
                 self.on_snapshot_installed(id, size, voters, version)
             }
-            Input::SnapshotAdded { id, size } => {
+            RaftInput::SnapshotAdded { id, size } => {
                 if self.is_valid_snapshot_id(id) {
                     self.log.add_snapshot(id, size);
                 }
             }
-            Input::LogStartMoved { log_start, earliest } => {
+            RaftInput::LogStartMoved { log_start, earliest } => {
                 self.log.advance_start(log_start, earliest)
             }
-            Input::Read { id } => self.on_read(id),
-            Input::Resign { epoch } => self.on_resign(epoch),
-            Input::Shutdown { within } => self.shutdown_deadline = Some(self.now + within),
+            RaftInput::Read { id } => self.on_read(id),
+            RaftInput::Resign { epoch } => self.on_resign(epoch),
+            RaftInput::Shutdown { within } => self.shutdown_deadline = Some(self.now + within),
         }
 
         self.run_due_actions();
     }
 
     /// The next output.
-    pub fn poll(&mut self) -> Option<Output<P>> {
+    pub fn poll(&mut self) -> Option<RaftOutput<P>> {
         self.outputs.pop_front()
     }
 
-    /// When [`Input::Tick`] is due.
+    /// When [`RaftInput::Tick`] is due.
     pub fn deadline(&self) -> Option<MonoTime> {
         self.deadline
     }
@@ -286,7 +286,7 @@ impl<P> Raft<P> {
         self.disk.last_seq()
     }
 
-    /// Whether the node has stopped after [`Output::Fatal`].
+    /// Whether the node has stopped after [`RaftOutput::Fatal`].
     pub fn is_failed(&self) -> bool {
         self.failed
     }
@@ -320,7 +320,7 @@ impl<P> Raft<P> {
 
     fn on_durable(&mut self, upto: DiskSeq) {
         for (to, body) in self.disk.mark_durable(upto) {
-            self.push_output(Output::SendResponse { to, body });
+            self.push_output(RaftOutput::SendResponse { to, body });
         }
 
         self.log.mark_durable(upto);
@@ -406,7 +406,7 @@ impl<P> Raft<P> {
 
         if !self.stopped {
             self.stopped = true;
-            self.push_output(Output::Stopped);
+            self.push_output(RaftOutput::Stopped);
         }
     }
 
@@ -424,7 +424,7 @@ impl<P> Raft<P> {
 
         if self.last_reported.leader != Some((epoch, leader, epoch_start)) {
             self.last_reported.leader = Some((epoch, leader, epoch_start));
-            self.push_output(Output::Leader { epoch, leader, epoch_start });
+            self.push_output(RaftOutput::Leader { epoch, leader, epoch_start });
         }
     }
 
@@ -441,7 +441,7 @@ impl<P> Raft<P> {
         let current = Some((version, voters.clone()));
         if self.last_reported.version_and_voters != current {
             self.last_reported.version_and_voters = current;
-            self.push_output(Output::VotersChanged { version, voters });
+            self.push_output(RaftOutput::VotersChanged { version, voters });
         }
     }
 
@@ -456,7 +456,7 @@ impl<P> Raft<P> {
 
         // They depend on an epoch or a vote that will never be known to be durable.
         self.disk.drop_deferred_responses();
-        self.push_output(Output::Fatal { reason });
+        self.push_output(RaftOutput::Fatal { reason });
     }
 
     /// After a failure, a response only decides whether EndQuorumEpoch is sent again. Its epoch is
@@ -479,14 +479,14 @@ impl<P> Raft<P> {
 
 /// Common functions.
 impl<P> Raft<P> {
-    pub(crate) fn push_output(&mut self, output: Output<P>) {
+    pub(crate) fn push_output(&mut self, output: RaftOutput<P>) {
         self.outputs.push_back(output);
     }
 
     pub(crate) fn submit_disk_op(&mut self, op: DiskOp<P>) -> DiskSeq {
         let saves_election = matches!(op, DiskOp::SaveElection(_));
         let seq = self.disk.push(self.now, saves_election);
-        self.push_output(Output::Disk { seq, op });
+        self.push_output(RaftOutput::Disk { seq, op });
         seq
     }
 
@@ -498,7 +498,7 @@ impl<P> Raft<P> {
     /// Sends a response as soon as the current epoch and vote are durable.
     pub(crate) fn respond(&mut self, to: RequestId, body: Response) {
         if let Some(body) = self.disk.defer_response(to, body) {
-            self.push_output(Output::SendResponse { to, body });
+            self.push_output(RaftOutput::SendResponse { to, body });
         }
     }
 
@@ -564,7 +564,7 @@ impl<P> Raft<P> {
             Peer::Bootstrap(index) => Destination::Bootstrap(index),
             Peer::Node(id) => Destination::Node { id, endpoints },
         };
-        self.push_output(Output::SendRequest {
+        self.push_output(RaftOutput::SendRequest {
             call,
             to,
             body,

@@ -6,7 +6,7 @@ use quorate_types::{
     ControlRecord, Epoch, EpochHistory, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet,
 };
 
-use crate::Batch;
+use crate::RaftBatch;
 
 /// The content of `quorum-state`: the epoch, its leader, and the vote.
 ///
@@ -93,7 +93,7 @@ pub enum RecoveryError {
 
 impl LogSummary {
     /// The summary of a log that starts at offset 0 and has no snapshots.
-    pub fn of_batches<P>(batches: &[Batch<P>]) -> LogSummary {
+    pub fn of_batches<P>(batches: &[RaftBatch<P>]) -> LogSummary {
         let mut summary = LogSummary::default();
         for batch in batches {
             summary.end = batch.end;

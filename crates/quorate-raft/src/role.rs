@@ -55,7 +55,7 @@ use crate::explain::{explain, format_voters};
 use crate::leader_state::LeaderState;
 use crate::responses::is_valid_epoch;
 use crate::votes::Votes;
-use crate::{Batch, DiskOp, DiskSeq, ElectionState, Raft, RecoveryError};
+use crate::{DiskOp, DiskSeq, ElectionState, Raft, RaftBatch, RecoveryError};
 
 /// The roles of a node in the quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -340,7 +340,7 @@ impl<P> Raft<P> {
 
         let base = self.log.end();
         let epoch = self.election.epoch;
-        self.append_to_memory(&Batch::control(base, epoch, records.clone(), ()));
+        self.append_to_memory(&RaftBatch::control(base, epoch, records.clone(), ()));
 
         // Check-quorum starts anew for a new voter set, because its majority may need a voter whose
         // fetches have not counted so far.
@@ -356,7 +356,7 @@ impl<P> Raft<P> {
     }
 
     /// Adds a batch to the log and its control records to the voter set history.
-    pub(crate) fn append_to_memory<Q>(&mut self, batch: &Batch<Q>) {
+    pub(crate) fn append_to_memory<Q>(&mut self, batch: &RaftBatch<Q>) {
         self.log.append(batch);
 
         // A voter set is in force from here on, before it is committed (Ongaro's thesis, 4.1).
@@ -374,7 +374,7 @@ impl<P> Raft<P> {
     }
 
     /// Writes batches that [`append_to_memory`](Self::append_to_memory) has added.
-    pub(crate) fn append_to_disk(&mut self, batches: Vec<Batch<P>>) {
+    pub(crate) fn append_to_disk(&mut self, batches: Vec<RaftBatch<P>>) {
         let seq = self.submit_disk_op(DiskOp::Append(batches));
         self.log.add_append_op(seq);
     }

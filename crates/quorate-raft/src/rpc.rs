@@ -11,7 +11,7 @@ use quorate_types::{
     Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VersionRange,
 };
 
-use crate::Batch;
+use crate::RaftBatch;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq)]
@@ -218,7 +218,7 @@ pub struct PeerFetchResponse<P> {
     /// The leader's high watermark.
     pub high_watermark: Option<Offset>,
     /// The result. Batches after the first invalid one are left out.
-    pub body: FetchResult<Vec<Batch<P>>>,
+    pub body: FetchResult<Vec<RaftBatch<P>>>,
     /// Whether a batch was invalid: a wrong CRC, a gap, or undecodable. An incomplete last batch is
     /// valid.
     pub has_damaged_batch: bool,
@@ -403,7 +403,7 @@ impl Response {
     /// their number. `None` for a DescribeQuorum response, which no node requests.
     pub fn into_peer_response<P>(
         self,
-        read_log: impl FnOnce(Range<Offset>) -> Vec<Batch<P>>,
+        read_log: impl FnOnce(Range<Offset>) -> Vec<RaftBatch<P>>,
         read_snapshot: impl FnOnce(&FetchSnapshotResponse) -> (u64, P),
     ) -> Option<PeerResponse<P>> {
         Some(match self {

@@ -19,7 +19,7 @@ use crate::role::{PartialSnapshot, RoleState};
 use crate::rpc::{
     FetchSnapshotRequest, FetchSnapshotResponse, PeerFetchSnapshotResponse, Request, Response,
 };
-use crate::{DiskOp, Output, Raft, RequestId};
+use crate::{DiskOp, Raft, RaftOutput, RequestId};
 
 impl<P> Raft<P> {
     /// Handles FetchSnapshot.
@@ -178,7 +178,7 @@ impl<P> Raft<P> {
         explain!(self, "the snapshot {id} has replaced the log; voters {}", format_voters(voters));
 
         // A snapshot contains only committed records (Raft, 7).
-        self.push_output(Output::LoadSnapshot { snapshot: id });
+        self.push_output(RaftOutput::LoadSnapshot { snapshot: id });
         self.raise_high_watermark(id.offset);
     }
 

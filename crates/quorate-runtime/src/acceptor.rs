@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_node::events::ConnectionErrorKind;
-use quorate_node::io::{AcceptedPeer, ConnId, Input};
+use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
 use tokio::net::TcpListener;
 
 use crate::connection::{
@@ -104,7 +104,7 @@ impl Acceptor {
             self.requires_sasl,
         );
         let accepted = Some((origin, Arc::new(flow)));
-        let input = Input::Accepted { conn, peer };
+        let input = NodeInput::Accepted { conn, peer };
         self.context.open_connection(conn, stream, input, accepted);
     }
 }

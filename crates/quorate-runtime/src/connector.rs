@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::connect_tcp;
-use quorate_node::io::{Address, ConnId, Input};
+use quorate_node::io::{Address, ConnId, NodeInput};
 use quorate_sasl::Credentials;
 use tokio::net::lookup_host;
 use tokio::sync::Semaphore;
@@ -50,7 +50,7 @@ impl Connector {
             let timeout = this.context.limits.connect_timeout;
             let refused = match tokio::time::timeout(timeout, connecting).await {
                 Ok(Ok(stream)) => {
-                    let connected = Input::Connected { conn };
+                    let connected = NodeInput::Connected { conn };
                     return this.context.open_connection(conn, stream, connected, None);
                 }
                 Ok(Err(error)) => {
@@ -62,7 +62,7 @@ impl Connector {
                 }
                 Err(_elapsed) => false,
             };
-            let failed = Input::ConnectFailed { conn, refused };
+            let failed = NodeInput::ConnectFailed { conn, refused };
             this.context.inbox.send_input(failed);
         });
     }
@@ -91,7 +91,7 @@ impl Connector {
             // After a timeout the results so far are used.
             let _ = tokio::time::timeout(LOOKUP_TIMEOUT, lookups).await;
             let hosts = found;
-            this.context.inbox.send_input(Input::Resolved { lookup, hosts });
+            this.context.inbox.send_input(NodeInput::Resolved { lookup, hosts });
         });
     }
 

@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use quorate_node::background::BackgroundWorker;
 use quorate_node::disk::{DiskJob, DiskWorker};
-use quorate_node::io::Input;
+use quorate_node::io::NodeInput;
 use tokio_util::sync::CancellationToken;
 
 use crate::inbox::Inbox;
@@ -38,7 +38,7 @@ pub(crate) fn run_disk_jobs(
         let (deferred, urgent) = batch.into_iter().partition(DiskJob::can_wait);
         for jobs in [urgent, deferred] {
             for done in worker.execute_jobs(jobs) {
-                inbox.send_input(Input::Disk(done));
+                inbox.send_input(NodeInput::Disk(done));
             }
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn run_background_jobs(
             return;
         }
         if let Some(done) = worker.execute_job(job) {
-            inbox.send_input(Input::Disk(done));
+            inbox.send_input(NodeInput::Disk(done));
         }
     }
 }
@@ -74,7 +74,7 @@ fn next_job(worker: &mut DiskWorker, jobs: &Receiver<DiskJob>, inbox: &Inbox) ->
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => {
                 if let Some(failed) = worker.sync_appends() {
-                    inbox.send_input(Input::Disk(failed));
+                    inbox.send_input(NodeInput::Disk(failed));
                 }
             }
         }

@@ -1,13 +1,13 @@
 //! The event loop: the thread that owns a node, passes inputs and time to it, and executes its outputs.
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use bytes::Bytes;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -51,7 +51,7 @@ pub(crate) struct EventLoop<N: Node> {
     pub(crate) metrics_requests: Receiver<oneshot::Sender<N::Metrics>>,
     pub(crate) senders: BTreeMap<ConnId, FrameSender>,
     /// The inputs of accepted connections, which take turns.
-    pub(crate) input_queue: FairQueue<ConnId, Input>,
+    pub(crate) input_queue: FairQueue<ConnId, NodeInput>,
     /// The number of rounds so far.
     pub(crate) round: u64,
     pub(crate) loop_times: EventLoopTimes,
@@ -148,8 +148,8 @@ impl<N: Node> EventLoop<N> {
         Ok(())
     }
 
-    fn handle_input(&mut self, now: Now, input: Input) {
-        if let Input::Closed { conn } = &input {
+    fn handle_input(&mut self, now: Now, input: NodeInput) {
+        if let NodeInput::Closed { conn } = &input {
             self.senders.remove(conn);
         }
         self.node.handle(now, input);
@@ -180,24 +180,24 @@ impl<N: Node> EventLoop<N> {
     ) -> Option<ExitReason> {
         while let Some(output) = self.node.poll() {
             match output {
-                Output::Connect { conn, to } => self.connector.connect(conn, to),
-                Output::Resolve { lookup, hosts } => {
+                NodeOutput::Connect { conn, to } => self.connector.connect(conn, to),
+                NodeOutput::Resolve { lookup, hosts } => {
                     self.connector.find_resolvable_hosts(lookup, hosts)
                 }
-                Output::Send { conn, frame } => frames.push((conn, Some(frame))),
-                Output::Close { conn } => frames.push((conn, None)),
+                NodeOutput::Send { conn, frame } => frames.push((conn, Some(frame))),
+                NodeOutput::Close { conn } => frames.push((conn, None)),
                 // Takes effect before the response is sent that lets the peer continue.
-                Output::Authenticated { conn } => {
+                NodeOutput::Authenticated { conn } => {
                     if let Some(sender) = self.senders.get(&conn) {
                         sender.raise_frame_limit();
                     }
                 }
-                Output::Throttle { conn, duration } => {
+                NodeOutput::Throttle { conn, duration } => {
                     if let Some(sender) = self.senders.get(&conn) {
                         sender.throttle(duration);
                     }
                 }
-                Output::Disk(job) => {
+                NodeOutput::Disk(job) => {
                     let thread = match job.is_background() {
                         true => &self.background_jobs,
                         false => &self.disk_jobs,
@@ -207,8 +207,8 @@ impl<N: Node> EventLoop<N> {
                         return Some(ExitReason::Failed(reason.into()));
                     }
                 }
-                Output::Stopped { fault: None } => return Some(ExitReason::Stopped),
-                Output::Stopped { fault: Some(fault) } => {
+                NodeOutput::Stopped { fault: None } => return Some(ExitReason::Stopped),
+                NodeOutput::Stopped { fault: Some(fault) } => {
                     (self.on_event)(NodeEvent::Warning(fault.clone()).into());
                     return Some(ExitReason::Failed(fault));
                 }

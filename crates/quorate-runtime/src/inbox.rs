@@ -1,20 +1,19 @@
 //! The queue of messages to a node's event loop.
 
-use std::sync::mpsc;
-
+use crossbeam_channel::{Receiver, Sender};
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Input};
+use quorate_node::io::{ConnId, NodeInput};
 
 use crate::connection::FrameSender;
 
 pub(crate) enum EventLoopMessage {
-    Input(Input),
+    Input(NodeInput),
     /// A connection was opened.
     Opened {
         conn: ConnId,
         sender: FrameSender,
         /// The input that reports it to the node.
-        input: Input,
+        input: NodeInput,
     },
     /// An event for the operator that does not concern the node.
     Event(NodeEvent),
@@ -26,11 +25,11 @@ pub(crate) enum EventLoopMessage {
 
 /// The sending half of an event loop's queue of messages; clones share it.
 #[derive(Clone)]
-pub(crate) struct Inbox(mpsc::Sender<EventLoopMessage>);
+pub(crate) struct Inbox(Sender<EventLoopMessage>);
 
 impl Inbox {
-    pub(crate) fn new() -> (Inbox, mpsc::Receiver<EventLoopMessage>) {
-        let (sender, receiver) = mpsc::channel();
+    pub(crate) fn new() -> (Inbox, Receiver<EventLoopMessage>) {
+        let (sender, receiver) = crossbeam_channel::unbounded();
         (Inbox(sender), receiver)
     }
 
@@ -39,7 +38,7 @@ impl Inbox {
         let _ = self.0.send(message);
     }
 
-    pub(crate) fn send_input(&self, input: Input) {
+    pub(crate) fn send_input(&self, input: NodeInput) {
         self.send_message(EventLoopMessage::Input(input));
     }
 }

@@ -4,13 +4,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 use quorate_node::disk::DiskWorker;
-use quorate_node::io::{Input, Node};
+use quorate_node::io::{Node, NodeInput};
 use quorate_node::metrics::NodeMetrics;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -89,7 +89,7 @@ impl From<ListenerSocket> for Sockets {
 /// Reads a node's metrics, which are only computed when they are read.
 #[derive(Clone)]
 pub struct MetricsReader<M = NodeMetrics> {
-    requests: mpsc::Sender<oneshot::Sender<M>>,
+    requests: Sender<oneshot::Sender<M>>,
     inbox: Inbox,
 }
 
@@ -135,8 +135,8 @@ pub struct NodeHandle<M = NodeMetrics> {
     event_loop: Option<JoinHandle<ExitReason>>,
     disk_thread: Option<JoinHandle<()>>,
     background_thread: Option<JoinHandle<()>>,
-    /// Disconnected when the disk thread ends, even by a panic. The lock only makes the handle `Sync`.
-    disk_thread_end_receiver: Mutex<mpsc::Receiver<()>>,
+    /// Disconnected when the disk thread ends, even by a panic.
+    disk_thread_end_receiver: Receiver<()>,
 }
 
 impl<M> NodeHandle<M> {
@@ -179,7 +179,7 @@ impl<M> NodeHandle<M> {
         }
 
         let crashed = Arc::new(AtomicBool::new(false));
-        let (background_queue, jobs) = mpsc::channel();
+        let (background_queue, jobs) = crossbeam_channel::unbounded();
         let background = {
             let (worker, inbox) = (worker.background_worker(), inbox.clone());
             let stopping = shutdown.stop_token.clone();
@@ -187,16 +187,16 @@ impl<M> NodeHandle<M> {
                 disk_thread::run_background_jobs(worker, jobs, inbox, stopping);
             })?
         };
-        let (disk_queue, jobs) = mpsc::channel();
-        let (disk_running, disk_ended) = mpsc::channel();
+        let (disk_queue, jobs) = crossbeam_channel::unbounded();
+        let (disk_running, disk_ended) = crossbeam_channel::unbounded();
         let disk = {
             let (inbox, crashed) = (inbox.clone(), crashed.clone());
             spawn_thread(format!("{name}-disk"), move || {
-                let _running: mpsc::Sender<()> = disk_running;
+                let _running: Sender<()> = disk_running;
                 disk_thread::run_disk_jobs(worker, jobs, inbox, crashed);
             })?
         };
-        let (requests, metrics_requests) = mpsc::channel();
+        let (requests, metrics_requests) = crossbeam_channel::unbounded();
         let metrics = MetricsReader { requests, inbox: inbox.clone() };
         let event_loop = EventLoop {
             node,
@@ -237,7 +237,7 @@ impl<M> NodeHandle<M> {
             event_loop: Some(event_loop),
             disk_thread: Some(disk),
             background_thread: Some(background),
-            disk_thread_end_receiver: Mutex::new(disk_ended),
+            disk_thread_end_receiver: disk_ended,
         })
     }
 
@@ -275,10 +275,10 @@ impl<M> NodeHandle<M> {
     /// # Errors
     /// If the node had failed before, or was not stopped cleanly.
     pub fn shutdown(mut self) -> Result<(), NodeError> {
-        self.inbox.send_input(Input::Shutdown);
+        self.inbox.send_input(NodeInput::Shutdown);
         let event_loop = self.event_loop.take().map(JoinHandle::join);
         self.shutdown.stop_token.cancel();
-        let disk_timeout = self.disk_thread_end_receiver.get_mut().recv_timeout(DISK_CLOSE_TIMEOUT)
+        let disk_timeout = self.disk_thread_end_receiver.recv_timeout(DISK_CLOSE_TIMEOUT)
             == Err(RecvTimeoutError::Timeout);
         // A blocked thread cannot be ended; it is left behind.
         let disk = self.disk_thread.take().filter(|_| !disk_timeout);
@@ -337,7 +337,7 @@ struct SocketServer {
     node_name: String,
     context: ConnectionContext,
     /// For each listener a channel that is disconnected when the listener is closed.
-    listener_close_receivers: Mutex<Vec<mpsc::Receiver<()>>>,
+    listener_close_receivers: Mutex<Vec<Receiver<()>>>,
 }
 
 impl SocketServer {
@@ -360,7 +360,7 @@ impl SocketServer {
             tls,
             requires_sasl: listener.requires_sasl,
         });
-        let (open, closed) = mpsc::channel::<()>();
+        let (open, closed) = crossbeam_channel::unbounded::<()>();
         self.listener_close_receivers.lock().push(closed);
         self.context.runtime.spawn(async move {
             acceptor.run(socket).await;

@@ -35,6 +35,7 @@ pub mod scram;
 mod scram_hash;
 pub mod server;
 
+pub use quorate_types::Secret;
 pub use scram_hash::ScramHash;
 
 use std::collections::BTreeMap;
@@ -82,34 +83,12 @@ impl fmt::Display for Mechanism {
     }
 }
 
-/// A password. The debug output hides it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Wraps a password.
-    pub fn new(password: impl Into<String>) -> Secret {
-        Secret(password.into())
-    }
-
-    /// The password as plain text.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-
-    /// Compares with another password, in a time that does not depend on the difference.
-    pub fn constant_time_eq(&self, other: &str) -> bool {
-        // Hashes have the same length, whatever the length of the passwords.
-        let key = b"password comparison";
-        let hash = |text: &str| ScramHash::Sha256.hmac(key, &[text.as_bytes()]);
-        scram::constant_time_eq(&hash(&self.0), &hash(other))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[hidden]")
-    }
+/// Compares a password with the expected one, in a time that does not depend on the difference.
+fn is_same_password(expected: &Secret, password: &str) -> bool {
+    // Hashes have the same length, whatever the length of the passwords.
+    let key = b"password comparison";
+    let hash = |text: &str| ScramHash::Sha256.hmac(key, &[text.as_bytes()]);
+    scram::constant_time_eq(&hash(expected.expose()), &hash(password))
 }
 
 /// The SASL configuration of a listener.
@@ -216,8 +195,8 @@ mod tests {
     #[test]
     fn secrets_are_compared_but_not_printed() {
         let secret = Secret::new("alice-secret");
-        assert!(secret.constant_time_eq("alice-secret"));
-        assert!(!secret.constant_time_eq("alice-secreT") && !secret.constant_time_eq(""));
+        assert!(is_same_password(&secret, "alice-secret"));
+        assert!(!is_same_password(&secret, "alice-secreT") && !is_same_password(&secret, ""));
         assert!(!format!("{secret:?}").contains("alice"));
     }
 

@@ -35,7 +35,7 @@ pub fn verify_client_message(
     // Unknown users take the same time as wrong passwords.
     let no_password = Secret::new("");
     let expected = users.get(user).unwrap_or(&no_password);
-    if !expected.constant_time_eq(password) {
+    if !crate::is_same_password(expected, password) {
         return Err("Authentication failed: Invalid username or password".into());
     }
     if !authorization_id.is_empty() && authorization_id != user {

@@ -25,8 +25,7 @@ const ITERATIONS_MIN: i32 = 4096;
 
 /// Compares two keys in a time that does not depend on the difference.
 pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    let difference = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
-    one.len() == other.len() && std::hint::black_box(difference) == 0
+    subtle::ConstantTimeEq::ct_eq(one, other).into()
 }
 
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {

@@ -8,18 +8,19 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_client::ConnectionConfig;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client_connections::{ClientConnections, lock};
+use crate::client_connections::ClientConnections;
 use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout};
-use crate::completed_requests::RequestId;
-use crate::state_machine::{EncodingError, StateMachine};
+use crate::completed_requests::ServiceRequestId;
+use crate::state_machine::{EncodingError, ReplicatedState};
 
 /// How long a request is repeated by default, and at most.
 pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -100,7 +101,7 @@ impl<S> Clone for Client<S> {
     }
 }
 
-impl<S: StateMachine> Client<S> {
+impl<S: ReplicatedState> Client<S> {
     /// A client of the replicas at these addresses, separated by commas. It connects when it is first used.
     pub fn new(addresses: &str) -> Client<S> {
         let addresses = addresses.split(',').map(|it| it.trim().to_owned());
@@ -130,7 +131,7 @@ impl<S: StateMachine> Client<S> {
     /// # Errors
     /// See [`RequestError`].
     pub async fn submit(&self, request: S::Request) -> Result<S::Response, RequestError> {
-        self.submit_encoded(RequestId::random(), S::encode(&request), false).await
+        self.submit_encoded(ServiceRequestId::random(), S::encode(&request), false).await
     }
 
     /// Submits a request with an id. If a request with this id has taken effect before, returns its response
@@ -141,7 +142,7 @@ impl<S: StateMachine> Client<S> {
     /// a minute.
     pub async fn submit_with_id(
         &self,
-        id: RequestId,
+        id: ServiceRequestId,
         request: S::Request,
     ) -> Result<S::Response, RequestError> {
         self.submit_encoded(id, S::encode(&request), true).await
@@ -149,7 +150,7 @@ impl<S: StateMachine> Client<S> {
 
     async fn submit_encoded(
         &self,
-        id: RequestId,
+        id: ServiceRequestId,
         request: Result<Vec<u8>, EncodingError>,
         is_repeated: bool,
     ) -> Result<S::Response, RequestError> {
@@ -186,7 +187,7 @@ impl<S: StateMachine> Client<S> {
         let attempts = Mutex::new(RequestAttempts::new(request)?);
         let response = timeout(self.timeout, self.send_until_response(&attempts)).await;
         response.unwrap_or_else(|_| {
-            if lock(&attempts).may_take_effect() {
+            if attempts.lock().may_take_effect() {
                 return Err(RequestError::OutcomeUnknown);
             }
             Err(RequestError::Unavailable { addresses: self.connections.addresses.join(",") })

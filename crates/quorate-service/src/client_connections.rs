@@ -4,9 +4,10 @@
 //! connection and a replica while they respond. A request can be dropped at any time, by its timeout or by the
 //! caller, so the guards here do their work when they are dropped.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_client::{Connection, ConnectionConfig};
 use tokio::sync::OnceCell;
 
@@ -41,7 +42,7 @@ impl ClientConnections {
 
     /// The connection to a replica, for one attempt.
     pub(crate) fn connection(&self, replica: usize) -> ConnectionInUse<'_> {
-        let mut current = lock(&self.connections[replica]);
+        let mut current = self.connections[replica].lock();
         if current.get().is_some_and(|connection| !connection.is_usable()) {
             *current = SharedConnection::default();
         }
@@ -100,14 +101,9 @@ impl Drop for ConnectionInUse<'_> {
         if self.is_kept {
             return;
         }
-        let mut current = lock(&self.connections.connections[self.replica]);
+        let mut current = self.connections.connections[self.replica].lock();
         if Arc::ptr_eq(&current, &self.connection) {
             *current = SharedConnection::default();
         }
     }
-}
-
-/// Locks a mutex whose value is valid also after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,7 +10,7 @@ use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use quorate_types::ErrorCode;
 
 use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
-use crate::completed_requests::RequestId;
+use crate::completed_requests::ServiceRequestId;
 
 /// The largest request, as the service has encoded it.
 const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -33,7 +33,7 @@ const REMOVE_VOTER: u8 = 2;
 pub(crate) enum ClientRequest {
     /// Handle a request of the service.
     Submit {
-        id: RequestId,
+        id: ServiceRequestId,
         /// Whether there was an attempt before, which may still arrive.
         is_repeated: bool,
         /// The encoded request.
@@ -74,7 +74,7 @@ impl ClientRequest {
     pub(crate) fn decode(mut bytes: Bytes) -> Option<ClientRequest> {
         match bytes.try_get_u8().ok()? {
             SUBMIT => Some(ClientRequest::Submit {
-                id: RequestId(bytes.try_get_u128().ok()?),
+                id: ServiceRequestId(bytes.try_get_u128().ok()?),
                 is_repeated: bytes.try_get_u8().ok()? != 0,
                 request: bytes,
             }),
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn requests_are_decoded_as_they_were_encoded() {
         let submit = ClientRequest::Submit {
-            id: RequestId(7),
+            id: ServiceRequestId(7),
             is_repeated: true,
             request: Bytes::from_static(b"add 1"),
         };
@@ -339,8 +339,11 @@ mod tests {
 
     #[test]
     fn the_response_to_the_first_attempt_does_not_count_while_another_may_take_effect() {
-        let submit =
-            ClientRequest::Submit { id: RequestId(7), is_repeated: false, request: Bytes::new() };
+        let submit = ClientRequest::Submit {
+            id: ServiceRequestId(7),
+            is_repeated: false,
+            request: Bytes::new(),
+        };
         let done = || response_envelope(Ok(Bytes::new()));
 
         let mut attempts = RequestAttempts::new(submit.clone()).unwrap();

@@ -21,17 +21,17 @@ const TOTAL_RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The id of a request, chosen at random by the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RequestId(pub(crate) u128);
+pub struct ServiceRequestId(pub(crate) u128);
 
-impl RequestId {
+impl ServiceRequestId {
     /// A new id.
     ///
     /// # Panics
     /// If the operating system has no random numbers.
-    pub fn random() -> RequestId {
+    pub fn random() -> ServiceRequestId {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).expect("the operating system provides random numbers");
-        RequestId(u128::from_be_bytes(bytes))
+        ServiceRequestId(u128::from_be_bytes(bytes))
     }
 }
 
@@ -58,9 +58,9 @@ impl Completion {
 /// The latest completed requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CompletedRequests {
-    completions: OrdMap<RequestId, Completion>,
+    completions: OrdMap<ServiceRequestId, Completion>,
     /// The requests and their times in the order of their completion.
-    order: OrdMap<u64, (RequestId, i64)>,
+    order: OrdMap<u64, (ServiceRequestId, i64)>,
     next: u64,
     /// The requests before this one in `order` have no response.
     first_with_response: u64,
@@ -69,11 +69,11 @@ pub(crate) struct CompletedRequests {
 }
 
 impl CompletedRequests {
-    pub(crate) fn get(&self, request: RequestId) -> Option<&Completion> {
+    pub(crate) fn get(&self, request: ServiceRequestId) -> Option<&Completion> {
         self.completions.get(&request)
     }
 
-    pub(crate) fn add(&mut self, request: RequestId, completion: &Completion, at_ms: i64) {
+    pub(crate) fn add(&mut self, request: ServiceRequestId, completion: &Completion, at_ms: i64) {
         let completion = match completion {
             // The response may be a part of a larger buffer.
             Completion::Response(response) => {
@@ -114,7 +114,9 @@ impl CompletedRequests {
     }
 
     /// The requests, their completions and times in the order of their completion.
-    pub(crate) fn into_iter(self) -> impl Iterator<Item = (RequestId, Completion, i64)> + Send {
+    pub(crate) fn into_iter(
+        self,
+    ) -> impl Iterator<Item = (ServiceRequestId, Completion, i64)> + Send {
         let CompletedRequests { completions, order, .. } = self;
         order.into_iter().filter_map(move |(_, (request, at_ms))| {
             let completion = completions.get(&request)?;
@@ -132,12 +134,12 @@ mod tests {
         let done = Completion::Response(Bytes::from_static(b"done"));
         let mut completed = CompletedRequests::default();
         for id in 0..REQUESTS_MIN as u128 + 10 {
-            completed.add(RequestId(id), &done, 0);
+            completed.add(ServiceRequestId(id), &done, 0);
         }
-        assert_eq!(completed.get(RequestId(0)), Some(&done), "it is not old");
-        completed.add(RequestId(u128::MAX), &done, RETENTION_MS + 1);
-        assert_eq!(completed.get(RequestId(10)), None);
-        assert_eq!(completed.get(RequestId(11)), Some(&done));
+        assert_eq!(completed.get(ServiceRequestId(0)), Some(&done), "it is not old");
+        completed.add(ServiceRequestId(u128::MAX), &done, RETENTION_MS + 1);
+        assert_eq!(completed.get(ServiceRequestId(10)), None);
+        assert_eq!(completed.get(ServiceRequestId(11)), Some(&done));
         assert_eq!(completed.into_iter().count(), REQUESTS_MIN);
     }
 
@@ -146,9 +148,10 @@ mod tests {
         let mut completed = CompletedRequests::default();
         let response = Completion::Response(b"x".repeat(TOTAL_RESPONSE_BYTES_MAX / 4).into());
         for id in 0..6 {
-            completed.add(RequestId(id), &response, 0);
+            completed.add(ServiceRequestId(id), &response, 0);
         }
-        let is_dropped = |id| completed.get(RequestId(id)) == Some(&Completion::ResponseDropped);
+        let is_dropped =
+            |id| completed.get(ServiceRequestId(id)) == Some(&Completion::ResponseDropped);
         assert_eq!([0, 1, 2].map(is_dropped), [true, true, false]);
         assert_eq!(completed.response_bytes, TOTAL_RESPONSE_BYTES_MAX);
         assert_eq!(completed.into_iter().count(), 6);

@@ -1,17 +1,17 @@
 //! A conformance suite for the records of a service.
 //!
 //! All replicas must come to the same state, whether they apply the records at once, in pieces, or after a snapshot.
-//! [`suite`] checks that with random records, and names the first violated [`Property`]. The requests are tested by
+//! [`suite`] checks that with random records, and names the first violated [`StateProperty`]. The requests are tested by
 //! the simulator (feature `simulation`).
 //!
 //! ```
-//! use quorate_service::conformance::{self, Property};
+//! use quorate_service::conformance::{self, StateProperty};
 //! use quorate_service::prelude::*;
 //!
 //! /// The three best results.
 //! struct Best;
 //!
-//! impl StateMachine for Best {
+//! impl ReplicatedState for Best {
 //!     type State = Vec<u64>;
 //!     type Record = u64;
 //!     type Request = u64;
@@ -27,30 +27,30 @@
 //!         best.into_iter().skip(1) // forgets the best one
 //!     }
 //!
-//!     fn handle(&self, transaction: &mut Transaction<'_, Self>, result: &u64) -> Result<(), EarlyReturn> {
-//!         transaction.push(*result)
+//!     fn handle(&self, changes: &mut Changes<'_, Self>, result: &u64) -> Result<(), EarlyReturn> {
+//!         changes.push(*result)
 //!     }
 //! }
 //!
 //! let suite = conformance::suite::<Best>(|rng| (0..10).map(|_| rng.below(100)).collect());
-//! assert_eq!(suite.check().unwrap_err().property, Property::Snapshot);
+//! assert_eq!(suite.check().unwrap_err().property, StateProperty::Snapshot);
 //! ```
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
 
 pub use quorate_engine::conformance::Violation;
-pub use quorate_engine::conformance::state_machine::{Property, Suite};
+pub use quorate_engine::conformance::state_machine::{StateProperty, StateSuite};
 pub use quorate_engine::state_machine_tests;
 use quorate_types::{Offset, Rng};
 
-use crate::state_machine::{StateMachine, reload_record};
+use crate::state_machine::{ReplicatedState, reload_record};
 
 /// The records of a service, as a state machine of the engine.
 #[derive(Debug)]
 pub struct RecordStateMachine<S>(PhantomData<S>);
 
-impl<S: StateMachine> quorate_engine::StateMachine for RecordStateMachine<S> {
+impl<S: ReplicatedState> quorate_engine::ReplicatedState for RecordStateMachine<S> {
     type State = S::State;
     type Record = S::Record;
     type Error = Infallible;
@@ -64,17 +64,17 @@ impl<S: StateMachine> quorate_engine::StateMachine for RecordStateMachine<S> {
 /// A suite for the service. `new_records` creates random records, which must be valid in this order.
 ///
 /// `check` returns the first violation. `state_machine_tests!(suite)` expands to one test for each property.
-pub fn suite<S: StateMachine>(
+pub fn suite<S: ReplicatedState>(
     new_records: impl Fn(&mut Rng) -> Vec<S::Record> + 'static,
-) -> Suite<RecordStateMachine<S>> {
-    Suite::new(new_records).with_snapshots(|state| Ok(reload_snapshot::<S>(state)))
+) -> StateSuite<RecordStateMachine<S>> {
+    StateSuite::new(new_records).with_snapshots(|state| Ok(reload_snapshot::<S>(state)))
 }
 
 /// The state that a replica loads from a snapshot of `state`.
 ///
 /// # Panics
 /// If a record cannot be encoded and decoded.
-pub(crate) fn reload_snapshot<S: StateMachine>(state: &S::State) -> S::State {
+pub(crate) fn reload_snapshot<S: ReplicatedState>(state: &S::State) -> S::State {
     let mut loaded = S::State::default();
     for record in S::snapshot(state.clone()) {
         S::apply(&mut loaded, &reload_record::<S>(&record));

@@ -8,21 +8,23 @@
 use std::{fmt, mem};
 
 use bytes::{Buf, BufMut, Bytes};
-use quorate_engine::Batch;
+use quorate_engine::DecodedBatch;
 use quorate_node::replica::{Codec, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
-use crate::completed_requests::{Completion, RequestId};
-use crate::state_machine::{EncodingError, FullState, LogRecord, ServiceController, StateMachine};
+use crate::completed_requests::{Completion, ServiceRequestId};
+use crate::state_machine::{
+    EncodingError, FullState, LogRecord, ReplicatedState, ServiceController,
+};
 
 /// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
-impl<S: StateMachine> Codec for ServiceController<S> {
-    type Controller = ServiceController<S>;
+impl<S: ReplicatedState> Codec for ServiceController<S> {
+    type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
     fn encode_records(records: &[LogRecord<S::Record>]) -> Result<Vec<Bytes>, String> {
@@ -30,8 +32,8 @@ impl<S: StateMachine> Codec for ServiceController<S> {
             .map_err(|panic| panic.to_string())?
     }
 
-    fn decode_batch(batch: &BatchView) -> Result<Batch<LogRecord<S::Record>>, String> {
-        Ok(Batch {
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord<S::Record>>, String> {
+        Ok(DecodedBatch {
             base: batch.base_offset(),
             end: batch.end_offset(),
             epoch: batch.epoch(),
@@ -105,7 +107,7 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
+fn encode_log_record<S: ReplicatedState>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
     match record {
         LogRecord::Change(change) => {
@@ -132,14 +134,14 @@ fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<B
     Ok(bytes.into())
 }
 
-fn decode_log_record<S: StateMachine>(
+fn decode_log_record<S: ReplicatedState>(
     mut value: &[u8],
 ) -> Result<LogRecord<S::Record>, EncodingError> {
     match value.try_get_u8()? {
         CHANGE => S::decode_record(value).map(LogRecord::Change),
         kind @ (COMPLETED | COMPLETED_WITHOUT_EFFECT | COMPLETED_WITHOUT_RESPONSE) => {
             Ok(LogRecord::Completed {
-                request: RequestId(value.try_get_u128()?),
+                request: ServiceRequestId(value.try_get_u128()?),
                 at_ms: value.try_get_i64()?,
                 completion: match kind {
                     COMPLETED => Completion::Response(Bytes::copy_from_slice(value)),
@@ -156,7 +158,7 @@ fn decode_log_record<S: StateMachine>(
     }
 }
 
-fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
+fn decode_value<S: ReplicatedState>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
     decode_log_record::<S>(value).map_err(|error| {
         let text = &value[..value.len().min(200)];
         let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
@@ -186,7 +188,7 @@ pub(crate) struct RecordDecoder {
 
 impl RecordDecoder {
     /// The records that end in this batch.
-    pub(crate) fn decode<S: StateMachine>(
+    pub(crate) fn decode<S: ReplicatedState>(
         &mut self,
         batch: &BatchView,
     ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
@@ -196,7 +198,7 @@ impl RecordDecoder {
         })
     }
 
-    fn decode_next<S: StateMachine>(
+    fn decode_next<S: ReplicatedState>(
         &mut self,
         value: &[u8],
     ) -> Result<Option<LogRecord<S::Record>>, String> {
@@ -226,20 +228,20 @@ impl RecordDecoder {
 }
 
 /// The records of a data batch of the log.
-pub(crate) fn log_records<S: StateMachine>(
+pub(crate) fn log_records<S: ReplicatedState>(
     batch: &BatchView,
 ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
     batch.record_values().map(|value| decode_value::<S>(&value.map_err(|error| error.to_string())?))
 }
 
-pub(crate) fn decode_records<S: StateMachine>(
+pub(crate) fn decode_records<S: ReplicatedState>(
     batch: &BatchView,
 ) -> Result<Vec<LogRecord<S::Record>>, String> {
     log_records::<S>(batch).collect()
 }
 
 /// A snapshot that is being loaded.
-pub(crate) struct SnapshotDecoder<S: StateMachine> {
+pub(crate) struct SnapshotDecoder<S: ReplicatedState> {
     id: OffsetAndEpoch,
     reader: SnapshotReader,
     records: RecordDecoder,
@@ -266,7 +268,7 @@ impl fmt::Debug for SnapshotEncoder {
 
 impl SnapshotEncoder {
     /// A snapshot of the state. `first_record` comes before the records of the state.
-    pub(crate) fn new<S: StateMachine>(
+    pub(crate) fn new<S: ReplicatedState>(
         first_record: Option<LogRecord<S::Record>>,
         full: FullState<S>,
         header: &SnapshotHeader,

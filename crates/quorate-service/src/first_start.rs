@@ -13,7 +13,7 @@ use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::disk::{DiskDone, DiskJob, DiskWrite};
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{Answer, Discovery, DiscoveryOutput, Founding, StatusRequest};
-use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
@@ -26,13 +26,13 @@ use crate::directory::new_cluster_id;
 use crate::running_replica::{
     NodeConfig, REPLICA_LISTENER_INDEX, RunningReplica, api_versions_response,
 };
-use crate::state_machine::StateMachine;
+use crate::state_machine::ReplicatedState;
 
 /// After this time a peer counts as silent for one round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica that runs, or that does not know its deployment yet.
-pub(crate) enum ReplicaNode<S: StateMachine> {
+pub(crate) enum ReplicaNode<S: ReplicatedState> {
     Starting(Box<StartingReplica<S>>),
     Running(Box<RunningReplica<S>>),
 }
@@ -45,7 +45,7 @@ pub(crate) enum StartMode {
 }
 
 /// A replica that founds or finds its deployment.
-pub(crate) struct StartingReplica<S: StateMachine> {
+pub(crate) struct StartingReplica<S: ReplicatedState> {
     /// Taken when the replica starts.
     parts: Option<(NodeConfig<S>, PersistentState)>,
     discovery: Discovery,
@@ -53,10 +53,10 @@ pub(crate) struct StartingReplica<S: StateMachine> {
     connections: AcceptedConnections,
     pool: ConnectionPool,
     events: VecDeque<NodeEvent>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<NodeOutput>,
 }
 
-impl<S: StateMachine> ReplicaNode<S> {
+impl<S: ReplicatedState> ReplicaNode<S> {
     pub(crate) fn new(
         mut config: NodeConfig<S>,
         state: PersistentState,
@@ -87,7 +87,7 @@ impl<S: StateMachine> ReplicaNode<S> {
 }
 
 /// Starts Raft in the deployment with this founding.
-fn start_member<S: StateMachine>(
+fn start_member<S: ReplicatedState>(
     mut config: NodeConfig<S>,
     founding: &Founding,
     mut state: PersistentState,
@@ -100,23 +100,23 @@ fn start_member<S: StateMachine>(
     RunningReplica::new(config, state, connections, conn_ids, now)
 }
 
-impl<S: StateMachine> StartingReplica<S> {
-    fn handle(&mut self, now: Now, input: Input) {
+impl<S: ReplicatedState> StartingReplica<S> {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            Input::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
-            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request(now.mono, conn, &frame)
             }
-            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
                 self.connections.remove_connection(conn)
             }
             // The founding is the only write before Raft starts.
-            Input::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
-            Input::Disk(DiskDone::Failed { error, .. }) => {
-                self.outputs.push_back(Output::Stopped { fault: Some(error) })
+            NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
+            NodeInput::Disk(DiskDone::Failed { error, .. }) => {
+                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error) })
             }
-            Input::Shutdown => self.outputs.push_back(Output::Stopped { fault: None }),
+            NodeInput::Shutdown => self.outputs.push_back(NodeOutput::Stopped { fault: None }),
             input => self.pool.handle(now.mono, input),
         }
     }
@@ -181,7 +181,7 @@ impl<S: StateMachine> StartingReplica<S> {
             DiscoveryOutput::Save(founding) => {
                 let owner = self.discovery.status().key();
                 let op = DiskWrite::SaveFounding { founding, owner, at: now.wall };
-                self.outputs.push_back(Output::Disk(DiskJob::Write { seq: DiskSeq(0), op }));
+                self.outputs.push_back(NodeOutput::Disk(DiskJob::Write { seq: DiskSeq(0), op }));
             }
             DiscoveryOutput::Warning(text) => self.events.push_back(NodeEvent::Warning(text)),
         }
@@ -203,7 +203,7 @@ impl<S: StateMachine> StartingReplica<S> {
                 Some(replica)
             }
             Err(error) => {
-                self.outputs.push_back(Output::Stopped { fault: Some(error.to_string()) });
+                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error.to_string()) });
                 None
             }
         }
@@ -215,11 +215,11 @@ impl<S: StateMachine> StartingReplica<S> {
     }
 }
 
-impl<S: StateMachine> Node for ReplicaNode<S> {
+impl<S: ReplicatedState> Node for ReplicaNode<S> {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         match self {
             ReplicaNode::Starting(node) => node.handle(now, input),
             ReplicaNode::Running(node) => node.handle(now, input),
@@ -246,7 +246,7 @@ impl<S: StateMachine> Node for ReplicaNode<S> {
         }
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         match self {
             ReplicaNode::Starting(node) => node.outputs.pop_front(),
             ReplicaNode::Running(node) => node.poll(),

@@ -26,14 +26,14 @@
 //!
 //!     fn handle(
 //!         &self,
-//!         transaction: &mut Transaction<'_, Self>,
+//!         changes: &mut Changes<'_, Self>,
 //!         change: &i64,
 //!     ) -> Result<Self::Response, EarlyReturn> {
-//!         if transaction.state() + change < 0 {
+//!         if changes.state() + change < 0 {
 //!             return Ok(Err("below zero".into()));
 //!         }
-//!         transaction.push(*change)?;
-//!         Ok(Ok(*transaction.state()))
+//!         changes.push(*change)?;
+//!         Ok(Ok(*changes.state()))
 //!     }
 //! }
 //!
@@ -74,6 +74,7 @@ mod client;
 mod client_connections;
 mod client_request;
 mod completed_requests;
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod directory;
 mod encoding;
@@ -90,7 +91,7 @@ mod tls;
 
 pub use backup::{BackupError, backup_from_directory, restore};
 pub use client::{Client, RequestError};
-pub use completed_requests::RequestId;
+pub use completed_requests::ServiceRequestId;
 pub use directory::{DirectoryError, found_alone};
 pub use im::OrdMap;
 pub use options::ReplicaOptions;
@@ -99,7 +100,7 @@ pub use quorate_engine::EarlyReturn;
 pub use quorate_runtime::{NodeError, StartError};
 pub use quorate_types::OffsetAndEpoch;
 pub use service::{Service, Watch};
-pub use state_machine::{EncodingError, StateMachine, Transaction};
+pub use state_machine::{Changes, EncodingError, ReplicatedState};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsError};
 
@@ -115,7 +116,7 @@ pub mod prelude {
     pub use serde::{Deserialize, Serialize};
 
     pub use crate::{
-        Client, EarlyReturn, OrdMap, Peers, RequestError, Service, StateMachine, Transaction, Watch,
+        Changes, Client, EarlyReturn, OrdMap, Peers, ReplicatedState, RequestError, Service, Watch,
     };
 }
 

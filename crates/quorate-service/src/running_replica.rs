@@ -9,7 +9,7 @@ use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
-use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::service::CommittedState;
-use crate::state_machine::{Command, OnHandled, ServiceController, StateMachine};
+use crate::state_machine::{Command, OnHandled, ReplicatedState, ServiceController};
 
 /// The APIs of a replica. All but the last two are only for its peers and for tools.
 const APIS: [ApiKey; 11] = [
@@ -54,7 +54,7 @@ const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A replica of a service.
-pub(crate) struct RunningReplica<S: StateMachine> {
+pub(crate) struct RunningReplica<S: ReplicatedState> {
     replica: Replica<ServiceController<S>>,
     connections: AcceptedConnections,
     /// The connection to the leader.
@@ -71,11 +71,11 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     /// What a leader had committed when this replica first heard of it, or led itself.
     first_leader_high_watermark: Option<Offset>,
     pub(crate) events: VecDeque<NodeEvent>,
-    pub(crate) outputs: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<NodeOutput>,
 }
 
 /// What a replica is made of.
-pub(crate) struct NodeConfig<S: StateMachine> {
+pub(crate) struct NodeConfig<S: ReplicatedState> {
     pub(crate) service: S,
     pub(crate) status: NodeStatus,
     /// Its cluster id is set when the replica knows its deployment.
@@ -86,7 +86,7 @@ pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) on_handled: Option<OnHandled>,
 }
 
-impl<S: StateMachine> RunningReplica<S> {
+impl<S: ReplicatedState> RunningReplica<S> {
     /// Continues with the accepted `connections`, and the ids of earlier outbound ones.
     pub(crate) fn new(
         config: NodeConfig<S>,
@@ -354,15 +354,17 @@ impl<S: StateMachine> RunningReplica<S> {
                 // The state would be wrong from now on.
                 ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
                     let fault = Some(error.to_string());
-                    self.outputs.push_back(Output::Stopped { fault });
+                    self.outputs.push_back(NodeOutput::Stopped { fault });
                 }
                 ReplicaEvent::EngineError(error) => {
                     self.report_event(NodeEvent::Fault(error.to_string()))
                 }
                 ReplicaEvent::Fatal(reason) => {
-                    self.outputs.push_back(Output::Stopped { fault: Some(reason) })
+                    self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) })
                 }
-                ReplicaEvent::Stopped => self.outputs.push_back(Output::Stopped { fault: None }),
+                ReplicaEvent::Stopped => {
+                    self.outputs.push_back(NodeOutput::Stopped { fault: None })
+                }
             }
         }
     }
@@ -458,21 +460,21 @@ pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsR
     response
 }
 
-impl<S: StateMachine> Node for RunningReplica<S> {
+impl<S: ReplicatedState> Node for RunningReplica<S> {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            Input::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
-            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request(now, conn, &frame)
             }
-            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
                 self.on_connection_closed(now, conn)
             }
-            Input::Shutdown => self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
+            NodeInput::Shutdown => self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
             input if self.forwarder.accepts_input(&input) => self.forwarder.handle(now.mono, input),
             // A replica looks up no host names.
             input => self.replica.quorum.handle(now, input),
@@ -497,7 +499,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
         self.events.pop_front()
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.outputs.pop_front()
     }
 

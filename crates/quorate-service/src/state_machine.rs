@@ -4,13 +4,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{self as engine, Controller, EarlyReturn, Proposal};
+use quorate_engine::{self as engine, CommandHandler, EarlyReturn, Proposal};
 use quorate_types::{Epoch, ErrorCode, MonoTime, Offset};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
-use crate::completed_requests::{CompletedRequests, Completion, RequestId};
+use crate::completed_requests::{CompletedRequests, Completion, ServiceRequestId};
 
 /// A larger response to a request without records is not written to the log. A repetition computes it again.
 const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -22,7 +22,7 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Only the leader handles requests. Every replica applies the records in the same order. The value itself
 /// holds configuration only; it is not replicated.
-pub trait StateMachine: Sized + Send + 'static {
+pub trait ReplicatedState: Sized + Send + 'static {
     /// The replicated state. It is cloned for every round of requests and for every snapshot, so clones must
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
@@ -46,10 +46,10 @@ pub trait StateMachine: Sized + Send + 'static {
     /// A panic fails this request only, and its records are dropped.
     ///
     /// # Errors
-    /// Return what [`Transaction::push`] returned.
+    /// Return what [`Changes::push`] returned.
     fn handle(
         &self,
-        transaction: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         request: &Self::Request,
     ) -> Result<Self::Response, EarlyReturn>;
 
@@ -62,9 +62,9 @@ pub trait StateMachine: Sized + Send + 'static {
     /// committed in several steps.
     ///
     /// # Errors
-    /// Return what [`Transaction::push`] returned.
-    fn tick(&self, transaction: &mut Transaction<'_, Self>) -> Result<(), EarlyReturn> {
-        let _ = transaction;
+    /// Return what [`Changes::push`] returned.
+    fn tick(&self, changes: &mut Changes<'_, Self>) -> Result<(), EarlyReturn> {
+        let _ = changes;
         Ok(())
     }
 
@@ -81,7 +81,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// /// A counter that uses CBOR.
     /// struct Counter;
     ///
-    /// impl StateMachine for Counter {
+    /// impl ReplicatedState for Counter {
     ///     fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodingError> {
     ///         let mut bytes = Vec::new();
     ///         ciborium::into_writer(value, &mut bytes)?;
@@ -105,9 +105,9 @@ pub trait StateMachine: Sized + Send + 'static {
     /// #         std::iter::once(count)
     /// #     }
     /// #
-    /// #     fn handle(&self, tx: &mut Transaction<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
-    /// #         tx.push(*change)?;
-    /// #         Ok(*tx.state())
+    /// #     fn handle(&self, changes: &mut Changes<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
+    /// #         changes.push(*change)?;
+    /// #         Ok(*changes.state())
     /// #     }
     /// }
     /// # let simulation = Simulation::of(|| Counter).requests(|rng| rng.below(9) as i64);
@@ -154,11 +154,11 @@ pub trait StateMachine: Sized + Send + 'static {
 }
 
 /// The records of one request, and the state that they are based on.
-pub struct Transaction<'a, S: StateMachine> {
+pub struct Changes<'a, S: ReplicatedState> {
     pub(crate) proposal: &'a mut dyn Propose<S>,
 }
 
-impl<S: StateMachine> Transaction<'_, S> {
+impl<S: ReplicatedState> Changes<'_, S> {
     /// The state with all records pushed so far.
     pub fn state(&self) -> &S::State {
         self.proposal.state()
@@ -185,14 +185,14 @@ impl<S: StateMachine> Transaction<'_, S> {
 }
 
 /// Hides the engine's types from the service.
-pub(crate) trait Propose<S: StateMachine> {
+pub(crate) trait Propose<S: ReplicatedState> {
     fn state(&self) -> &S::State;
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn>;
     fn now_ms(&self) -> i64;
     fn next_offset(&self) -> i64;
 }
 
-impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
+impl<S: ReplicatedState> Propose<S> for Proposal<'_, ServiceController<S>> {
     fn state(&self) -> &S::State {
         &Proposal::state(self).state
     }
@@ -215,7 +215,7 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
 ///
 /// # Panics
 /// If it cannot be read again. That fails the request.
-pub(crate) fn reload_record<S: StateMachine>(record: &S::Record) -> S::Record {
+pub(crate) fn reload_record<S: ReplicatedState>(record: &S::Record) -> S::Record {
     let record = S::encode_record(record).and_then(|bytes| S::decode_record(&bytes));
     record.unwrap_or_else(|error| panic!("a record cannot be encoded and decoded: {error}"))
 }
@@ -226,19 +226,19 @@ pub(crate) enum LogRecord<R> {
     /// A record of the service.
     Change(R),
     /// A request that led to the records before it, and its response.
-    Completed { request: RequestId, at_ms: i64, completion: Completion },
+    Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
     /// The first record of a backup: the name of the service, and the offset after the last record that the
     /// backup contains.
     Backup { end: i64, service: String },
 }
 
 /// The replicated state of a service and the requests that it has completed.
-pub(crate) struct FullState<S: StateMachine> {
+pub(crate) struct FullState<S: ReplicatedState> {
     pub(crate) state: S::State,
     pub(crate) completed_requests: CompletedRequests,
 }
 
-impl<S: StateMachine> FullState<S> {
+impl<S: ReplicatedState> FullState<S> {
     pub(crate) fn apply(&mut self, record: &LogRecord<S::Record>) {
         match record {
             LogRecord::Change(record) => S::apply(&mut self.state, record),
@@ -250,21 +250,21 @@ impl<S: StateMachine> FullState<S> {
     }
 }
 
-impl<S: StateMachine> Clone for FullState<S> {
+impl<S: ReplicatedState> Clone for FullState<S> {
     fn clone(&self) -> Self {
         FullState { state: self.state.clone(), completed_requests: self.completed_requests.clone() }
     }
 }
 
-impl<S: StateMachine> Default for FullState<S> {
+impl<S: ReplicatedState> Default for FullState<S> {
     fn default() -> Self {
         FullState { state: S::State::default(), completed_requests: CompletedRequests::default() }
     }
 }
 
 /// A request with the id that recognizes its repetitions.
-pub(crate) struct Command<S: StateMachine> {
-    pub(crate) id: RequestId,
+pub(crate) struct Command<S: ReplicatedState> {
+    pub(crate) id: ServiceRequestId,
     pub(crate) request: S::Request,
     pub(crate) is_repeated: bool,
     /// The size of the encoded request.
@@ -281,11 +281,11 @@ pub(crate) struct ServiceController<S> {
 /// Called after each request and each tick of the leader.
 pub(crate) type OnHandled = Box<dyn Fn(HandlerCall) + Send>;
 
-/// A call of [`StateMachine::handle`] or [`StateMachine::tick`] on a leader. Its records may be lost later.
+/// A call of [`ReplicatedState::handle`] or [`ReplicatedState::tick`] on a leader. Its records may be lost later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HandlerCall {
     /// `None` for a tick.
-    pub(crate) request_id: Option<RequestId>,
+    pub(crate) request_id: Option<ServiceRequestId>,
     pub(crate) epoch: Epoch,
     /// The offset of the first record.
     pub(crate) offset: i64,
@@ -302,8 +302,8 @@ impl HandlerCall {
     }
 }
 
-impl<S: StateMachine> ServiceController<S> {
-    fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<RequestId>) {
+impl<S: ReplicatedState> ServiceController<S> {
+    fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<ServiceRequestId>) {
         let Some(on_handled) = &self.on_handled else {
             return;
         };
@@ -319,7 +319,7 @@ impl<S: StateMachine> ServiceController<S> {
     }
 }
 
-impl<S: StateMachine> engine::StateMachine for ServiceController<S> {
+impl<S: ReplicatedState> engine::ReplicatedState for ServiceController<S> {
     type State = FullState<S>;
     type Record = LogRecord<S::Record>;
     type Error = Infallible;
@@ -334,7 +334,7 @@ impl<S: StateMachine> engine::StateMachine for ServiceController<S> {
     }
 }
 
-impl<S: StateMachine> Controller for ServiceController<S> {
+impl<S: ReplicatedState> CommandHandler for ServiceController<S> {
     type Command = Command<S>;
     type Response = Result<Bytes, ErrorCode>;
     type SoftState = ();
@@ -354,7 +354,7 @@ impl<S: StateMachine> Controller for ServiceController<S> {
             None => false,
         };
 
-        let response = self.service.handle(&mut Transaction { proposal }, &command.request)?;
+        let response = self.service.handle(&mut Changes { proposal }, &command.request)?;
         let has_effect = !proposal.records().is_empty();
         if is_completed && has_effect {
             // The client may have the earlier response, which says that nothing has changed.
@@ -400,7 +400,7 @@ impl<S: StateMachine> Controller for ServiceController<S> {
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
         proposal.allow_split();
-        self.service.tick(&mut Transaction { proposal })?;
+        self.service.tick(&mut Changes { proposal })?;
         self.report_call(proposal, None);
         Ok(self.service.tick_interval())
     }

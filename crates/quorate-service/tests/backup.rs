@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_service::prelude::*;
-use quorate_service::{BackupError, RequestId, backup_from_directory, found_alone, restore};
+use quorate_service::{BackupError, ServiceRequestId, backup_from_directory, found_alone, restore};
 use tempfile::TempDir;
 
 use common::{Response, Words, peers, read_words, start_replica};
@@ -38,7 +38,7 @@ async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<Service<Words>> {
 async fn a_service_is_restored_from_the_only_replica_that_is_left() {
     let old = TempDir::new().unwrap();
     let replicas = start_all(&old, &peers(1..=3)).await;
-    let id = RequestId::random();
+    let id = ServiceRequestId::random();
     let first = replicas[0].submit_with_id(id, "first".into()).await;
     replicas[1].submit("second".into()).await.unwrap();
     let (_, offset) = replicas[2].read().await.unwrap();
@@ -134,8 +134,8 @@ impl StateMachine for Numbers {
         std::iter::once(sum)
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, number: &i64) -> Result<(), EarlyReturn> {
-        tx.push(*number)
+    fn handle(&self, changes: &mut Changes<'_, Self>, number: &i64) -> Result<(), EarlyReturn> {
+        changes.push(*number)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Services conform to the suite for their records, or it names their fault.
 
-use quorate_service::conformance::{self, Property, Suite, state_machine_tests};
+use quorate_service::conformance::{self, StateProperty, StateSuite, state_machine_tests};
 use quorate_service::prelude::*;
 
 /// Locks and their owners.
@@ -29,12 +29,12 @@ impl StateMachine for Locks {
         locks.into_iter().map(|(name, owner)| Change::Held(name, owner))
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, change: &Change) -> Result<(), EarlyReturn> {
-        tx.push(change.clone())
+    fn handle(&self, changes: &mut Changes<'_, Self>, change: &Change) -> Result<(), EarlyReturn> {
+        changes.push(change.clone())
     }
 }
 
-fn lock_suite() -> Suite<conformance::RecordStateMachine<Locks>> {
+fn lock_suite() -> StateSuite<conformance::RecordStateMachine<Locks>> {
     conformance::suite(|rng| {
         let changes = (0..rng.below(50)).map(|owner| match rng.below(8) {
             name @ 0..5 => Change::Held(name.to_string(), owner),
@@ -70,9 +70,9 @@ impl StateMachine for LosesAField {
         std::iter::once(UnserializedNumber { number: Some(sum) })
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, number: &u64) -> Result<(), EarlyReturn> {
+    fn handle(&self, changes: &mut Changes<'_, Self>, number: &u64) -> Result<(), EarlyReturn> {
         let number = Some(*number);
-        tx.push(UnserializedNumber { number })
+        changes.push(UnserializedNumber { number })
     }
 }
 
@@ -80,6 +80,6 @@ impl StateMachine for LosesAField {
 fn records_are_applied_as_they_are_read_from_the_log() {
     let suite = conformance::suite::<LosesAField>(|_| vec![UnserializedNumber { number: Some(1) }]);
     let violation = suite.check().unwrap_err();
-    assert_eq!(violation.property, Property::NoPanic, "{violation}");
+    assert_eq!(violation.property, StateProperty::NoPanic, "{violation}");
     assert!(violation.details.contains("a number"), "{violation}");
 }

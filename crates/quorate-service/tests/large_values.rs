@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_service::prelude::*;
-use quorate_service::{EncodingError, RequestId, backup_from_directory, restore};
+use quorate_service::{EncodingError, ServiceRequestId, backup_from_directory, restore};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
@@ -44,20 +44,20 @@ impl StateMachine for Text {
 
     fn handle(
         &self,
-        tx: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         request: &Request,
     ) -> Result<String, EarlyReturn> {
         let (appended, responded) = match *request {
             Request::Append(bytes) => (bytes, 0),
             Request::Respond(bytes) => (0, bytes),
             Request::AppendAndRespond(bytes) => (1, bytes),
-            Request::RespondOrAppend(bytes) if tx.state().is_empty() => (0, bytes),
+            Request::RespondOrAppend(bytes) if changes.state().is_empty() => (0, bytes),
             Request::RespondOrAppend(_) => (1, 0),
         };
         if appended > 0 {
             // Each part differs from the others, so parts in the wrong order are noticed.
-            let part = format!("{:07}", tx.next_offset()).repeat(appended.div_ceil(7));
-            tx.push(part[..appended].to_owned())?;
+            let part = format!("{:07}", changes.next_offset()).repeat(appended.div_ceil(7));
+            changes.push(part[..appended].to_owned())?;
         }
         Ok("x".repeat(responded))
     }
@@ -85,7 +85,7 @@ async fn start_all(directory: &Path, peers: &Peers) -> Vec<Service<Text>> {
 
 async fn submit_with_id(
     replica: &Service<Text>,
-    id: RequestId,
+    id: ServiceRequestId,
     request: Request,
 ) -> Result<usize, RequestError> {
     replica.submit_with_id(id, request).await.map(|response| response.len())
@@ -99,13 +99,13 @@ async fn text_length(replica: &Service<Text>) -> usize {
 async fn a_request_without_records_gets_a_large_response_also_when_it_is_repeated() {
     let directory = TempDir::new().unwrap();
     let replicas = start_all(directory.path(), &peers(1..=3)).await;
-    let id = RequestId::random();
+    let id = ServiceRequestId::random();
     for replica in &replicas {
         assert_eq!(submit_with_id(replica, id, Request::Respond(9 * MIB)).await, Ok(9 * MIB));
     }
 
     // An attempt that arrives late must not take effect: the client has a response that says otherwise.
-    let (replica, id) = (&replicas[0], RequestId::random());
+    let (replica, id) = (&replicas[0], ServiceRequestId::random());
     assert_eq!(submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await, Ok(9 * MIB));
     replica.submit(Request::Append(5)).await.unwrap();
     let late = submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await;
@@ -120,12 +120,13 @@ async fn a_response_above_its_limit_is_refused_by_every_replica_and_changes_noth
     for replica in &replicas {
         let refused = replica.submit(Request::AppendAndRespond(9 * MIB)).await;
         assert_eq!(refused.map(|response| response.len()), Err(RequestError::TooLarge));
-        let refused = submit_with_id(replica, RequestId::random(), Request::Respond(33 * MIB));
+        let refused =
+            submit_with_id(replica, ServiceRequestId::random(), Request::Respond(33 * MIB));
         assert_eq!(refused.await, Err(RequestError::TooLarge));
     }
     assert_eq!(text_length(&replicas[0]).await, 0);
 
-    let id = RequestId::random();
+    let id = ServiceRequestId::random();
     for replica in &replicas {
         let response = submit_with_id(replica, id, Request::AppendAndRespond(7 * MIB)).await;
         assert_eq!(response, Ok(7 * MIB));

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_service::RequestId;
+use quorate_service::ServiceRequestId;
 use quorate_service::prelude::*;
 use tempfile::TempDir;
 
@@ -62,7 +62,7 @@ async fn a_repeated_request_takes_effect_once_also_at_the_next_leader() {
     for id in 1..=3 {
         replicas.push(start_replica(&directory, id, &peers).await);
     }
-    let id = RequestId::random();
+    let id = ServiceRequestId::random();
     let first = replicas[0].submit_with_id(id, "once".into()).await;
     assert_eq!(first, Ok(Response::Added { count: 1 }));
     replicas[0].submit("then".into()).await.unwrap();

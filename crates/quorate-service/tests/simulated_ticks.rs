@@ -48,17 +48,17 @@ impl StateMachine for Sessions {
 
     fn handle(
         &self,
-        tx: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         request: &Request,
     ) -> Result<Option<i64>, EarlyReturn> {
-        let deadline = Some(tx.now_ms() + TTL_MS);
+        let deadline = Some(changes.now_ms() + TTL_MS);
         let (id, deadline) = match *request {
-            Request::Open => (tx.now_ms() * 1000 + tx.next_offset(), deadline),
-            Request::Renew(id) if !tx.state().contains_key(&id) => return Ok(None),
+            Request::Open => (changes.now_ms() * 1000 + changes.next_offset(), deadline),
+            Request::Renew(id) if !changes.state().contains_key(&id) => return Ok(None),
             Request::Renew(id) if self.0 == Bug::RenewalCloses => (id, None),
             Request::Renew(id) => (id, deadline),
         };
-        tx.push((id, deadline))?;
+        changes.push((id, deadline))?;
         Ok(Some(id))
     }
 
@@ -66,15 +66,15 @@ impl StateMachine for Sessions {
         Some(TICK_INTERVAL)
     }
 
-    fn tick(&self, tx: &mut Transaction<'_, Self>) -> Result<(), EarlyReturn> {
+    fn tick(&self, changes: &mut Changes<'_, Self>) -> Result<(), EarlyReturn> {
         let expired_until = match self.0 {
-            Bug::ExpiresEarly => tx.now_ms() + 1000,
+            Bug::ExpiresEarly => changes.now_ms() + 1000,
             Bug::NeverExpires => 0,
-            Bug::None | Bug::RenewalCloses => tx.now_ms(),
+            Bug::None | Bug::RenewalCloses => changes.now_ms(),
         };
-        for (id, deadline) in tx.state().clone() {
+        for (id, deadline) in changes.state().clone() {
             if deadline <= expired_until {
-                tx.push((id, None))?;
+                changes.push((id, None))?;
             }
         }
         Ok(())
@@ -176,16 +176,16 @@ impl StateMachine for Ticks {
         std::iter::once(count)
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, (): &()) -> Result<u64, EarlyReturn> {
-        Ok(*tx.state())
+    fn handle(&self, changes: &mut Changes<'_, Self>, (): &()) -> Result<u64, EarlyReturn> {
+        Ok(*changes.state())
     }
 
     fn tick_interval(&self) -> Option<Duration> {
         Some(Duration::from_millis(40))
     }
 
-    fn tick(&self, tx: &mut Transaction<'_, Self>) -> Result<(), EarlyReturn> {
-        tx.push(1)
+    fn tick(&self, changes: &mut Changes<'_, Self>) -> Result<(), EarlyReturn> {
+        changes.push(1)
     }
 }
 

@@ -39,13 +39,13 @@ impl StateMachine for Register {
 
     fn handle(
         &self,
-        tx: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         request: &Request,
     ) -> Result<i64, EarlyReturn> {
-        let value = *tx.state();
+        let value = *changes.state();
         match request {
-            Request::Set(value) => tx.push(*value)?,
-            Request::Add(value_added) => tx.push(value + value_added)?,
+            Request::Set(value) => changes.push(*value)?,
+            Request::Add(value_added) => changes.push(value + value_added)?,
             Request::Get => {}
         }
         if self.is_random {
@@ -101,9 +101,9 @@ impl StateMachine for EmptySnapshots {
         std::iter::empty()
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
-        tx.push(*change)?;
-        Ok(*tx.state())
+    fn handle(&self, changes: &mut Changes<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
+        changes.push(*change)?;
+        Ok(*changes.state())
     }
 }
 

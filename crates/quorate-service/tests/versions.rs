@@ -48,12 +48,12 @@ mod first {
 
         fn handle(
             &self,
-            tx: &mut Transaction<'_, Self>,
+            changes: &mut Changes<'_, Self>,
             request: &Request,
         ) -> Result<u64, EarlyReturn> {
             let Request::Vote { name } = request;
-            tx.push(Change::Voted { name: name.clone() })?;
-            Ok(tx.state()[name])
+            changes.push(Change::Voted { name: name.clone() })?;
+            Ok(changes.state()[name])
         }
     }
 }
@@ -127,22 +127,22 @@ mod second {
 
         fn handle(
             &self,
-            tx: &mut Transaction<'_, Self>,
+            changes: &mut Changes<'_, Self>,
             request: &Request,
         ) -> Result<u64, EarlyReturn> {
             let (Request::Vote { name } | Request::Withdraw { name }) = request;
             match request {
                 Request::Vote { name } => {
-                    tx.push(Change::Voted { name: name.clone(), votes: 1 })?;
+                    changes.push(Change::Voted { name: name.clone(), votes: 1 })?;
                 }
                 Request::Withdraw { name }
-                    if self.can_withdraw && tx.state().votes.contains_key(name) =>
+                    if self.can_withdraw && changes.state().votes.contains_key(name) =>
                 {
-                    tx.push(Change::Withdrawn { name: name.clone() })?;
+                    changes.push(Change::Withdrawn { name: name.clone() })?;
                 }
                 Request::Withdraw { .. } => {}
             }
-            Ok(tx.state().votes.get(name).copied().unwrap_or(0))
+            Ok(changes.state().votes.get(name).copied().unwrap_or(0))
         }
     }
 }

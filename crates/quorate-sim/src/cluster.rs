@@ -26,7 +26,7 @@ pub trait Process: Node {
 }
 
 /// The processes of a simulation, and the checks that only concern them.
-pub trait Cluster: Sized {
+pub trait SimulatedCluster: Sized {
     /// The processes.
     type Process: Process;
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate_node::disk::DiskDone;
-use quorate_node::io::Input;
+use quorate_node::io::NodeInput;
 use quorate_types::NodeId;
 
-use crate::cluster::Cluster;
+use crate::cluster::SimulatedCluster;
 use crate::disk::DiskThread;
 use crate::queue::QueuedEvent;
 use crate::simulation::Simulation;
@@ -15,7 +15,7 @@ use crate::violation::CheckResult;
 /// How long a disk is idle before deferred writes are synced.
 const IDLE_TIME: Duration = Duration::from_millis(200);
 
-impl<C: Cluster> Simulation<C> {
+impl<C: SimulatedCluster> Simulation<C> {
     /// A round of disk jobs ends.
     pub(crate) fn on_disk_round_end(
         &mut self,
@@ -61,7 +61,7 @@ impl<C: Cluster> Simulation<C> {
                 self.history.note(self.now, Some(id), || format!("a write failed: {error}"));
             }
             if machine.process.is_some() {
-                machine.deliver(now, self.timing.costs, Input::Disk(done));
+                machine.deliver(now, self.timing.costs, NodeInput::Disk(done));
             }
         }
         Ok(())

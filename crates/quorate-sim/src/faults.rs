@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_node::io::Input;
+use quorate_node::io::NodeInput;
 use quorate_types::NodeId;
 
-use crate::cluster::Cluster;
+use crate::cluster::SimulatedCluster;
 use crate::disk::{DiskHealth, SimDisk};
 use crate::machine::{MachineRole, PowerState};
 use crate::net::ConnectionSide;
@@ -22,7 +22,7 @@ pub enum CrashKind {
     PowerLoss,
 }
 
-impl<C: Cluster> Simulation<C> {
+impl<C: SimulatedCluster> Simulation<C> {
     /// The machines with a replica of the log.
     pub fn replicas(&self) -> Vec<NodeId> {
         let machines = self.machines.values();
@@ -91,7 +91,7 @@ impl<C: Cluster> Simulation<C> {
     /// Requests a process to stop.
     pub fn shut_down(&mut self, id: NodeId) -> CheckResult {
         let pid = self.machines[&id].pid;
-        self.send_input(id, pid, Input::Shutdown)
+        self.send_input(id, pid, NodeInput::Shutdown)
     }
 
     /// Blocks the network from one machine to another, and usually also back.

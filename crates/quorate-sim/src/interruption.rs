@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_types::NodeId;
 
-use crate::cluster::Cluster;
+use crate::cluster::SimulatedCluster;
 use crate::disk::DiskHealth;
 use crate::faults::CrashKind;
 use crate::machine::MachineRole;
@@ -82,7 +82,7 @@ pub(crate) enum StepNeeds {
     Process(NodeId),
 }
 
-impl<C: Cluster> Simulation<C> {
+impl<C: SimulatedCluster> Simulation<C> {
     /// Interrupts the next step.
     pub(crate) fn interrupt(&mut self, kind: InterruptionKind, needs: &StepNeeds) {
         let (StepNeeds::Link(_, id) | StepNeeds::Disk(id) | StepNeeds::Process(id)) = *needs;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::disk::DiskWorker;
-use quorate_node::io::{Input, Now};
+use quorate_node::io::{NodeInput, Now};
 use quorate_protocol::batch::BatchView;
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState};
 use quorate_types::{MonoTime, NodeId};
@@ -57,7 +57,7 @@ pub struct Machine<P> {
     /// Until when the process is busy and handles no inputs.
     pub busy_until: MonoTime,
     /// The inputs that arrived meanwhile.
-    pub pending_inputs: VecDeque<Input>,
+    pub pending_inputs: VecDeque<NodeInput>,
     /// The CPU time for the inputs since the process was last driven.
     pub input_cpu_time: Duration,
     /// When the process is driven next.
@@ -159,7 +159,7 @@ impl<P: Process> Machine<P> {
     }
 
     /// Passes an input to the process, or queues it if the process is busy.
-    pub fn deliver(&mut self, now: Now, costs: CpuCosts, input: Input) {
+    pub fn deliver(&mut self, now: Now, costs: CpuCosts, input: NodeInput) {
         self.pending_inputs.push_back(input);
         if self.busy_until <= now.mono {
             self.handle_pending_inputs(now, costs);
@@ -174,7 +174,7 @@ impl<P: Process> Machine<P> {
         while self.input_cpu_time < ROUND_TIME_MAX
             && let Some(input) = self.pending_inputs.pop_front()
         {
-            if let Input::Frame { .. } = input {
+            if let NodeInput::Frame { .. } = input {
                 self.input_cpu_time += costs.per_frame;
             }
             process.handle(now, input);

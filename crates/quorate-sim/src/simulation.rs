@@ -1,7 +1,7 @@
 //! The simulation: machines, network and virtual time, and the event loop.
 //!
 //! It does for nodes what the runtime does: it delivers frames, executes disk jobs and lets time
-//! pass. The invariants check all outputs. What runs on the machines is a [`Cluster`].
+//! pass. The invariants check all outputs. What runs on the machines is a [`SimulatedCluster`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{AcceptedPeer, Address, Input, Node, Now, Output};
+use quorate_node::io::{AcceptedPeer, Address, Node, NodeInput, NodeOutput, Now};
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, Rng, WallTime};
 
-use crate::cluster::{Cluster, Process};
+use crate::cluster::{Process, SimulatedCluster};
 use crate::cpu_costs::CpuCosts;
 use crate::event_counts::EventCounts;
 use crate::history::{RunHistory, hash_bytes};
@@ -23,7 +23,7 @@ use crate::machine::{DIRECTORY, Machine, MachineRole, PowerState, machine_of_hos
 use crate::net::{ConnectionId, ConnectionSide, Delivery, SimNetwork, Socket};
 use crate::queue::{EventQueue, NetworkEvent, QueuedEvent};
 use crate::trace;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The wall clock at the start.
 const FIRST_WALL_MS: i64 = 1_700_000_000_000;
@@ -51,7 +51,7 @@ pub struct Timing {
 }
 
 /// The state of a simulation.
-pub struct Simulation<C: Cluster> {
+pub struct Simulation<C: SimulatedCluster> {
     /// What runs on the machines.
     pub cluster: C,
     /// How long things take.
@@ -77,10 +77,10 @@ pub struct Simulation<C: Cluster> {
     pub(crate) swapped_hosts: Option<(NodeId, NodeId)>,
     /// When the outputs of the node that is being driven are sent: after its work.
     pub(crate) sends_at: MonoTime,
-    output_buffer: Vec<Output>,
+    output_buffer: Vec<NodeOutput>,
 }
 
-impl<C: Cluster> Simulation<C> {
+impl<C: SimulatedCluster> Simulation<C> {
     /// A simulation without machines.
     pub fn new(cluster: C, timing: Timing, rng: Rng, history: RunHistory) -> Simulation<C> {
         Simulation {
@@ -108,8 +108,9 @@ impl<C: Cluster> Simulation<C> {
     pub fn add_replica(&mut self, role: MachineRole, directory: &FormatSpec) -> CheckResult {
         let id = directory.node;
         let machine = Machine::new(id, role);
-        format(machine.disk.vfs(), Path::new(DIRECTORY), directory)
-            .map_err(|error| Violation::new("a directory can be formatted", error.to_string()))?;
+        format(machine.disk.vfs(), Path::new(DIRECTORY), directory).map_err(|error| {
+            InvariantViolation::new("a directory can be formatted", error.to_string())
+        })?;
         self.machines.insert(id, machine);
         if role == MachineRole::Controller {
             self.invariants.add_controller(id);
@@ -148,7 +149,7 @@ impl<C: Cluster> Simulation<C> {
     ///
     /// # Errors
     /// If an invariant is violated.
-    pub fn step(&mut self, until: MonoTime) -> Result<bool, Violation> {
+    pub fn step(&mut self, until: MonoTime) -> Result<bool, InvariantViolation> {
         let wake = self.next_wake().filter(|(at, _)| *at <= until);
         let before = wake.map_or(until, |(at, _)| at);
         let interruption = self.interruption.filter(|one| one.event == self.counts.events);
@@ -218,7 +219,7 @@ impl<C: Cluster> Simulation<C> {
             return Ok(());
         };
         let failed = |error: String| {
-            Violation::new("nodes restart after any crash", format!("{id}: {error}"))
+            InvariantViolation::new("nodes restart after any crash", format!("{id}: {error}"))
         };
         machine.boot();
         let opened = machine.open_log(self.cluster.log_config()).map_err(failed)?;
@@ -246,13 +247,13 @@ impl<C: Cluster> Simulation<C> {
                 self.on_connect_request(Socket { machine: from, pid, conn }, &to)
             }
             QueuedEvent::ConnectFailed { from, pid, conn, refused } => {
-                self.send_input(from, pid, Input::ConnectFailed { conn, refused })
+                self.send_input(from, pid, NodeInput::ConnectFailed { conn, refused })
             }
             QueuedEvent::Arrive { connection, side, event } => {
                 self.deliver_event(connection, side, event)
             }
             QueuedEvent::Resolved { machine, pid, lookup, hosts } => {
-                self.send_input(machine, pid, Input::Resolved { lookup, hosts })
+                self.send_input(machine, pid, NodeInput::Resolved { lookup, hosts })
             }
             QueuedEvent::DiskRoundEnd { machine, pid, thread } => {
                 self.on_disk_round_end(machine, pid, thread)
@@ -295,7 +296,7 @@ impl<C: Cluster> Simulation<C> {
         self.send_input(
             target,
             pid,
-            Input::Accepted { conn: accepted, peer: AcceptedPeer::with_address(address) },
+            NodeInput::Accepted { conn: accepted, peer: AcceptedPeer::with_address(address) },
         )
     }
 
@@ -307,18 +308,20 @@ impl<C: Cluster> Simulation<C> {
     ) -> CheckResult {
         match self.net.deliver(connection, side, event) {
             Delivery::At(Socket { machine, pid, conn }, event) => match event {
-                NetworkEvent::Connected => self.send_input(machine, pid, Input::Connected { conn }),
+                NetworkEvent::Connected => {
+                    self.send_input(machine, pid, NodeInput::Connected { conn })
+                }
                 NetworkEvent::Frame(frame) => {
                     if let Some(from) = self.net.machine(connection, side.other()) {
                         self.invariants.on_frame_received(machine, from, self.now);
                     }
                     let hash = hash_bytes(machine.0 as u64, &frame);
                     self.history.add_to_hash(hash ^ self.now.0);
-                    self.send_input(machine, pid, Input::Frame { conn, frame })
+                    self.send_input(machine, pid, NodeInput::Frame { conn, frame })
                 }
                 NetworkEvent::Closed => {
                     self.net.close(Socket { machine, pid, conn });
-                    self.send_input(machine, pid, Input::Closed { conn })
+                    self.send_input(machine, pid, NodeInput::Closed { conn })
                 }
             },
             Delivery::ClosedSocket(machine, event) => {
@@ -349,7 +352,7 @@ impl<C: Cluster> Simulation<C> {
     ///
     /// # Errors
     /// If an invariant is violated.
-    pub fn send_input(&mut self, id: NodeId, pid: u64, input: Input) -> CheckResult {
+    pub fn send_input(&mut self, id: NodeId, pid: u64, input: NodeInput) -> CheckResult {
         let now = self.clock(id);
         if self.history.is_traced()
             && let Some(line) = trace::describe_input(&input)
@@ -392,14 +395,14 @@ impl<C: Cluster> Simulation<C> {
         }
         let mut outputs = std::mem::take(&mut self.output_buffer);
         while let Some(output) = process.poll() {
-            let last = matches!(output, Output::Stopped { .. });
+            let last = matches!(output, NodeOutput::Stopped { .. });
             outputs.push(output);
             if last {
                 break;
             }
         }
         for output in &outputs {
-            if let Output::Disk(job) = output {
+            if let NodeOutput::Disk(job) = output {
                 self.invariants.on_disk_job(id, job)?;
             }
         }
@@ -422,7 +425,7 @@ impl<C: Cluster> Simulation<C> {
         self.sends_at = self.now;
         if failed && !stopped {
             let detail = format!("{id} continues after a failed write");
-            return Err(Violation::new("a node stops after a failed write", detail));
+            return Err(InvariantViolation::new("a node stops after a failed write", detail));
         }
         C::on_outputs_executed(self, id)?;
         self.schedule_drive(id, pid)
@@ -449,7 +452,7 @@ impl<C: Cluster> Simulation<C> {
             if machine.iterations_without_progress > ITERATIONS_WITHOUT_PROGRESS_MAX {
                 let detail =
                     format!("{id} has a deadline in the past again and again at {}", self.now.0);
-                return Err(Violation::new("no node loops without progress", detail));
+                return Err(InvariantViolation::new("no node loops without progress", detail));
             }
         }
         // Each round takes some time, so an expired deadline is due a moment later.
@@ -458,28 +461,33 @@ impl<C: Cluster> Simulation<C> {
     }
 
     /// Executes an output; returns whether the process has stopped.
-    fn execute_output(&mut self, id: NodeId, pid: u64, output: Output) -> Result<bool, Violation> {
+    fn execute_output(
+        &mut self,
+        id: NodeId,
+        pid: u64,
+        output: NodeOutput,
+    ) -> Result<bool, InvariantViolation> {
         match output {
-            Output::Connect { conn, to } => {
+            NodeOutput::Connect { conn, to } => {
                 let after = self.net.latency(&mut self.rng);
                 let event = QueuedEvent::Connect { from: id, pid, conn, to };
                 self.queue.schedule_at(self.sends_at + after, event);
             }
             // Host names in `.invalid` never have an address (RFC 2606). All others have one here.
-            Output::Resolve { lookup, mut hosts } => {
+            NodeOutput::Resolve { lookup, mut hosts } => {
                 hosts.retain(|host| !host.ends_with(".invalid"));
                 let resolved = QueuedEvent::Resolved { machine: id, pid, lookup, hosts };
                 let after = self.net.latency(&mut self.rng);
                 self.queue.schedule_at(self.now + after, resolved);
             }
-            Output::Send { conn, frame } => {
+            NodeOutput::Send { conn, frame } => {
                 let from = Socket { machine: id, pid, conn };
                 self.send_frame(from, frame)?;
             }
             // The simulated network has no limits for frames.
-            Output::Authenticated { .. } | Output::Throttle { .. } => {}
-            Output::Close { conn } => self.close(Socket { machine: id, pid, conn }),
-            Output::Disk(job) => {
+            NodeOutput::Authenticated { .. } | NodeOutput::Throttle { .. } => {}
+            NodeOutput::Close { conn } => self.close(Socket { machine: id, pid, conn }),
+            NodeOutput::Disk(job) => {
                 if self.history.is_traced()
                     && let Some(line) = trace::describe_disk_job(&job)
                 {
@@ -491,7 +499,7 @@ impl<C: Cluster> Simulation<C> {
                     self.schedule_disk_round_end(id, thread);
                 }
             }
-            Output::Stopped { fault } => {
+            NodeOutput::Stopped { fault } => {
                 self.on_stopped(id, fault)?;
                 return Ok(true);
             }
@@ -509,9 +517,10 @@ impl<C: Cluster> Simulation<C> {
                 self.history.add_to_hash(epoch.0 as u64);
                 self.invariants.on_active_controller(id, *epoch)
             }
-            NodeEvent::Fault(text) => {
-                Err(Violation::new("no request fails because of a bug", format!("{id}: {text}")))
-            }
+            NodeEvent::Fault(text) => Err(InvariantViolation::new(
+                "no request fails because of a bug",
+                format!("{id}: {text}"),
+            )),
             NodeEvent::SnapshotWritten { .. } => {
                 self.counts.snapshots += 1;
                 Ok(())
@@ -582,7 +591,7 @@ impl<C: Cluster> Simulation<C> {
             }
             Some(fault) => {
                 let detail = format!("{id} stops without a disk failure: {fault}");
-                Err(Violation::new("a node stops only after a disk failure", detail))
+                Err(InvariantViolation::new("a node stops only after a disk failure", detail))
             }
         }
     }

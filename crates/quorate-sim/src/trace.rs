@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_node::disk::{DiskJob, DiskWrite};
-use quorate_node::io::Input;
+use quorate_node::io::NodeInput;
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, RequestHeader};
 use quorate_types::NodeId;
@@ -28,12 +28,12 @@ pub(crate) fn describe_frame(frame: &Bytes, is_request: bool, to: Option<NodeId>
 }
 
 /// An input, except frames and results of disk jobs.
-pub(crate) fn describe_input(input: &Input) -> Option<String> {
+pub(crate) fn describe_input(input: &NodeInput) -> Option<String> {
     match input {
-        Input::ConnectFailed { refused: true, .. } => Some("connection refused".to_owned()),
-        Input::ConnectFailed { refused: false, .. } => Some("connection timed out".to_owned()),
-        Input::Closed { conn } => Some(format!("{conn:?} was closed")),
-        Input::Shutdown => Some("gets a shutdown request".to_owned()),
+        NodeInput::ConnectFailed { refused: true, .. } => Some("connection refused".to_owned()),
+        NodeInput::ConnectFailed { refused: false, .. } => Some("connection timed out".to_owned()),
+        NodeInput::Closed { conn } => Some(format!("{conn:?} was closed")),
+        NodeInput::Shutdown => Some("gets a shutdown request".to_owned()),
         _ => None,
     }
 }

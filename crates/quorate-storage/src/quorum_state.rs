@@ -164,7 +164,7 @@ mod tests {
     proptest! {
         #[test]
         fn encoded_states_are_decoded(epoch in 0..i32::MAX, leader in -1..9, voted in -1..9, id: [u8; 16]) {
-            let directory = Uuid(id).non_zero().map(DirectoryId);
+            let directory = Uuid::from_bytes(id).non_zero().map(DirectoryId);
             let state = QuorumState {
                 epoch: Epoch(epoch),
                 leader: NodeId::from_wire(leader),

@@ -5,14 +5,14 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use quorate_storage::vfs::conformance::{Property, Suite};
+use quorate_storage::vfs::conformance::{VfsProperty, VfsSuite};
 use quorate_storage::vfs::{Crash, DirEntry, LockGuard, MemVfs, OpenMode, Vfs, VfsFile};
 use quorate_types::Rng;
 
 mod operating_system {
-    use quorate_storage::vfs::{OsVfs, conformance::Suite};
+    use quorate_storage::vfs::{OsVfs, conformance::VfsSuite};
 
-    quorate_storage::vfs_tests!(Suite::new(OsVfs, tempfile::tempdir().unwrap()));
+    quorate_storage::vfs_tests!(VfsSuite::new(OsVfs, tempfile::tempdir().unwrap()));
 }
 
 mod simulated_disk {
@@ -23,15 +23,15 @@ mod simulated_disk_with_torn_writes {
     quorate_storage::vfs_tests!(super::simulated_disk_with_torn_writes());
 }
 
-fn simulated_disk() -> Suite {
+fn simulated_disk() -> VfsSuite {
     let disk = MemVfs::new();
-    Suite::new(disk.clone(), "/data").power_failure(move || disk.crash(Crash::LoseUnsynced))
+    VfsSuite::new(disk.clone(), "/data").power_failure(move || disk.crash(Crash::LoseUnsynced))
 }
 
-fn simulated_disk_with_torn_writes() -> Suite {
+fn simulated_disk_with_torn_writes() -> VfsSuite {
     let disk = MemVfs::new();
     let rng = Mutex::new(Rng::new(1));
-    let suite = Suite::new(disk.clone(), "/data");
+    let suite = VfsSuite::new(disk.clone(), "/data");
     suite.power_failure(move || disk.crash(Crash::Torn(&mut rng.lock().unwrap())))
 }
 
@@ -61,29 +61,29 @@ enum VfsFault {
     CreatesDurably,
 }
 
-const FAULTS: [(VfsFault, Property); 22] = [
-    (VfsFault::PanicsOnLargeWrites, Property::NoPanic),
-    (VfsFault::CreatesDirectoriesOnce, Property::Directories),
-    (VfsFault::TruncatesOnOpen, Property::OpenModes),
-    (VfsFault::OnlyAppends, Property::Writes),
-    (VfsFault::ReadsZerosAfterTheEnd, Property::ReadsAtEnd),
-    (VfsFault::DoesNotGrow, Property::Truncate),
-    (VfsFault::ReturnsAnotherErrorForMissingFiles, Property::MissingFiles),
-    (VfsFault::CreatesFilesForReading, Property::MissingFiles),
-    (VfsFault::CopiesInsteadOfRenaming, Property::Rename),
-    (VfsFault::DoesNotReplaceFiles, Property::Rename),
-    (VfsFault::TruncatesRemovedFiles, Property::Remove),
-    (VfsFault::ListsInReverse, Property::List),
-    (VfsFault::FindsDirectories, Property::Exists),
-    (VfsFault::KeepsReadOnlyFiles, Property::ReadOnly),
-    (VfsFault::LocksTwice, Property::Lock),
-    (VfsFault::ShortensNames, Property::MetadataLog),
-    (VfsFault::DoesNotSyncNames, Property::SyncedNames),
-    (VfsFault::DoesNotSyncContent, Property::SyncedContent),
-    (VfsFault::RemovesBeforeRenaming, Property::AtomicReplacement),
-    (VfsFault::DoesNotSyncLongFiles, Property::SyncedRecords),
-    (VfsFault::WritesThrough, Property::LosesUnsyncedContent),
-    (VfsFault::CreatesDurably, Property::LosesUnsyncedNames),
+const FAULTS: [(VfsFault, VfsProperty); 22] = [
+    (VfsFault::PanicsOnLargeWrites, VfsProperty::NoPanic),
+    (VfsFault::CreatesDirectoriesOnce, VfsProperty::Directories),
+    (VfsFault::TruncatesOnOpen, VfsProperty::OpenModes),
+    (VfsFault::OnlyAppends, VfsProperty::Writes),
+    (VfsFault::ReadsZerosAfterTheEnd, VfsProperty::ReadsAtEnd),
+    (VfsFault::DoesNotGrow, VfsProperty::Truncate),
+    (VfsFault::ReturnsAnotherErrorForMissingFiles, VfsProperty::MissingFiles),
+    (VfsFault::CreatesFilesForReading, VfsProperty::MissingFiles),
+    (VfsFault::CopiesInsteadOfRenaming, VfsProperty::Rename),
+    (VfsFault::DoesNotReplaceFiles, VfsProperty::Rename),
+    (VfsFault::TruncatesRemovedFiles, VfsProperty::Remove),
+    (VfsFault::ListsInReverse, VfsProperty::List),
+    (VfsFault::FindsDirectories, VfsProperty::Exists),
+    (VfsFault::KeepsReadOnlyFiles, VfsProperty::ReadOnly),
+    (VfsFault::LocksTwice, VfsProperty::Lock),
+    (VfsFault::ShortensNames, VfsProperty::MetadataLog),
+    (VfsFault::DoesNotSyncNames, VfsProperty::SyncedNames),
+    (VfsFault::DoesNotSyncContent, VfsProperty::SyncedContent),
+    (VfsFault::RemovesBeforeRenaming, VfsProperty::AtomicReplacement),
+    (VfsFault::DoesNotSyncLongFiles, VfsProperty::SyncedRecords),
+    (VfsFault::WritesThrough, VfsProperty::LosesUnsyncedContent),
+    (VfsFault::CreatesDurably, VfsProperty::LosesUnsyncedNames),
 ];
 
 #[derive(Debug, Clone)]
@@ -253,7 +253,7 @@ fn each_fault_violates_its_property() {
     for (fault, property) in FAULTS {
         let disk = MemVfs::new();
         let vfs = FaultyVfs { disk: disk.clone(), fault, read_only: Arc::default() };
-        let suite = Suite::new(vfs, "/data");
+        let suite = VfsSuite::new(vfs, "/data");
         let suite = suite.power_failure(move || disk.crash(Crash::LoseUnsynced));
         let violation = suite.check().expect_err(&format!("{fault:?} was not found"));
         assert_eq!(violation.property, property, "{fault:?}: {violation}");

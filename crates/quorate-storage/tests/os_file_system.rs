@@ -19,7 +19,7 @@ fn format_spec() -> FormatSpec {
     FormatSpec {
         cluster_id: "cluster".into(),
         node: NodeId(7),
-        directory: DirectoryId(Uuid([9; 16])),
+        directory: DirectoryId(Uuid::from_bytes([9; 16])),
         features: vec![("metadata.version".into(), 29)],
         records: Vec::new(),
         initial_voters: Some(VoterSet::of_ids([7])),

@@ -374,7 +374,7 @@ fn format_with_id(disk: &MemVfs, directory: u8) {
     let spec = FormatSpec {
         cluster_id: "cluster".into(),
         node: NodeId(1),
-        directory: DirectoryId(Uuid([directory; 16])),
+        directory: DirectoryId(Uuid::from_bytes([directory; 16])),
         features: Vec::new(),
         records: Vec::new(),
         initial_voters: Some(VoterSet::of_ids([1])),
@@ -425,7 +425,7 @@ fn a_directory_with_a_log_but_no_meta_properties_is_not_formatted() {
     let spec = FormatSpec {
         cluster_id: "cluster".into(),
         node: NodeId(1),
-        directory: DirectoryId(Uuid([9; 16])),
+        directory: DirectoryId(Uuid::from_bytes([9; 16])),
         features: Vec::new(),
         records: Vec::new(),
         initial_voters: None,

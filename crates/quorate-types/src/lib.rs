@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod backoff;
 mod control_record;
 mod epoch_history;
 mod error;
@@ -23,11 +24,16 @@ mod offset;
 mod panic;
 mod rng;
 mod scram;
+mod secret;
+mod security_protocol;
 mod time;
 mod uuid;
+mod violation;
 mod voters;
 
+pub use self::uuid::{InvalidUuid, Uuid};
 pub use address::{Address, InvalidAddress};
+pub use backoff::Backoff;
 pub use control_record::{ControlRecord, KRaftVersion};
 pub use epoch_history::{EpochHistory, EpochStart};
 pub use error::ErrorCode;
@@ -38,8 +44,10 @@ pub use offset::{Epoch, Offset, OffsetAndEpoch};
 pub use panic::{Panic, catch_panic, silence_caught_panics};
 pub use rng::Rng;
 pub use scram::{ScramCredential, ScramMechanism};
+pub use secret::Secret;
+pub use security_protocol::SecurityProtocol;
 pub use time::{MonoTime, WallTime};
-pub use uuid::{InvalidUuid, Uuid};
+pub use violation::Violation;
 pub use voters::{Endpoint, ReplicaKey, VersionRange, Voter, VoterSet};
 
 /// Runs the code in the README as a doctest.

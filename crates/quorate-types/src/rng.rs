@@ -3,37 +3,58 @@
 //! It is xoshiro256++ (Blackman and Vigna, 2019), seeded through splitmix64. The same seed gives
 //! the same sequence on every machine. Do not use it for secrets.
 
+use std::convert::Infallible;
 use std::time::Duration;
+
+use rand_core::{Rng as _, SeedableRng, TryRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
 
 use crate::Uuid;
 
 /// A seeded pseudo-random generator.
+///
+/// It implements the traits of `rand_core`, so everything in `rand` 0.10 works with it:
+///
+/// ```
+/// use quorate_types::Rng;
+/// use rand::seq::IndexedRandom;
+///
+/// let free_disk = [("a", 0), ("b", 500)];
+/// let chosen = free_disk.choose_weighted(&mut Rng::new(1), |broker| broker.1).unwrap();
+/// assert_eq!(chosen.0, "b");
+/// ```
+///
+/// The methods below are those that quorate itself uses. `rand` may change its algorithms in a new
+/// version; these stay the same, so that a seed repeats a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rng {
-    state: [u64; 4],
+pub struct Rng(Xoshiro256PlusPlus);
+
+impl TryRng for Rng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        self.0.try_next_u32()
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        self.0.try_next_u64()
+    }
+
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        self.0.try_fill_bytes(bytes)
+    }
 }
 
 impl Rng {
     /// A generator with that seed.
     pub fn new(seed: u64) -> Rng {
-        let mut mixed = seed;
-        let state = std::array::from_fn(|_| {
-            mixed = mixed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut word = mixed;
-            word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            word ^ (word >> 31)
-        });
-        Rng { state }
+        Rng(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
     /// The next 64 random bits.
+    #[inline]
     pub fn next_u64(&mut self) -> u64 {
-        let [a, b, c, d] = self.state;
-        let result = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
-        let (c, d) = (c ^ a, d ^ b);
-        self.state = [a ^ d, b ^ c, c ^ (b << 17), d.rotate_left(45)];
-        result
+        self.0.next_u64()
     }
 
     /// A uniformly distributed number in `0..bound`; 0 if the bound is 0.
@@ -65,9 +86,8 @@ impl Rng {
             let mut bytes = [0; 16];
             bytes[..8].copy_from_slice(&self.next_u64().to_be_bytes());
             bytes[8..].copy_from_slice(&self.next_u64().to_be_bytes());
-            bytes[6] = (bytes[6] & 0x0f) | 0x40;
-            bytes[8] = (bytes[8] & 0x3f) | 0x80;
-            let uuid = Uuid(bytes);
+
+            let uuid = Uuid::from(uuid::Builder::from_random_bytes(bytes).into_uuid());
             if !uuid.is_reserved() && !uuid.to_string().starts_with('-') {
                 return uuid;
             }
@@ -99,6 +119,12 @@ mod tests {
         let first: Vec<u64> = (0..8).map(|_| a.next_u64()).collect();
         assert_eq!(first, (0..8).map(|_| b.next_u64()).collect::<Vec<_>>());
         assert_ne!(first, (0..8).map(|_| c.next_u64()).collect::<Vec<_>>());
+    }
+
+    /// The tests of the simulator name seeds, which must keep their meaning.
+    #[test]
+    fn the_sequence_is_that_of_the_reference_implementation() {
+        assert_eq!(Rng::new(0).next_u64(), 5_987_356_902_031_041_503);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// A uuid in Kafka's format.
+/// A [`uuid::Uuid`] with Kafka's text form. It converts from and to that type.
 ///
 /// ```
 /// use quorate_types::Uuid;
@@ -14,28 +14,37 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 /// let id: Uuid = "mgxhF71nQ-fcl4VzmY5oXg".parse()?;
 /// assert_eq!(id.to_string(), "mgxhF71nQ-fcl4VzmY5oXg");
 /// assert_eq!(Uuid::ZERO.to_string(), "AAAAAAAAAAAAAAAAAAAAAA");
+/// assert_eq!(uuid::Uuid::from(id).to_string(), "9a0c6117-bd67-43e7-dc97-8573998e685e");
 /// # Ok::<(), quorate_types::InvalidUuid>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Uuid(pub [u8; 16]);
+pub struct Uuid(uuid::Uuid);
 
 impl Uuid {
     /// The uuid for "none" in the wire format.
-    pub const ZERO: Uuid = Uuid([0; 16]);
+    pub const ZERO: Uuid = Uuid(uuid::Uuid::nil());
 
     /// The topic id of `__cluster_metadata`.
     pub const METADATA_TOPIC: Uuid = Uuid::reserved(1);
 
-    /// One of the first hundred uuids, which Kafka reserves.
-    pub const fn reserved(n: u8) -> Uuid {
-        let mut bytes = [0; 16];
-        bytes[15] = n;
-        Uuid(bytes)
+    /// The uuid with these bytes, in the order of the wire format.
+    pub const fn from_bytes(bytes: [u8; 16]) -> Uuid {
+        Uuid(uuid::Uuid::from_bytes(bytes))
     }
 
-    /// Whether this is `Uuid(0, n)` with `n < 100`.
+    /// The bytes, in the order of the wire format.
+    pub const fn as_bytes(&self) -> &[u8; 16] {
+        self.0.as_bytes()
+    }
+
+    /// One of the first hundred uuids, which Kafka reserves.
+    pub const fn reserved(n: u8) -> Uuid {
+        Uuid(uuid::Uuid::from_u128(n as u128))
+    }
+
+    /// Whether this is one of the first hundred uuids.
     pub fn is_reserved(self) -> bool {
-        self.0[..15].iter().all(|byte| *byte == 0) && self.0[15] < 100
+        self.0.as_u128() < 100
     }
 
     /// Whether this is [`Uuid::ZERO`].
@@ -49,9 +58,21 @@ impl Uuid {
     }
 }
 
+impl From<uuid::Uuid> for Uuid {
+    fn from(uuid: uuid::Uuid) -> Uuid {
+        Uuid(uuid)
+    }
+}
+
+impl From<Uuid> for uuid::Uuid {
+    fn from(uuid: Uuid) -> uuid::Uuid {
+        uuid.0
+    }
+}
+
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&URL_SAFE_NO_PAD.encode(self.0))
+        f.pad(&URL_SAFE_NO_PAD.encode(self.as_bytes()))
     }
 }
 
@@ -73,9 +94,9 @@ impl FromStr for Uuid {
     type Err = InvalidUuid;
 
     fn from_str(text: &str) -> Result<Uuid, InvalidUuid> {
-        let mut uuid = Uuid::ZERO;
-        match URL_SAFE_NO_PAD.decode_slice(text, &mut uuid.0) {
-            Ok(16) => Ok(uuid),
+        let mut bytes = [0; 16];
+        match URL_SAFE_NO_PAD.decode_slice(text, &mut bytes) {
+            Ok(16) => Ok(Uuid::from_bytes(bytes)),
             _ => Err(InvalidUuid { text: text.chars().take(64).collect() }),
         }
     }
@@ -103,7 +124,7 @@ mod tests {
     proptest! {
         #[test]
         fn uuids_round_trip_through_text(bytes: [u8; 16]) {
-            let uuid = Uuid(bytes);
+            let uuid = Uuid::from_bytes(bytes);
             prop_assert_eq!(uuid.to_string().parse::<Uuid>(), Ok(uuid));
         }
     }

@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_replaced_disk_is_another_replica() {
-        let directory = |n| Some(DirectoryId(Uuid([n; 16])));
+        let directory = |n| Some(DirectoryId(Uuid::from_bytes([n; 16])));
         let fixed =
             Voter { directory: directory(1), ..VoterSet::of_ids([1]).voters[&NodeId(1)].clone() };
         let voters = VoterSet::of_ids([2]).with_voter(NodeId(1), fixed);

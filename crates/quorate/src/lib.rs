@@ -50,7 +50,7 @@
 //! let registration = BrokerRegistrationRequest {
 //!     broker_id: 4,
 //!     cluster_id: "example".into(),
-//!     incarnation_id: Uuid([1; 16]),
+//!     incarnation_id: Uuid::from_bytes([1; 16]),
 //!     listeners: vec![Listener {
 //!         name: "PLAINTEXT".into(), host: "localhost".into(), port: 9092, ..Default::default()
 //!     }],
@@ -60,7 +60,7 @@
 //!         max_supported_version: feature.max,
 //!         ..Default::default()
 //!     }).collect(),
-//!     log_dirs: vec![Uuid([2; 16])],
+//!     log_dirs: vec![Uuid::from_bytes([2; 16])],
 //!     ..Default::default()
 //! };
 //! let (response, image, end) = execute(registration.into());

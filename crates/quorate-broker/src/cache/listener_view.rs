@@ -1,6 +1,6 @@
 //! The state of a partition for clients of one listener: its leader and its offline replicas.
 
-use quorate_metadata::{BrokerRegistration, Listener, MetadataImage, Partition};
+use quorate_metadata::{BrokerRegistration, MetadataImage, Partition, RegisteredListener};
 use quorate_types::{ErrorCode, NodeId};
 
 /// An image and the listener of a client.
@@ -15,12 +15,14 @@ impl<'a> ListenerView<'a> {
     /// controlled shutdown are included.
     pub(super) fn alive_brokers(
         self,
-    ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a Listener)> {
+    ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a RegisteredListener)> {
         self.brokers().filter(|(broker, _)| !broker.fenced)
     }
 
     /// The brokers with the listener, fenced or not.
-    pub(super) fn brokers(self) -> impl Iterator<Item = (&'a BrokerRegistration, &'a Listener)> {
+    pub(super) fn brokers(
+        self,
+    ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a RegisteredListener)> {
         self.image
             .brokers()
             .filter_map(move |broker| Some((broker, broker.endpoint(self.listener)?)))

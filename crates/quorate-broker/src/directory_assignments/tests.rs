@@ -13,7 +13,7 @@ fn at(millis: u64) -> MonoTime {
 }
 
 fn directory(n: u8) -> DirectoryId {
-    DirectoryId(Uuid([n; 16]))
+    DirectoryId(Uuid::from_bytes([n; 16]))
 }
 
 fn registered_manager() -> AssignmentsManager {

@@ -28,7 +28,7 @@ fn registered_manager() -> AlterPartitionManager {
 }
 
 /// A manager that has sent a change of partition 0.
-fn manager_with_pending_request() -> (AlterPartitionManager, OutboundId, AlterPartitionRequest) {
+fn manager_with_pending_request() -> (AlterPartitionManager, RequestNumber, AlterPartitionRequest) {
     let mut manager = registered_manager();
     manager.submit_change(at(0), partition_id(1, 0), isr_change(0, &[1])).expect("nothing pending");
     let (request_id, request) = poll_request(&mut manager).expect("sent");
@@ -37,7 +37,7 @@ fn manager_with_pending_request() -> (AlterPartitionManager, OutboundId, AlterPa
 
 fn poll_request(
     manager: &mut AlterPartitionManager,
-) -> Option<(OutboundId, AlterPartitionRequest)> {
+) -> Option<(RequestNumber, AlterPartitionRequest)> {
     match manager.poll()? {
         IsrOutput::Send { id, request } => Some((id, request)),
         other => panic!("expected a request, not {other:?}"),
@@ -271,8 +271,8 @@ proptest! {
     ) {
         let mut manager = registered_manager();
         let mut now = at(0);
-        let mut in_flight: Option<(OutboundId, AlterPartitionRequest)> = None;
-        let mut last: Option<(OutboundId, AlterPartitionRequest)> = None;
+        let mut in_flight: Option<(RequestNumber, AlterPartitionRequest)> = None;
+        let mut last: Option<(RequestNumber, AlterPartitionRequest)> = None;
         let mut pending = BTreeSet::new();
         let finish = [ManagerEvent::Wait, ManagerEvent::Respond(0), ManagerEvent::Wait, ManagerEvent::Respond(0)];
         for step in steps.into_iter().chain(finish) {

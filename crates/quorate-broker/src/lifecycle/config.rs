@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_metadata::{Features, Listener};
+use quorate_metadata::{Features, RegisteredListener};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
 use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRange};
@@ -18,7 +18,7 @@ pub struct LifecycleConfig {
     /// A random id for each start of the process.
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<RegisteredListener>,
     /// The supported features. They must include the finalized levels.
     pub features: BTreeMap<String, VersionRange>,
     /// `broker.rack`

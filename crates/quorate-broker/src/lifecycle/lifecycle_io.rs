@@ -3,7 +3,7 @@
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, Offset};
 
-use crate::outbound_requests::OutboundId;
+use crate::outbound_requests::RequestNumber;
 
 /// The state of a broker. The [module](super) has a table of the transitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,7 +50,7 @@ pub enum LifecycleInput {
     /// A request has got its response or has failed.
     Response {
         /// The id of the request.
-        id: OutboundId,
+        id: RequestNumber,
         /// The response; `None` if the request has failed.
         response: Option<Response>,
     },
@@ -80,7 +80,7 @@ pub enum LifecycleOutput {
     /// Send a request to the active controller. After its timeout the broker ignores the response.
     Send {
         /// The id for [`LifecycleInput::Response`].
-        id: OutboundId,
+        id: RequestNumber,
         /// A registration of version 4, or a heartbeat of version 1.
         request: Request,
     },

@@ -160,7 +160,7 @@ mod tests {
 
         fn directory(&self, partition: PartitionId) -> Option<DirectoryId> {
             let moves = self.move_counts.get(&partition)?;
-            Some(DirectoryId(quorate_types::Uuid([*moves; 16])))
+            Some(DirectoryId(quorate_types::Uuid::from_bytes([*moves; 16])))
         }
     }
 

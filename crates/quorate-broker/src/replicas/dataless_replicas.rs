@@ -20,20 +20,19 @@ use std::time::Duration;
 
 use quorate_metadata::{LocalDelete, LocalReplica, MetadataImage, PartitionId};
 use quorate_protocol::messages::{FetchRequest, FetchResponse};
-use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId};
+use quorate_types::{Backoff, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId};
 
 use super::follower_fetch::{
     accepted_partitions, fetch_request, fetch_response, fetching_follower,
 };
 use super::{LocalReplicas, ReplicaStorage};
-use crate::backoff::Backoff;
-use crate::outbound_requests::{InFlightRequest, OutboundId};
+use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// A fetch to send to a leader.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FollowerFetch {
     /// The id for [`DatalessReplicas::on_response`].
-    pub id: OutboundId,
+    pub id: RequestNumber,
     /// The leader.
     pub leader: NodeId,
     /// The request.
@@ -142,7 +141,7 @@ impl DatalessReplicas {
         &mut self,
         now: MonoTime,
         leader: NodeId,
-        id: OutboundId,
+        id: RequestNumber,
         response: Option<FetchResponse>,
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else {

@@ -95,7 +95,7 @@ fn split_fields(fields: &str) -> anyhow::Result<BTreeMap<&str, &str>> {
 
 fn random_salt() -> Vec<u8> {
     let mut rng = os_seeded_rng();
-    [rng.uuid().0, rng.uuid().0].concat()
+    [*rng.uuid().as_bytes(), *rng.uuid().as_bytes()].concat()
 }
 
 /// Decodes base64 like Java: with full padding or without any, and with any unused bits.

@@ -56,19 +56,19 @@ pub struct ClientArgs {
 }
 
 /// Why a request has failed.
-pub enum RequestError {
+pub enum RemoteError {
     /// Another attempt may succeed.
     Retriable(anyhow::Error),
     Permanent(anyhow::Error),
 }
 
-impl From<ClientError> for RequestError {
-    fn from(error: ClientError) -> RequestError {
+impl From<ClientError> for RemoteError {
+    fn from(error: ClientError) -> RemoteError {
         match error {
             ClientError::Authentication { .. } | ClientError::Unsupported { .. } => {
-                RequestError::Permanent(error.into())
+                RemoteError::Permanent(error.into())
             }
-            error => RequestError::Retriable(error.into()),
+            error => RemoteError::Retriable(error.into()),
         }
     }
 }
@@ -126,14 +126,14 @@ impl ClientArgs {
     /// Repeats an attempt until it succeeds, fails permanently, or the timeout is over.
     pub fn repeat_until_success<T>(
         &self,
-        attempt: impl Fn(&Client) -> Result<T, RequestError>,
+        attempt: impl Fn(&Client) -> Result<T, RemoteError>,
     ) -> anyhow::Result<T> {
         let until = Instant::now() + self.timeout();
         loop {
             let error = match self.client().and_then(&attempt) {
                 Ok(response) => return Ok(response),
-                Err(RequestError::Permanent(error)) => return Err(error),
-                Err(RequestError::Retriable(error)) => error,
+                Err(RemoteError::Permanent(error)) => return Err(error),
+                Err(RemoteError::Retriable(error)) => error,
             };
             if Instant::now() + RETRY_INTERVAL > until {
                 return Err(error.context(format!("no response within {} s", self.timeout)));
@@ -152,13 +152,13 @@ impl ClientArgs {
     }
 
     /// The client, which is connected by the first call.
-    fn client(&self) -> Result<&Client, RequestError> {
+    fn client(&self) -> Result<&Client, RemoteError> {
         if let Some(client) = self.connected.get() {
             return Ok(client);
         }
         let config = match &self.command_config {
             Some(file) => settings::command_config::load_connection_config(file)
-                .map_err(RequestError::Permanent)?,
+                .map_err(RemoteError::Permanent)?,
             None => ConnectionConfig::default(),
         };
         let config = ConnectionConfig {
@@ -173,12 +173,12 @@ impl ClientArgs {
         let client = Client::connect_with(&servers, config)?;
         match (self.uses_controllers(), client.uses_controllers()?) {
             (true, false) => {
-                return Err(RequestError::Permanent(anyhow!(
+                return Err(RemoteError::Permanent(anyhow!(
                     "{servers} is a broker; use --bootstrap-server"
                 )));
             }
             (false, true) => {
-                return Err(RequestError::Permanent(anyhow!(
+                return Err(RemoteError::Permanent(anyhow!(
                     "{servers} is a controller; use --bootstrap-controller, or the address of a broker"
                 )));
             }
@@ -202,9 +202,9 @@ fn error_text(code: ErrorCode, message: &Option<String>) -> String {
 }
 
 /// Returns an error if the request has to be repeated.
-fn reject_retriable_error(code: ErrorCode) -> Result<(), RequestError> {
+fn reject_retriable_error(code: ErrorCode) -> Result<(), RemoteError> {
     match is_retriable(code) {
-        true => Err(RequestError::Retriable(anyhow!("the server returned {code}"))),
+        true => Err(RemoteError::Retriable(anyhow!("the server returned {code}"))),
         false => Ok(()),
     }
 }

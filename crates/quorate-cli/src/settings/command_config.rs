@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use quorate::client::ConnectionConfig;
+use quorate::types::SecurityProtocol;
 
-use super::listeners::SecurityProtocol;
 use super::{Settings, sasl, tls_settings};
 
 const SECURITY_PROTOCOL: &str = "security.protocol";

@@ -7,7 +7,7 @@ use quorate::node::io::Address;
 use quorate::types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 
 use super::authorizer::read_authorizer;
-use super::listeners::{ListenerConfig, read_listeners};
+use super::listeners::{ListenerSettings, read_listeners};
 use super::quotas::{DynamicConfigs, check_failed_authentication_delay, read_quotas};
 use super::{Settings, addresses, related_settings};
 
@@ -17,7 +17,7 @@ pub struct ControllerSettings {
     /// The node id.
     pub node: NodeId,
     /// The listeners; at least one. Other controllers use the first one.
-    pub listeners: Vec<ListenerConfig>,
+    pub listeners: Vec<ListenerSettings>,
     /// The voters, or the servers that know them.
     pub quorum: QuorumServers,
     /// The directory of the metadata log.
@@ -145,7 +145,7 @@ fn read_quorum(settings: &Settings, node: NodeId, listener: &str) -> anyhow::Res
 
 /// Without a configured address, a static voter advertises its address in `controller.quorum.voters`. Other
 /// nodes are known to reach that one, and may not be able to resolve the name of this machine (KAFKA-20380).
-fn advertise_voter_address(listener: &mut ListenerConfig, quorum: &QuorumServers, node: NodeId) {
+fn advertise_voter_address(listener: &mut ListenerSettings, quorum: &QuorumServers, node: NodeId) {
     if listener.is_advertised || listener.has_configured_host {
         return;
     }

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use anyhow::bail;
 use quorate::node::io::Address;
 use quorate::types::Endpoint;
+use quorate::types::SecurityProtocol;
 
 use super::Settings;
 use super::addresses::parse_listener;
@@ -16,45 +17,9 @@ const LISTENERS: &str = "listeners";
 const ADVERTISED_LISTENERS: &str = "advertised.listeners";
 const SECURITY_PROTOCOL_MAP: &str = "listener.security.protocol.map";
 
-/// The security protocol of a listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SecurityProtocol {
-    /// Neither encryption nor authentication.
-    Plaintext,
-    /// TLS.
-    Ssl,
-    /// SASL without encryption.
-    SaslPlaintext,
-    /// SASL over TLS.
-    SaslSsl,
-}
-
-impl SecurityProtocol {
-    /// The protocol of that name.
-    pub fn from_name(name: &str) -> Option<SecurityProtocol> {
-        Some(match &*name.to_uppercase() {
-            "PLAINTEXT" => SecurityProtocol::Plaintext,
-            "SSL" => SecurityProtocol::Ssl,
-            "SASL_PLAINTEXT" => SecurityProtocol::SaslPlaintext,
-            "SASL_SSL" => SecurityProtocol::SaslSsl,
-            _ => return None,
-        })
-    }
-
-    /// Whether connections use TLS.
-    pub fn has_tls(self) -> bool {
-        matches!(self, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
-    }
-
-    /// Whether clients authenticate with SASL.
-    pub fn has_sasl(self) -> bool {
-        matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl)
-    }
-}
-
 /// A listener of this controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListenerConfig {
+pub struct ListenerSettings {
     /// The address to bind; an empty host means all interfaces.
     pub bind: Address,
     /// The name and the advertised address. The port is 0 if the system chooses it.
@@ -73,7 +38,7 @@ pub struct ListenerConfig {
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerConfig>> {
+pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerSettings>> {
     let names = settings.list_value(CONTROLLER_LISTENER_NAMES);
     if names.is_empty() {
         bail!(settings.setting_error(
@@ -116,7 +81,7 @@ pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerConfig>
         .map(|listener| {
             let advertised = advertised.iter().find(|it| it.name == listener.name);
             let host = configured_host(&listener, advertised);
-            Ok(ListenerConfig {
+            Ok(ListenerSettings {
                 is_advertised: advertised.is_some(),
                 has_configured_host: host.is_some(),
                 endpoint: Endpoint {
@@ -197,7 +162,7 @@ fn check_inter_broker_listener(
         (name, protocol)
     } else {
         let name = settings.text_value(PROTOCOL).unwrap_or("PLAINTEXT").to_owned();
-        let protocol = SecurityProtocol::from_name(&name).unwrap_or(SecurityProtocol::Plaintext);
+        let protocol = SecurityProtocol::from_name(&name).unwrap_or(SecurityProtocol::PLAINTEXT);
         (name, protocol)
     };
     let of_listener = settings.for_listener(&name);
@@ -248,7 +213,7 @@ impl ListenerProtocols {
                 && !names.any(|name| is_secure(&name.to_uppercase()))
             {
                 let plain =
-                    controllers.iter().map(|it| ((*it).to_owned(), SecurityProtocol::Plaintext));
+                    controllers.iter().map(|it| ((*it).to_owned(), SecurityProtocol::PLAINTEXT));
                 protocols.extend(plain);
             }
         }
@@ -314,7 +279,7 @@ fn full_host_name<'a>(name: &'a str, hosts: &'a str) -> &'a str {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> anyhow::Result<Vec<ListenerConfig>> {
+    fn read(text: &str) -> anyhow::Result<Vec<ListenerSettings>> {
         read_listeners(&Settings::from_text(text)?)
     }
 
@@ -332,7 +297,7 @@ mod tests {
         assert_eq!(b.bind, Address::new("", 9094));
         assert_eq!(
             (a.protocol, b.protocol),
-            (SecurityProtocol::SaslPlaintext, SecurityProtocol::Ssl)
+            (SecurityProtocol::SASL_PLAINTEXT, SecurityProtocol::SSL)
         );
         assert!(a.protocol.has_sasl() && !a.protocol.has_tls());
     }
@@ -403,8 +368,8 @@ mod tests {
     #[test]
     fn without_a_map_listeners_use_plaintext_unless_one_is_named_like_a_protocol() {
         let text = |name| format!("listeners={name}://:9093\ncontroller.listener.names={name}\n");
-        assert_eq!(read(&text("A")).unwrap()[0].protocol, SecurityProtocol::Plaintext);
-        assert_eq!(read(&text("SSL")).unwrap()[0].protocol, SecurityProtocol::Ssl);
+        assert_eq!(read(&text("A")).unwrap()[0].protocol, SecurityProtocol::PLAINTEXT);
+        assert_eq!(read(&text("SSL")).unwrap()[0].protocol, SecurityProtocol::SSL);
         let both = text("A,SSL").replace("A,SSL://:9093", "A://:9093,SSL://:9094");
         assert!(read(&both).is_err());
     }

@@ -5,7 +5,7 @@ use quorate::ListenerSecurity;
 use quorate::runtime::ClientSecurity;
 use quorate::sasl::Mechanism;
 
-use super::listeners::ListenerConfig;
+use super::listeners::ListenerSettings;
 use super::{ControllerSettings, Settings, sasl, tls_settings};
 
 /// The security configuration of a controller.
@@ -66,7 +66,7 @@ impl SecuritySettings {
 
 fn listener_security(
     settings: &Settings,
-    listener: &ListenerConfig,
+    listener: &ListenerSettings,
 ) -> anyhow::Result<ListenerSecurity> {
     let settings = &settings.for_listener(&listener.endpoint.name);
     let (has_tls, has_sasl) = (listener.protocol.has_tls(), listener.protocol.has_sasl());

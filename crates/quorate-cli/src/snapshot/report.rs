@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use quorate::metadata::directory::StoredMetadata;
-use quorate::metadata::{BrokerRegistration, Listener, MetadataImage, Topic};
+use quorate::metadata::{BrokerRegistration, MetadataImage, RegisteredListener, Topic};
 use quorate::types::{Endpoint, NodeId};
 use serde_json::{Value, json};
 
@@ -178,7 +178,7 @@ fn broker_state(broker: &BrokerRegistration) -> &'static str {
     }
 }
 
-fn endpoint_texts(listeners: &[Listener]) -> Vec<String> {
+fn endpoint_texts(listeners: &[RegisteredListener]) -> Vec<String> {
     let shown = listeners.iter().map(|it| Endpoint::from(it).to_string());
     shown.collect()
 }

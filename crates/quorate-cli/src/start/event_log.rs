@@ -1,12 +1,13 @@
 //! Logs the events of a node. A separate thread formats the lines, since the node must not wait for that. The
 //! rate of events that clients can cause is limited.
 
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context;
+use crossbeam_channel::RecvTimeoutError;
+use parking_lot::Mutex;
 use quorate::OnEvent;
 use quorate::kafka_node::events::KafkaEvent;
 use quorate::node::events::{ConnectionErrorKind, NodeEvent};
@@ -26,7 +27,7 @@ const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns a function that logs events, and the thread that writes them. The thread ends when the function is
 /// dropped and all events are written.
 pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)> {
-    let (sender, events) = mpsc::channel::<Vec<KafkaEvent>>();
+    let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
     let limiter = Arc::new(Mutex::new(EventRateLimiter::default()));
     let writer_limiter = limiter.clone();
     let writer = thread::Builder::new()
@@ -38,7 +39,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
-                let mut limiter = writer_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut limiter = writer_limiter.lock();
                 let suppressed = limiter.take_suppressed_events(clock.mono());
                 drop(limiter);
                 for (last, count) in &suppressed {
@@ -49,7 +50,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
         .context("cannot start a thread")?;
     let mut together = Vec::new();
     let on_event = move |event: KafkaEvent| {
-        let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = limiter.lock();
         let Some(event) = limiter.pass_or_suppress(clock.mono(), event) else {
             return;
         };

@@ -9,9 +9,11 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 /// Log lines that are not written yet.
 #[derive(Debug)]
@@ -66,7 +68,7 @@ impl LogQueue {
 
     /// Queues a line, which ends with its line break. It does not wait for the writer.
     pub fn push_line(&self, line: Vec<u8>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.bytes += line.len();
         state.lines.push_back(line);
         state.shrink_to(self.bytes_max);
@@ -77,7 +79,7 @@ impl LogQueue {
     /// the newest line is kept, so that a slow reader still gets it.
     pub fn drain(&self, timeout: Duration) {
         if !self.wait_until_written(timeout) {
-            self.lock().shrink_to(0);
+            self.state.lock().shrink_to(0);
             self.wait_until_written(timeout);
         }
     }
@@ -85,8 +87,8 @@ impl LogQueue {
     /// Returns whether all lines were written in time.
     fn wait_until_written(&self, timeout: Duration) -> bool {
         let is_busy = |state: &mut QueueState| state.is_writing || !state.lines.is_empty();
-        let waited = self.changed.wait_timeout_while(self.lock(), timeout, is_busy);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let waited = self.changed.wait_while_for(&mut self.state.lock(), is_busy, timeout);
+        !waited.timed_out()
     }
 
     /// Runs as long as the process. It does not hold the lock while it writes.
@@ -101,7 +103,7 @@ impl LogQueue {
             }
             let written = output.write_all(&line);
 
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.dropped += u64::from(written.is_err());
             state.is_writing = false;
             self.changed.notify_all();
@@ -110,18 +112,14 @@ impl LogQueue {
 
     /// Waits for the next line. Returns it with the number of all lines that were dropped before it.
     fn take_line(&self) -> (Vec<u8>, u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         loop {
             if let Some(line) = state.pop_line() {
                 state.is_writing = true;
                 return (line, state.dropped);
             }
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -139,7 +137,8 @@ impl Write for &LogQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{self, Receiver, Sender};
+
+    use crossbeam_channel::{Receiver, Sender};
 
     use super::*;
 
@@ -164,7 +163,8 @@ mod tests {
 
     /// A queue of ten bytes whose writer is blocked in the write of a first line.
     fn blocked_queue() -> (Arc<LogQueue>, Receiver<String>, Sender<io::Result<()>>) {
-        let ((begun, writes), (finish, results)) = (mpsc::channel(), mpsc::channel());
+        let ((begun, writes), (finish, results)) =
+            (crossbeam_channel::unbounded(), crossbeam_channel::unbounded());
         let output = GatedOutput { begun, results };
         let queue = LogQueue::start(10, output, |count| format!("{count} dropped")).unwrap();
         queue.push_line("first".into());
@@ -188,9 +188,9 @@ mod tests {
         let (queue, writes, finish) = blocked_queue();
         for number in 0..1000 {
             queue.push_line(format!("{number:04}").into());
-            assert!(queue.lock().bytes <= 10);
+            assert!(queue.state.lock().bytes <= 10);
         }
-        assert_eq!(queue.lock().dropped, 998);
+        assert_eq!(queue.state.lock().dropped, 998);
         assert_eq!(unblock(&queue, &writes, finish), ["998 dropped", "0998", "0999"]);
     }
 

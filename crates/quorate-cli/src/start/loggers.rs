@@ -1,8 +1,8 @@
 //! The loggers of this program, and their levels while it runs.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate::controller::configs::{LogLevel, Loggers, ROOT_LOGGER};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -53,7 +53,7 @@ where
     S: std::fmt::Debug,
 {
     fn logger_levels(&self) -> BTreeMap<String, LogLevel> {
-        let levels = self.levels.lock().unwrap_or_else(PoisonError::into_inner);
+        let levels = self.levels.lock();
         let root = levels.get(ROOT_LOGGER).copied().unwrap_or(LogLevel::Info);
         let mut all: BTreeMap<_, _> = LOGGER_NAMES.map(|name| (name.to_owned(), root)).into();
         all.extend(levels.clone());
@@ -61,7 +61,7 @@ where
     }
 
     fn set_logger_level(&self, logger: &str, level: Option<LogLevel>) {
-        let mut levels = self.levels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut levels = self.levels.lock();
         match level {
             Some(level) => levels.insert(logger.to_owned(), level),
             None => levels.remove(logger),

@@ -193,7 +193,9 @@ impl Visit for EventFields {
 #[cfg(test)]
 mod tests {
     use std::io::{self, Write};
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -203,7 +205,7 @@ mod tests {
 
     impl Write for LogBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -224,7 +226,7 @@ mod tests {
                 let mechanism = "\x1b[2J\nPLAIN\u{9b}";
                 tracing::info!(mechanism, "login failed: {mechanism}");
             });
-            let line = String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap();
+            let line = String::from_utf8(buffer.0.lock().clone()).unwrap();
             let (line, rest) = line.split_once('\n').unwrap();
             assert_eq!(rest, "", "each event has one line");
             assert!(!line.contains(char::is_control), "{line:?}");

@@ -1,14 +1,15 @@
 //! A client of a cluster: it finds brokers, leaders and the active controller.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::messages::{ApiKey, ApiRequest, DescribeClusterRequest};
 use quorate_types::{Address, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ClientError, Connection, ConnectionConfig, lock};
+use super::{ClientError, Connection, ConnectionConfig};
 use crate::{
     ClientMetadata, ClientMetadataConfig, ClusterSnapshot, MetadataRequestId, MissingMetadata,
 };
@@ -194,7 +195,7 @@ impl ClientInner {
     }
 
     fn metadata(&self) -> MutexGuard<'_, ClientMetadata> {
-        lock(&self.metadata)
+        self.metadata.lock()
     }
 
     /// The leader of a partition in the current metadata, or why it is missing and how long to wait for it.
@@ -319,7 +320,7 @@ impl ClientInner {
     }
 
     fn existing_connection(&self, server: &Address) -> Option<Arc<Connection>> {
-        let connections = lock(&self.connections);
+        let connections = self.connections.lock();
         let connection = connections.get(server)?;
         connection.is_usable().then(|| connection.clone())
     }
@@ -330,7 +331,7 @@ impl ClientInner {
             return Ok(open);
         }
         let opened = Arc::new(Connection::open_address(server, &self.config).await?);
-        lock(&self.connections).insert(server.clone(), opened.clone());
+        self.connections.lock().insert(server.clone(), opened.clone());
         Ok(opened)
     }
 

@@ -1,10 +1,11 @@
 //! One connection to a broker or controller.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_protocol::messages::{ApiKey, ApiRequest, Response};
 use quorate_sasl::Nonces;
 use quorate_types::{Address, VersionRange};
@@ -14,7 +15,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::stream::{self, AsyncReadWrite, read_frame, write_frame};
-use super::{ClientError, ConnectionConfig, lock};
+use super::{ClientError, ConnectionConfig};
 use crate::{ConnectionProtocol, ProtocolError, ProtocolEvent};
 
 /// The result of a request: the response with its version.
@@ -97,7 +98,7 @@ impl Connection {
 
     /// The versions of an API that the server supports; `None` if it does not support the API.
     pub fn versions(&self, api: ApiKey) -> Option<VersionRange> {
-        lock(&self.protocol).versions(api)
+        self.protocol.lock().versions(api)
     }
 
     /// Whether the connection is open and its SASL session does not expire soon.
@@ -146,7 +147,7 @@ impl Connection {
         request: &R,
     ) -> Result<oneshot::Receiver<ResponseResult>, ProtocolError> {
         let (to, response) = oneshot::channel();
-        let mut protocol = lock(&self.protocol);
+        let mut protocol = self.protocol.lock();
         let frame = protocol.send(request)?;
         // If the connection is closed, `to` is dropped, and the caller finds out.
         let _ = self.requests.send((frame, to));
@@ -179,7 +180,7 @@ async fn run_connection(
     let read = async {
         // It also reads without a pending request, to notice that the server has closed the connection.
         while let Ok(frame) = read_frame(&mut reader).await {
-            let received = lock(&protocol).handle_frame(&frame);
+            let received = protocol.lock().handle_frame(&frame);
             let reply = received.and_then(|received| match received {
                 ProtocolEvent::Response { version, response } => Ok((version, response)),
                 _ => Err(ProtocolError::Unrequested),

@@ -8,7 +8,6 @@ mod stream;
 mod tcp;
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_sasl::Credentials;
@@ -60,9 +59,4 @@ impl Default for ConnectionConfig {
             request_timeout: Duration::from_secs(30),
         }
     }
-}
-
-/// Locks a mutex, also after a panic of another thread that held it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -239,10 +239,11 @@ fn the_leader_is_unknown_after_a_newer_epoch_until_the_next_update() {
 
 #[test]
 fn the_leader_in_another_response_is_accepted_if_it_is_newer_and_known() {
-    let node = |id| Node { id: NodeId(id), address: Address::new("elsewhere", 1), rack: None };
+    let node =
+        |id| BrokerEndpoint { id: NodeId(id), address: Address::new("elsewhere", 1), rack: None };
     let current_leader =
         |leader, epoch| LeaderIdAndEpoch { leader: NodeId(leader), epoch: LeaderEpoch(epoch) };
-    let rows: [(&str, LeaderIdAndEpoch, Vec<Node>, bool); 6] = [
+    let rows: [(&str, LeaderIdAndEpoch, Vec<BrokerEndpoint>, bool); 6] = [
         ("orders", current_leader(2, 6), vec![], true),
         ("orders", current_leader(9, 6), vec![node(9)], true),
         ("orders", current_leader(9, 6), vec![], false),

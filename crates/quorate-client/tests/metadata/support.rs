@@ -42,7 +42,7 @@ pub(super) fn topic(name: &str, id: u8, leaders: &[(i32, i32)]) -> MetadataRespo
     };
     MetadataResponseTopic {
         name: Some(name.to_owned()),
-        topic_id: Uuid([id; 16]),
+        topic_id: Uuid::from_bytes([id; 16]),
         partitions: leaders.iter().enumerate().map(partition).collect(),
         ..Default::default()
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     Acl, AclId, AclOperation, AclPermission, MetadataImage, MetadataStateMachine, PatternType,
     ResourceType,

@@ -8,8 +8,7 @@ use std::fmt;
 
 use quorate_metadata::MetadataImage;
 use quorate_sasl::ScramHash;
-
-use crate::config::SecretKey;
+use quorate_types::Secret;
 
 /// The secret of one token.
 pub type TokenSecret = [u8; 64];
@@ -17,13 +16,13 @@ pub type TokenSecret = [u8; 64];
 /// The ids of tokens by their secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenIdsBySecret {
-    secret_key: Option<SecretKey>,
+    secret_key: Option<Secret>,
     token_ids: BTreeMap<TokenSecret, String>,
 }
 
 impl TokenIdsBySecret {
     /// The secrets of all tokens in the image; none without a key.
-    pub(crate) fn from_image(image: &MetadataImage, key: Option<&SecretKey>) -> TokenIdsBySecret {
+    pub(crate) fn from_image(image: &MetadataImage, key: Option<&Secret>) -> TokenIdsBySecret {
         let mut secrets = TokenIdsBySecret { secret_key: key.cloned(), token_ids: BTreeMap::new() };
         for (id, _) in image.delegation_tokens().iter() {
             secrets.add_token(id);
@@ -60,8 +59,8 @@ impl fmt::Debug for TokenIdsBySecret {
 }
 
 /// The secret of a token: HMAC-SHA512 of its id (KIP-48).
-pub fn token_secret(key: &SecretKey, id: &str) -> TokenSecret {
-    let secret = ScramHash::Sha512.hmac(key.expose_secret().as_bytes(), &[id.as_bytes()]);
+pub fn token_secret(key: &Secret, id: &str) -> TokenSecret {
+    let secret = ScramHash::Sha512.hmac(key.expose().as_bytes(), &[id.as_bytes()]);
     secret.try_into().expect("SHA-512 has 64 bytes")
 }
 

@@ -105,7 +105,7 @@ fn the_next_leader_aborts_an_open_transaction() {
     };
     let topic = MetadataRecord::from(TopicRecord {
         name: "half-done".into(),
-        topic_id: quorate_types::Uuid([7; 16]),
+        topic_id: quorate_types::Uuid::from_bytes([7; 16]),
         ..Default::default()
     });
     // The log has a metadata.version: only the transaction is aborted.

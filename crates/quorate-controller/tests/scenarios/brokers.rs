@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_controller::{
     Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
 };
-use quorate_engine::Controller as _;
+use quorate_engine::CommandHandler as _;
 use quorate_protocol::messages::broker_registration::BrokerRegistrationRequest;
 use quorate_protocol::messages::controller_registration::{
     ControllerRegistrationRequest, Listener as ControllerListener,

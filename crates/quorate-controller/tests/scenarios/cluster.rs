@@ -529,7 +529,7 @@ pub fn broker_directory(id: i32) -> Uuid {
 pub fn fixed_uuid(kind: u8, number: u64) -> Uuid {
     let mut bytes = [kind; 16];
     bytes[8..].copy_from_slice(&number.to_be_bytes());
-    Uuid(bytes)
+    Uuid::from_bytes(bytes)
 }
 
 /// The nodes with these ids.

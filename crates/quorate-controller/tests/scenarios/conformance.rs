@@ -4,7 +4,7 @@ use quorate_controller::{
     Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
 };
 use quorate_engine::SingleNode;
-use quorate_engine::conformance::controller::Suite;
+use quorate_engine::conformance::controller::HandlerSuite;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
     BrokerHeartbeatRequest, CreateTopicsRequest, DeleteTopicsRequest, UnregisterBrokerRequest,
@@ -49,7 +49,7 @@ fn random_command(rng: &mut Rng, node: &SingleNode<KafkaController>) -> Command 
     Command { context, request: operation }
 }
 
-quorate_engine::controller_tests!(Suite::new(
+quorate_engine::controller_tests!(HandlerSuite::new(
     || KafkaController::new(ControllerConfig::new(NodeId(100), CLUSTER_ID)),
     random_command
 ));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quorate_engine::{EngineConfig, StateMachine, TransactionMarker};
+use quorate_engine::{EngineConfig, ReplicatedState, TransactionMarker};
 use quorate_metadata::{
     LeaderRecovery, MetadataImage, MetadataStateMachine, Partition, PartitionId,
 };

@@ -8,7 +8,7 @@ use quorate_controller::{
     Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
 };
 use quorate_engine::{
-    AppendError, CommandId, Engine, EngineConfig, Log, Output, Priority, StateMachine,
+    CommandId, Engine, EngineConfig, EngineOutput, Log, LogAppendError, Priority, ReplicatedState,
     TransactionMarker,
 };
 use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_batch};
@@ -96,7 +96,7 @@ impl Log<VersionedRecord> for RecordingLog {
         _epoch: Epoch,
         base: Offset,
         batches: &[&[VersionedRecord]],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         assert_eq!(base, self.end);
         for batch in batches {
             self.end += batch.len() as i64;
@@ -134,8 +134,8 @@ fn run_request(
     engine.update_high_watermark(log.end);
     engine.process(now, wall, &mut log);
     let response = std::iter::from_fn(|| engine.poll()).find_map(|output| match output {
-        Output::Response { result, .. } => Some(result.expect("the engine handles it")),
-        Output::Error(error) => panic!("{error}"),
+        EngineOutput::Response { result, .. } => Some(result.expect("the engine handles it")),
+        EngineOutput::Error(error) => panic!("{error}"),
         _ => None,
     });
     (log.records, response.expect("a response"))

@@ -1,20 +1,20 @@
 //! A conformance suite for controllers, for the properties that all of them share.
 //!
-//! A [`Suite`] runs random commands on a [`SingleNode`], some of which expire, fail or are followed by a change of the
-//! leader. Its `check` names the first violated [`Property`], and [`controller_tests!`](crate::controller_tests) expands
+//! A [`HandlerSuite`] runs random commands on a [`SingleNode`], some of which expire, fail or are followed by a change of the
+//! leader. Its `check` names the first violated [`HandlerProperty`], and [`controller_tests!`](crate::controller_tests) expands
 //! to one test for each.
 //!
 //! ```
-//! # use quorate_engine::{Controller, EarlyReturn, Proposal, StateMachine};
+//! # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState};
 //! # use quorate_types::{MonoTime, Offset};
 //! # use std::convert::Infallible;
-//! use quorate_engine::conformance::controller::{Property, Suite};
+//! use quorate_engine::conformance::controller::{HandlerProperty, HandlerSuite};
 //!
 //! /// Adds up the commands. `limit` is the largest one that it can handle.
 //! struct Sum {
 //!     limit: u64,
 //! }
-//! # impl StateMachine for Sum {
+//! # impl ReplicatedState for Sum {
 //! #     type State = u64;
 //! #     type Record = u64;
 //! #     type Error = Infallible;
@@ -23,7 +23,7 @@
 //! #         Ok(())
 //! #     }
 //! # }
-//! # impl Controller for Sum {
+//! # impl CommandHandler for Sum {
 //! #     type Command = u64;
 //! #     type Response = u64;
 //! #     type SoftState = ();
@@ -36,9 +36,9 @@
 //! #     }
 //! # }
 //!
-//! let suite = |limit| Suite::new(move || Sum { limit }, |rng, _| rng.below(100));
+//! let suite = |limit| HandlerSuite::new(move || Sum { limit }, |rng, _| rng.below(100));
 //! suite(99).check().unwrap();
-//! assert_eq!(suite(50).check().unwrap_err().property, Property::NoPanic);
+//! assert_eq!(suite(50).check().unwrap_err().property, HandlerProperty::NoPanic);
 //! ```
 
 use std::fmt::{self, Debug};
@@ -48,7 +48,7 @@ use quorate_types::Rng;
 
 use super::{CheckFailure, Steps, Violation, check_histories, describe_difference};
 use crate::applied_state::AppliedState;
-use crate::controller::Controller;
+use crate::controller::CommandHandler;
 use crate::output::{CommandError, EngineError, ErrorCause};
 use crate::single_node::SingleNode;
 
@@ -64,7 +64,7 @@ const ROUNDS_MAX: usize = 1_000;
 /// A property of a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Property {
+pub enum HandlerProperty {
     /// Neither a command nor a task causes a panic.
     NoPanic,
     /// Commands that run in steps end, and tasks are not always due at once.
@@ -80,49 +80,49 @@ pub enum Property {
     Deterministic,
     /// A node that applies the log has the same state as the leader.
     SameStateOnStandby,
-    /// A failed command leaves the soft state as it was; see [`Controller::on_command_failed`] and
-    /// [`Suite::describe_soft_state`].
+    /// A failed command leaves the soft state as it was; see [`CommandHandler::on_command_failed`] and
+    /// [`HandlerSuite::describe_soft_state`].
     FailedCommands,
 }
 
-impl Property {
+impl HandlerProperty {
     /// All properties, in the order in which they are checked.
-    pub const ALL: [Property; 8] = [
-        Property::NoPanic,
-        Property::Terminates,
-        Property::ValidRecords,
-        Property::Bootstrap,
-        Property::SoftState,
-        Property::Deterministic,
-        Property::SameStateOnStandby,
-        Property::FailedCommands,
+    pub const ALL: [HandlerProperty; 8] = [
+        HandlerProperty::NoPanic,
+        HandlerProperty::Terminates,
+        HandlerProperty::ValidRecords,
+        HandlerProperty::Bootstrap,
+        HandlerProperty::SoftState,
+        HandlerProperty::Deterministic,
+        HandlerProperty::SameStateOnStandby,
+        HandlerProperty::FailedCommands,
     ];
 }
 
-type NewCommand<C> = Box<dyn Fn(&mut Rng, &SingleNode<C>) -> <C as Controller>::Command>;
+type NewCommand<C> = Box<dyn Fn(&mut Rng, &SingleNode<C>) -> <C as CommandHandler>::Command>;
 type DescribeSoftState<S> = Box<dyn Fn(&S) -> String>;
 
 /// The controller, and the commands to run.
-pub struct Suite<C: Controller> {
+pub struct HandlerSuite<C: CommandHandler> {
     new_controller: Box<dyn Fn() -> C>,
     new_command: NewCommand<C>,
     describe_soft_state: Option<DescribeSoftState<C::SoftState>>,
     histories: u64,
 }
 
-impl<C: Controller> fmt::Debug for Suite<C> {
+impl<C: CommandHandler> fmt::Debug for HandlerSuite<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Suite").field("histories", &self.histories).finish_non_exhaustive()
     }
 }
 
-impl<C: Controller> Suite<C> {
+impl<C: CommandHandler> HandlerSuite<C> {
     /// A suite with 30 histories. `new_command` creates a command, which may depend on the state of the node.
     pub fn new(
         new_controller: impl Fn() -> C + 'static,
         new_command: impl Fn(&mut Rng, &SingleNode<C>) -> C::Command + 'static,
-    ) -> Suite<C> {
-        Suite {
+    ) -> HandlerSuite<C> {
+        HandlerSuite {
             new_controller: Box::new(new_controller),
             new_command: Box::new(new_command),
             describe_soft_state: None,
@@ -130,7 +130,7 @@ impl<C: Controller> Suite<C> {
         }
     }
 
-    /// Also checks [`Property::FailedCommands`]. `describe` returns what a command may count in the soft state.
+    /// Also checks [`HandlerProperty::FailedCommands`]. `describe` returns what a command may count in the soft state.
     #[must_use]
     pub fn describe_soft_state(
         mut self,
@@ -148,9 +148,9 @@ impl<C: Controller> Suite<C> {
     }
 }
 
-type CheckResult = Result<(), CheckFailure<Property>>;
+type CheckResult = Result<(), CheckFailure<HandlerProperty>>;
 
-impl<C: Controller> Suite<C>
+impl<C: CommandHandler> HandlerSuite<C>
 where
     C::State: PartialEq + Debug,
     C::Record: Debug,
@@ -161,31 +161,34 @@ where
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self) -> Result<(), Violation<Property>> {
-        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
+    pub fn check(&self) -> Result<(), Violation<HandlerProperty>> {
+        HandlerProperty::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
     ///
     /// # Errors
-    /// The first violation. Violations of [`Property::NoPanic`] and [`Property::Terminates`] are always reported.
-    pub fn check_property(&self, property: Property) -> Result<(), Violation<Property>> {
+    /// The first violation. Violations of [`HandlerProperty::NoPanic`] and [`HandlerProperty::Terminates`] are always reported.
+    pub fn check_property(
+        &self,
+        property: HandlerProperty,
+    ) -> Result<(), Violation<HandlerProperty>> {
         check_histories(
             property,
-            Property::NoPanic,
-            &[Property::Terminates],
+            HandlerProperty::NoPanic,
+            &[HandlerProperty::Terminates],
             self.histories,
             |rng, steps| {
                 let mut again = rng.clone();
                 let (node, results) = self.run_history(rng, steps)?;
 
                 match property {
-                    Property::Deterministic => {
+                    HandlerProperty::Deterministic => {
                         *steps = Steps::default();
                         let (_, other_results) = self.run_history(&mut again, steps)?;
                         compare_results(&results, &other_results, steps)
                     }
-                    Property::SameStateOnStandby => check_standby(&node),
+                    HandlerProperty::SameStateOnStandby => check_standby(&node),
                     _ => Ok(()),
                 }
             },
@@ -197,7 +200,7 @@ where
         &self,
         rng: &mut Rng,
         steps: &mut Steps,
-    ) -> Result<(SingleNode<C>, Vec<String>), CheckFailure<Property>> {
+    ) -> Result<(SingleNode<C>, Vec<String>), CheckFailure<HandlerProperty>> {
         steps.add(format_args!("become the leader of an empty log"));
         let mut node = SingleNode::new((self.new_controller)(), rng.next_u64());
         let mut results = Vec::new();
@@ -214,7 +217,7 @@ where
                     steps.add(format_args!("run the tasks of {time:?}"));
                     if !node.advance_time_with_round_limit(time, ROUNDS_MAX) {
                         let details = format!("a task is still due after {ROUNDS_MAX} rounds");
-                        return Err((Property::Terminates, details));
+                        return Err((HandlerProperty::Terminates, details));
                     }
                 }
                 1 => {
@@ -242,7 +245,7 @@ where
                     steps.add(format_args!("{command:?}"));
                     let Some(result) = node.execute_with_round_limit(command, ROUNDS_MAX) else {
                         let details = format!("a command is not done after {ROUNDS_MAX} rounds");
-                        return Err((Property::Terminates, details));
+                        return Err((HandlerProperty::Terminates, details));
                     };
                     response = format!("{result:?}");
                 }
@@ -270,11 +273,11 @@ fn compare_soft_states(after: &String, before: &String) -> CheckResult {
 
     let difference = describe_difference(after, before);
     let details = format!("after the failed command the soft state is {difference}");
-    Err((Property::FailedCommands, details))
+    Err((HandlerProperty::FailedCommands, details))
 }
 
 /// Checks the errors that the engine has reported since the last call.
-fn check_errors<C: Controller>(node: &SingleNode<C>, checked: &mut usize) -> CheckResult {
+fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) -> CheckResult {
     let new = &node.errors()[*checked..];
     *checked += new.len();
     let Some(error) = new.first() else {
@@ -282,13 +285,13 @@ fn check_errors<C: Controller>(node: &SingleNode<C>, checked: &mut usize) -> Che
     };
 
     let property = match error {
-        EngineError::Bootstrap { .. } => Property::Bootstrap,
-        EngineError::SoftState { .. } => Property::SoftState,
+        EngineError::Bootstrap { .. } => HandlerProperty::Bootstrap,
+        EngineError::SoftState { .. } => HandlerProperty::SoftState,
         EngineError::Command { cause, .. }
         | EngineError::Task { cause, .. }
         | EngineError::Committed { cause } => match cause {
-            ErrorCause::Panicked(_) => Property::NoPanic,
-            ErrorCause::ApplyFailed(_) | ErrorCause::TooLarge => Property::ValidRecords,
+            ErrorCause::Panicked(_) => HandlerProperty::NoPanic,
+            ErrorCause::ApplyFailed(_) | ErrorCause::TooLarge => HandlerProperty::ValidRecords,
         },
     };
     Err((property, error.to_string()))
@@ -304,16 +307,16 @@ fn compare_results(first: &[String], second: &[String], steps: &mut Steps) -> Ch
     steps.0.truncate(wrong + 2);
     let difference = describe_difference(&second[wrong], &first[wrong]);
     let details = format!("the second time the last step led to {difference}");
-    Err((Property::Deterministic, details))
+    Err((HandlerProperty::Deterministic, details))
 }
 
 /// Applies the log to an empty state.
-fn check_standby<C: Controller>(node: &SingleNode<C>) -> CheckResult
+fn check_standby<C: CommandHandler>(node: &SingleNode<C>) -> CheckResult
 where
     C::State: PartialEq + Debug,
 {
     let mut standby = AppliedState::<C>::new();
-    let property = Property::SameStateOnStandby;
+    let property = HandlerProperty::SameStateOnStandby;
     if let Err(error) = standby.apply_batches(node.log().batches()) {
         return Err((property, format!("a standby cannot apply the log: {error}")));
     }
@@ -326,8 +329,8 @@ where
     Err((property, format!("the state of a standby is {difference}")))
 }
 
-/// Expands to one test for each [`Property`](crate::conformance::controller::Property) of a controller. The argument is
-/// a [`Suite`](crate::conformance::controller::Suite), such as `Suite::new(|| Locks, |rng, _| random_request(rng))`.
+/// Expands to one test for each [`HandlerProperty`](crate::conformance::controller::HandlerProperty) of a controller. The argument is
+/// a [`HandlerSuite`](crate::conformance::controller::HandlerSuite), such as `HandlerSuite::new(|| Locks, |rng, _| random_request(rng))`.
 #[macro_export]
 macro_rules! controller_tests {
     ($suite:expr) => {
@@ -346,7 +349,7 @@ macro_rules! controller_tests {
         $(
             #[test]
             fn $name() {
-                let property = $crate::conformance::controller::Property::$property;
+                let property = $crate::conformance::controller::HandlerProperty::$property;
                 if let Err(violation) = $suite.check_property(property) {
                     panic!("{violation}");
                 }

@@ -1,12 +1,12 @@
 //! A conformance suite for logs: everything that an engine relies on.
 //!
 //! Implement [`LogUnderTest`] for your log and a way to elect this node and to commit. [`check`] then appends to the
-//! log in random rounds, and names the first violated [`Property`]. [`log_tests!`](crate::log_tests) expands to one
+//! log in random rounds, and names the first violated [`LogProperty`]. [`log_tests!`](crate::log_tests) expands to one
 //! test for each property.
 //!
 //! ```
-//! use quorate_engine::conformance::log::{self, LogUnderTest, Property};
-//! use quorate_engine::{AppendError, Batch, Log, MemoryLog};
+//! use quorate_engine::conformance::log::{self, LogUnderTest, LogProperty};
+//! use quorate_engine::{LogAppendError, DecodedBatch, Log, MemoryLog};
 //! use quorate_types::{Epoch, Offset};
 //!
 //! /// A log that appends wherever it ends, not where the engine expects.
@@ -17,7 +17,7 @@
 //!         self.0.end()
 //!     }
 //!
-//!     fn append(&mut self, epoch: Epoch, _: Offset, new: &[&[u64]]) -> Result<(), AppendError> {
+//!     fn append(&mut self, epoch: Epoch, _: Offset, new: &[&[u64]]) -> Result<(), LogAppendError> {
 //!         self.0.append(epoch, self.0.end(), new)
 //!     }
 //!
@@ -41,13 +41,13 @@
 //!         self.0.become_leader()
 //!     }
 //!
-//!     fn commit(&mut self) -> Vec<Batch<u64>> {
+//!     fn commit(&mut self) -> Vec<DecodedBatch<u64>> {
 //!         self.0.batches().to_vec()
 //!     }
 //! }
 //!
 //! let violation = log::check(|| Careless(MemoryLog::new())).unwrap_err();
-//! assert_eq!(violation.property, Property::UnexpectedBase);
+//! assert_eq!(violation.property, LogProperty::UnexpectedBase);
 //! ```
 
 use std::fmt::Debug;
@@ -55,9 +55,9 @@ use std::fmt::Debug;
 use quorate_types::{Epoch, Offset, Rng, WallTime};
 
 use super::{CheckFailure, Steps, Violation, check_histories};
-use crate::log::{AppendError, Log};
+use crate::log::{Log, LogAppendError};
 use crate::memory_log::MemoryLog;
-use crate::state_machine::Batch;
+use crate::state_machine::DecodedBatch;
 
 /// The number of random histories for each property.
 const HISTORIES: u64 = 30;
@@ -68,7 +68,7 @@ const UNCOMMITTED_ROUNDS: usize = 100;
 /// A property of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Property {
+pub enum LogProperty {
     /// The log does not panic.
     NoPanic,
     /// The leader's log accepts small batches at its end, several times in a round.
@@ -81,13 +81,13 @@ pub enum Property {
     WholeBatches,
     /// [`Log::is_full`] returns true before the log refuses appends, and false when everything is committed.
     IsFull,
-    /// An append that does not start at the end of the log fails with [`AppendError::NotLeader`].
+    /// An append that does not start at the end of the log fails with [`LogAppendError::NotLeader`].
     UnexpectedBase,
     /// If one batch is too large, none is appended, and the next append starts at the same offset.
     AllOrNothing,
     /// Committed records stay when a leader is elected.
     KeepsCommitted,
-    /// An append in an earlier epoch fails with [`AppendError::NotLeader`], at the latest in its flush.
+    /// An append in an earlier epoch fails with [`LogAppendError::NotLeader`], at the latest in its flush.
     StaleEpoch,
     /// After [`Log::resign`] appends fail until the next election.
     Resign,
@@ -95,21 +95,21 @@ pub enum Property {
     StaleResign,
 }
 
-impl Property {
+impl LogProperty {
     /// All properties, in the order in which they are checked.
-    pub const ALL: [Property; 12] = [
-        Property::NoPanic,
-        Property::AcceptsAppends,
-        Property::End,
-        Property::Order,
-        Property::WholeBatches,
-        Property::IsFull,
-        Property::UnexpectedBase,
-        Property::AllOrNothing,
-        Property::KeepsCommitted,
-        Property::StaleEpoch,
-        Property::Resign,
-        Property::StaleResign,
+    pub const ALL: [LogProperty; 12] = [
+        LogProperty::NoPanic,
+        LogProperty::AcceptsAppends,
+        LogProperty::End,
+        LogProperty::Order,
+        LogProperty::WholeBatches,
+        LogProperty::IsFull,
+        LogProperty::UnexpectedBase,
+        LogProperty::AllOrNothing,
+        LogProperty::KeepsCommitted,
+        LogProperty::StaleEpoch,
+        LogProperty::Resign,
+        LogProperty::StaleResign,
     ];
 }
 
@@ -134,7 +134,7 @@ pub trait LogUnderTest {
 
     /// Waits until everything is committed. Returns all committed batches since the start of the log. Control batches
     /// may be omitted.
-    fn commit(&mut self) -> Vec<Batch<Self::Record>>;
+    fn commit(&mut self) -> Vec<DecodedBatch<Self::Record>>;
 }
 
 /// Each append is committed at once. [`MemoryLog::batch_records_max`] determines which batches are too large.
@@ -161,7 +161,7 @@ impl LogUnderTest for MemoryLog<u64> {
         self.become_leader()
     }
 
-    fn commit(&mut self) -> Vec<Batch<u64>> {
+    fn commit(&mut self) -> Vec<DecodedBatch<u64>> {
         self.batches().to_vec()
     }
 }
@@ -170,19 +170,19 @@ impl LogUnderTest for MemoryLog<u64> {
 ///
 /// # Errors
 /// The first violation.
-pub fn check<L: LogUnderTest>(new_log: impl Fn() -> L) -> Result<(), Violation<Property>> {
-    Property::ALL.into_iter().try_for_each(|property| check_property(property, &new_log))
+pub fn check<L: LogUnderTest>(new_log: impl Fn() -> L) -> Result<(), Violation<LogProperty>> {
+    LogProperty::ALL.into_iter().try_for_each(|property| check_property(property, &new_log))
 }
 
 /// Checks one property.
 ///
 /// # Errors
-/// The first violation. A panic is a violation of [`Property::NoPanic`].
+/// The first violation. A panic is a violation of [`LogProperty::NoPanic`].
 pub fn check_property<L: LogUnderTest>(
-    property: Property,
+    property: LogProperty,
     new_log: impl Fn() -> L,
-) -> Result<(), Violation<Property>> {
-    check_histories(property, Property::NoPanic, &[], HISTORIES, |rng, steps| {
+) -> Result<(), Violation<LogProperty>> {
+    check_histories(property, LogProperty::NoPanic, &[], HISTORIES, |rng, steps| {
         let model = ExpectedLog {
             rng,
             steps,
@@ -195,7 +195,7 @@ pub fn check_property<L: LogUnderTest>(
     })
 }
 
-type CheckResult = Result<(), CheckFailure<Property>>;
+type CheckResult = Result<(), CheckFailure<LogProperty>>;
 
 /// A random history of a log.
 struct History<'a, L: LogUnderTest> {
@@ -209,14 +209,14 @@ struct ExpectedLog<'a, R> {
     steps: &'a mut Steps,
     /// The epoch that this node leads.
     epoch: Epoch,
-    accepted: Vec<Batch<R>>,
+    accepted: Vec<DecodedBatch<R>>,
     last_record: u64,
     /// The property that causes all further faults, because the history was correct before.
-    suspected_property: Option<Property>,
+    suspected_property: Option<LogProperty>,
 }
 
 impl<L: LogUnderTest> History<'_, L> {
-    fn run_history(&mut self, property: Property) -> CheckResult {
+    fn run_history(&mut self, property: LogProperty) -> CheckResult {
         // The history starts with correct use, so that a later fault is due to the step in the
         // middle.
         self.become_leader();
@@ -224,27 +224,27 @@ impl<L: LogUnderTest> History<'_, L> {
         self.check_committed()?;
 
         match property {
-            Property::IsFull => self.append_until_full()?,
-            Property::UnexpectedBase => self.append_at_unexpected_bases()?,
-            Property::AllOrNothing => self.append_oversized_batch()?,
-            Property::KeepsCommitted => {
+            LogProperty::IsFull => self.append_until_full()?,
+            LogProperty::UnexpectedBase => self.append_at_unexpected_bases()?,
+            LogProperty::AllOrNothing => self.append_oversized_batch()?,
+            LogProperty::KeepsCommitted => {
                 self.model.suspected_property = Some(property);
                 self.become_leader();
             }
-            Property::StaleEpoch => {
+            LogProperty::StaleEpoch => {
                 let stale = self.model.epoch;
                 self.become_leader();
                 self.model.suspected_property = Some(property);
                 self.append_without_leadership(stale)?;
             }
-            Property::Resign => {
+            LogProperty::Resign => {
                 let epoch = self.model.epoch;
                 self.resign(epoch);
                 self.model.suspected_property = Some(property);
                 self.append_without_leadership(epoch)?;
                 self.become_leader();
             }
-            Property::StaleResign => {
+            LogProperty::StaleResign => {
                 let stale = self.model.epoch;
                 self.become_leader();
                 self.model.suspected_property = Some(property);
@@ -277,7 +277,7 @@ impl<L: LogUnderTest> History<'_, L> {
             }
             if self.log_under_test.log().is_full() {
                 let details = "is_full() returns true, but everything is committed";
-                return self.model.fail(Property::IsFull, details.to_owned());
+                return self.model.fail(LogProperty::IsFull, details.to_owned());
             }
 
             self.run_round()?;
@@ -297,7 +297,7 @@ impl<L: LogUnderTest> History<'_, L> {
     }
 
     fn append_until_full(&mut self) -> CheckResult {
-        self.model.suspected_property = Some(Property::IsFull);
+        self.model.suspected_property = Some(LogProperty::IsFull);
         for _ in 0..UNCOMMITTED_ROUNDS {
             if self.log_under_test.log().is_full() {
                 break;
@@ -313,10 +313,10 @@ impl<L: LogUnderTest> History<'_, L> {
         let mut log = self.log_under_test.log();
         self.model.append(&mut log, valid)?;
 
-        self.model.suspected_property = Some(Property::UnexpectedBase);
+        self.model.suspected_property = Some(LogProperty::UnexpectedBase);
         let end = log.end();
         for base in [end - 1, end + 1] {
-            self.model.append_invalid(&mut log, base, &invalid, AppendError::NotLeader)?;
+            self.model.append_invalid(&mut log, base, &invalid, LogAppendError::NotLeader)?;
         }
 
         self.model.flush(&mut log)
@@ -334,9 +334,9 @@ impl<L: LogUnderTest> History<'_, L> {
         let mut log = self.log_under_test.log();
         self.model.append(&mut log, first)?;
 
-        self.model.suspected_property = Some(Property::AllOrNothing);
+        self.model.suspected_property = Some(LogProperty::AllOrNothing);
         let end = log.end();
-        self.model.append_invalid(&mut log, end, &invalid, AppendError::TooLarge)?;
+        self.model.append_invalid(&mut log, end, &invalid, LogAppendError::TooLarge)?;
 
         self.model.append(&mut log, last)?;
         self.model.flush(&mut log)
@@ -354,14 +354,14 @@ impl<L: LogUnderTest> History<'_, L> {
         }
 
         match result {
-            Err(AppendError::NotLeader) => Ok(()),
+            Err(LogAppendError::NotLeader) => Ok(()),
             Err(error) => {
                 let details = format!("the append failed with {error:?} instead of NotLeader");
-                self.model.fail(Property::StaleEpoch, details)
+                self.model.fail(LogProperty::StaleEpoch, details)
             }
             Ok(()) => {
                 let details = format!("an append succeeded in epoch {epoch}, which is over");
-                self.model.fail(Property::StaleEpoch, details)
+                self.model.fail(LogProperty::StaleEpoch, details)
             }
         }
     }
@@ -397,17 +397,17 @@ impl<L: LogUnderTest> History<'_, L> {
                 describe(found.get(wrong)),
                 describe(expected.get(wrong))
             );
-            return self.model.fail(Property::Order, details);
+            return self.model.fail(LogProperty::Order, details);
         }
 
         // A log may merge batches, but must not split one.
-        let is_whole = |batch: &&Batch<L::Record>| {
+        let is_whole = |batch: &&DecodedBatch<L::Record>| {
             committed.iter().any(|whole| whole.base <= batch.base && batch.end <= whole.end)
         };
         match self.model.accepted.iter().find(|batch| !is_whole(batch)) {
-            Some(Batch { base, end, .. }) => {
+            Some(DecodedBatch { base, end, .. }) => {
                 let details = format!("the batch {base}..{end} is split");
-                self.model.fail(Property::WholeBatches, details)
+                self.model.fail(LogProperty::WholeBatches, details)
             }
             None => Ok(()),
         }
@@ -415,7 +415,7 @@ impl<L: LogUnderTest> History<'_, L> {
 }
 
 /// The records of batches, with their offsets and epochs.
-fn records<R>(batches: &[Batch<R>]) -> Vec<(Offset, Epoch, &R)> {
+fn records<R>(batches: &[DecodedBatch<R>]) -> Vec<(Offset, Epoch, &R)> {
     let mut records = Vec::new();
     for batch in batches {
         for (offset, record) in (batch.base.0..).zip(&batch.records) {
@@ -426,7 +426,7 @@ fn records<R>(batches: &[Batch<R>]) -> Vec<(Offset, Epoch, &R)> {
 }
 
 impl<R: Clone + Debug> ExpectedLog<'_, R> {
-    fn fail(&self, property: Property, details: String) -> CheckResult {
+    fn fail(&self, property: LogProperty, details: String) -> CheckResult {
         Err((self.suspected_property.unwrap_or(property), details))
     }
 
@@ -435,11 +435,11 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         let mut end = log.end();
         if let Err(error) = self.try_append(log, self.epoch, end, &batches) {
             let details = format!("an append at the end failed with {error:?}");
-            return self.fail(Property::AcceptsAppends, details);
+            return self.fail(LogProperty::AcceptsAppends, details);
         }
 
         for records in batches {
-            let batch = Batch::data(end, self.epoch, WallTime(0), records);
+            let batch = DecodedBatch::data(end, self.epoch, WallTime(0), records);
             end = batch.end;
             self.accepted.push(batch);
         }
@@ -447,7 +447,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         let found = log.end();
         if found != end {
             let details = format!("after the append end() returns {found} instead of {end}");
-            return self.fail(Property::End, details);
+            return self.fail(LogProperty::End, details);
         }
         Ok(())
     }
@@ -458,7 +458,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         log: &mut dyn Log<R>,
         base: Offset,
         batches: &[Vec<R>],
-        error: AppendError,
+        error: LogAppendError,
     ) -> CheckResult {
         let end = log.end();
         let result = self.try_append(log, self.epoch, base, batches);
@@ -470,7 +470,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         let details = format!(
             "an append at {base} returned {result:?} instead of Err({error:?}), and the end moved from {end} to {new_end}"
         );
-        self.fail(Property::UnexpectedBase, details)
+        self.fail(LogProperty::UnexpectedBase, details)
     }
 
     fn flush(&mut self, log: &mut dyn Log<R>) -> CheckResult {
@@ -478,7 +478,7 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
             Ok(()) => Ok(()),
             Err(error) => {
                 let details = format!("the flush failed with {error:?}");
-                self.fail(Property::AcceptsAppends, details)
+                self.fail(LogProperty::AcceptsAppends, details)
             }
         }
     }
@@ -489,19 +489,19 @@ impl<R: Clone + Debug> ExpectedLog<'_, R> {
         epoch: Epoch,
         base: Offset,
         batches: &[Vec<R>],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         self.steps.add(format_args!("append({epoch}, {base}, {batches:?})"));
         let batches: Vec<&[R]> = batches.iter().map(Vec::as_slice).collect();
         log.append(epoch, base, &batches)
     }
 
-    fn try_flush(&mut self, log: &mut dyn Log<R>, epoch: Epoch) -> Result<(), AppendError> {
+    fn try_flush(&mut self, log: &mut dyn Log<R>, epoch: Epoch) -> Result<(), LogAppendError> {
         self.steps.add(format_args!("flush({epoch})"));
         log.flush(epoch)
     }
 }
 
-/// Expands to one test for each [`Property`](crate::conformance::log::Property) of a log.
+/// Expands to one test for each [`LogProperty`](crate::conformance::log::LogProperty) of a log.
 ///
 /// ```
 /// # #[cfg(test)]
@@ -531,8 +531,8 @@ macro_rules! log_tests {
         $(
             #[test]
             fn $name() {
-                use $crate::conformance::log::{Property, check_property};
-                if let Err(violation) = check_property(Property::$property, || $log) {
+                use $crate::conformance::log::{LogProperty, check_property};
+                if let Err(violation) = check_property(LogProperty::$property, || $log) {
                     panic!("{violation}");
                 }
             }

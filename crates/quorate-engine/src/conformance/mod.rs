@@ -3,15 +3,15 @@
 //! | Suite | Trait | One test for each property |
 //! |---|---|---|
 //! | [`log`] | [`Log`](crate::Log) | [`log_tests!`](crate::log_tests) |
-//! | [`state_machine`] | [`StateMachine`](crate::StateMachine) | [`state_machine_tests!`](crate::state_machine_tests) |
-//! | [`controller`] | [`Controller`](crate::Controller) | [`controller_tests!`](crate::controller_tests) |
+//! | [`state_machine`] | [`ReplicatedState`](crate::ReplicatedState) | [`state_machine_tests!`](crate::state_machine_tests) |
+//! | [`controller`] | [`CommandHandler`](crate::CommandHandler) | [`controller_tests!`](crate::controller_tests) |
 //!
 //! A suite uses an implementation as the engine does, in random histories, and returns the first [`Violation`]. The
 //! properties are checked in an order in which the violation of one often causes that of a later one.
 //!
 //! ```
 //! use quorate_engine::conformance::{log, state_machine};
-//! use quorate_engine::{MemoryLog, StateMachine};
+//! use quorate_engine::{MemoryLog, ReplicatedState};
 //! use quorate_types::Offset;
 //!
 //! log::check(MemoryLog::<u64>::new).unwrap();
@@ -21,7 +21,7 @@
 //!
 //! static COUNT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 //!
-//! impl StateMachine for Counter {
+//! impl ReplicatedState for Counter {
 //!     type State = u64;
 //!     type Record = ();
 //!     type Error = std::convert::Infallible;
@@ -43,6 +43,7 @@ pub mod state_machine;
 
 use std::fmt::{self, Write};
 
+pub use quorate_types::Violation;
 use quorate_types::{Rng, catch_panic};
 
 /// How many steps the message of a violation lists.
@@ -54,43 +55,6 @@ const STEP_CHARS: usize = 160;
 /// The length of an excerpt of a value, and how much of it is before the first difference.
 const EXCERPT_CHARS: usize = 160;
 const EXCERPT_CHARS_BEFORE: usize = 60;
-
-/// An implementation violates a property. The output of `Debug` is made for people, because `unwrap` prints it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Violation<P> {
-    /// The property.
-    pub property: P,
-    /// What is wrong.
-    pub details: String,
-    /// The seed of the history.
-    pub seed: u64,
-    /// The steps of the history until the violation.
-    pub steps: Vec<String>,
-}
-
-impl<P: fmt::Debug> std::error::Error for Violation<P> {}
-
-impl<P: fmt::Debug> fmt::Debug for Violation<P> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl<P: fmt::Debug> fmt::Display for Violation<P> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:?} is violated: {}", self.property, self.details)?;
-
-        let omitted = self.steps.len().saturating_sub(LISTED_STEPS);
-        match omitted {
-            0 => writeln!(f, "The steps with seed {}:", self.seed)?,
-            _ => writeln!(f, "The steps with seed {}, after {omitted} more:", self.seed)?,
-        }
-        for step in &self.steps[omitted..] {
-            writeln!(f, "  {step}")?;
-        }
-        Ok(())
-    }
-}
 
 /// A violated property, and what is wrong.
 type CheckFailure<P> = (P, String);
@@ -107,6 +71,17 @@ impl Steps {
             text.0.push('…');
         }
         self.0.push(text.0);
+    }
+
+    /// The seed and the last steps, a line each.
+    fn describe(&self, seed: u64) -> String {
+        let omitted = self.0.len().saturating_sub(LISTED_STEPS);
+        let mut text = match omitted {
+            0 => format!("The steps with seed {seed}:\n"),
+            _ => format!("The steps with seed {seed}, after {omitted} more:\n"),
+        };
+        text.extend(self.0[omitted..].iter().map(|step| format!("  {step}\n")));
+        text
     }
 }
 
@@ -150,7 +125,7 @@ fn check_histories<P: Copy + PartialEq>(
         };
 
         if is_reported(property) {
-            return Err(Violation { property, details, seed, steps: steps.0 });
+            return Err(Violation { property, details, case: steps.describe(seed) });
         }
     }
     Ok(())

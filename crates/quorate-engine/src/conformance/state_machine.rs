@@ -1,21 +1,21 @@
 //! A conformance suite for state machines.
 //!
-//! A [`Suite`] applies random logs as the nodes of a cluster do: at once or in pieces, after a snapshot, and on clones
-//! of the state. All must end with the same state. Its `check` names the first violated [`Property`], and
+//! A [`StateSuite`] applies random logs as the nodes of a cluster do: at once or in pieces, after a snapshot, and on clones
+//! of the state. All must end with the same state. Its `check` names the first violated [`StateProperty`], and
 //! [`state_machine_tests!`](crate::state_machine_tests) expands to one test for each.
 //!
 //! ```
 //! use std::collections::BTreeMap;
 //! use std::convert::Infallible;
 //!
-//! use quorate_engine::StateMachine;
-//! use quorate_engine::conformance::state_machine::{Property, Suite};
+//! use quorate_engine::ReplicatedState;
+//! use quorate_engine::conformance::state_machine::{StateProperty, StateSuite};
 //! use quorate_types::Offset;
 //!
 //! /// A map from names to values.
 //! struct Values;
 //!
-//! impl StateMachine for Values {
+//! impl ReplicatedState for Values {
 //!     type State = BTreeMap<String, u64>;
 //!     type Record = (String, u64);
 //!     type Error = Infallible;
@@ -31,7 +31,7 @@
 //! }
 //!
 //! let suite = || {
-//!     Suite::<Values>::new(|rng| {
+//!     StateSuite::<Values>::new(|rng| {
 //!         let records = 0..rng.below(20);
 //!         records.map(|value| (format!("name-{}", rng.below(5)), value)).collect()
 //!     })
@@ -44,7 +44,7 @@
 //!     loaded.pop_last();
 //!     Ok(loaded)
 //! });
-//! assert_eq!(suite.check().unwrap_err().property, Property::Snapshot);
+//! assert_eq!(suite.check().unwrap_err().property, StateProperty::Snapshot);
 //! ```
 
 use std::cell::Cell;
@@ -54,12 +54,12 @@ use quorate_types::{Epoch, Rng, WallTime};
 
 use super::{CheckFailure, Steps, Violation, check_histories, describe_difference};
 use crate::applied_state::{AppliedState, StateSnapshot};
-use crate::state_machine::{ApplyError, Batch, StateMachine};
+use crate::state_machine::{ApplyError, DecodedBatch, ReplicatedState};
 
 /// A property of a state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Property {
+pub enum StateProperty {
     /// No record causes a panic.
     NoPanic,
     /// Some records change the state. Otherwise the suite would test nothing.
@@ -75,36 +75,36 @@ pub enum Property {
     /// Further records have the same effect on a loaded state.
     ContinuesAfterSnapshot,
     /// A rejected record does not change the state. The engine does not need this: see
-    /// [`Suite::errors_keep_state`].
+    /// [`StateSuite::errors_keep_state`].
     ErrorsKeepState,
 }
 
-impl Property {
+impl StateProperty {
     /// All properties, in the order in which they are checked.
-    pub const ALL: [Property; 8] = [
-        Property::NoPanic,
-        Property::ChangesState,
-        Property::Deterministic,
-        Property::IndependentClones,
-        Property::Pieces,
-        Property::Snapshot,
-        Property::ContinuesAfterSnapshot,
-        Property::ErrorsKeepState,
+    pub const ALL: [StateProperty; 8] = [
+        StateProperty::NoPanic,
+        StateProperty::ChangesState,
+        StateProperty::Deterministic,
+        StateProperty::IndependentClones,
+        StateProperty::Pieces,
+        StateProperty::Snapshot,
+        StateProperty::ContinuesAfterSnapshot,
+        StateProperty::ErrorsKeepState,
     ];
 }
 
-type NewRecords<M> = Box<dyn Fn(&mut Rng) -> Vec<<M as StateMachine>::Record>>;
+type NewRecords<M> = Box<dyn Fn(&mut Rng) -> Vec<<M as ReplicatedState>::Record>>;
 type Reload<S> = Box<dyn Fn(&S) -> Result<S, String>>;
 
 /// The logs to apply, and what the state machine promises.
-pub struct Suite<M: StateMachine> {
+pub struct StateSuite<M: ReplicatedState> {
     new_records: NewRecords<M>,
     reload: Option<Reload<M::State>>,
     errors_keep_state: bool,
     histories: u64,
 }
 
-impl<M: StateMachine> fmt::Debug for Suite<M> {
+impl<M: ReplicatedState> fmt::Debug for StateSuite<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Suite")
             .field("has_snapshot", &self.reload.is_some())
@@ -114,11 +114,11 @@ impl<M: StateMachine> fmt::Debug for Suite<M> {
     }
 }
 
-impl<M: StateMachine> Suite<M> {
+impl<M: ReplicatedState> StateSuite<M> {
     /// A suite with 100 random logs. `new_records` creates one. A record that is rejected is skipped, so the records
     /// need not all be valid.
-    pub fn new(new_records: impl Fn(&mut Rng) -> Vec<M::Record> + 'static) -> Suite<M> {
-        Suite {
+    pub fn new(new_records: impl Fn(&mut Rng) -> Vec<M::Record> + 'static) -> StateSuite<M> {
+        StateSuite {
             new_records: Box::new(new_records),
             reload: None,
             errors_keep_state: false,
@@ -136,7 +136,7 @@ impl<M: StateMachine> Suite<M> {
         self
     }
 
-    /// Also checks [`Property::ErrorsKeepState`].
+    /// Also checks [`StateProperty::ErrorsKeepState`].
     #[must_use]
     pub fn errors_keep_state(mut self) -> Self {
         self.errors_keep_state = true;
@@ -151,9 +151,9 @@ impl<M: StateMachine> Suite<M> {
     }
 }
 
-type CheckResult = Result<(), CheckFailure<Property>>;
+type CheckResult = Result<(), CheckFailure<StateProperty>>;
 
-impl<M: StateMachine> Suite<M>
+impl<M: ReplicatedState> StateSuite<M>
 where
     M::State: PartialEq + Debug,
     M::Record: Debug,
@@ -162,28 +162,27 @@ where
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self) -> Result<(), Violation<Property>> {
-        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
+    pub fn check(&self) -> Result<(), Violation<StateProperty>> {
+        StateProperty::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
     ///
     /// # Errors
-    /// The first violation. A panic is a violation of [`Property::NoPanic`].
-    pub fn check_property(&self, property: Property) -> Result<(), Violation<Property>> {
+    /// The first violation. A panic is a violation of [`StateProperty::NoPanic`].
+    pub fn check_property(&self, property: StateProperty) -> Result<(), Violation<StateProperty>> {
         let changed = Cell::new(false);
-        check_histories(property, Property::NoPanic, &[], self.histories, |rng, steps| {
+        check_histories(property, StateProperty::NoPanic, &[], self.histories, |rng, steps| {
             let history = History::<M>::new(self.new_valid_records(rng, steps)?, steps)?;
             changed.set(changed.get() || *history.state.latest_state() != M::State::default());
             history.check(property, self.reload.as_ref(), rng, steps)
         })?;
 
-        if property == Property::ChangesState && !changed.get() {
+        if property == StateProperty::ChangesState && !changed.get() {
             return Err(Violation {
                 property,
                 details: format!("no record of {} logs has changed the state", self.histories),
-                seed: 1,
-                steps: Vec::new(),
+                case: String::new(),
             });
         }
         Ok(())
@@ -194,7 +193,7 @@ where
         &self,
         rng: &mut Rng,
         steps: &mut Steps,
-    ) -> Result<Vec<M::Record>, CheckFailure<Property>> {
+    ) -> Result<Vec<M::Record>, CheckFailure<StateProperty>> {
         steps.add(format_args!("create the records"));
         let mut state = AppliedState::<M>::new();
         let mut records = Vec::new();
@@ -210,7 +209,7 @@ where
             if self.errors_keep_state && content != expected {
                 let difference = describe_difference(content, expected);
                 let details = format!("after \"{error}\" the state is {difference}");
-                return Err((Property::ErrorsKeepState, details));
+                return Err((StateProperty::ErrorsKeepState, details));
             }
             state = before;
         }
@@ -219,7 +218,7 @@ where
 }
 
 /// Applies a record at the end, and adds that to the steps.
-fn apply_next_record<M: StateMachine>(
+fn apply_next_record<M: ReplicatedState>(
     state: &mut AppliedState<M>,
     record: &M::Record,
     steps: &mut Steps,
@@ -232,38 +231,41 @@ where
 }
 
 /// Valid records, and the state after them.
-struct History<M: StateMachine> {
+struct History<M: ReplicatedState> {
     records: Vec<M::Record>,
     state: AppliedState<M>,
 }
 
-impl<M: StateMachine> History<M>
+impl<M: ReplicatedState> History<M>
 where
     M::State: PartialEq + Debug,
     M::Record: Debug,
 {
-    fn new(records: Vec<M::Record>, steps: &mut Steps) -> Result<Self, CheckFailure<Property>> {
+    fn new(
+        records: Vec<M::Record>,
+        steps: &mut Steps,
+    ) -> Result<Self, CheckFailure<StateProperty>> {
         let mut state = AppliedState::new();
-        apply_valid_records(Property::Deterministic, &mut state, &records, steps)?;
+        apply_valid_records(StateProperty::Deterministic, &mut state, &records, steps)?;
         Ok(History { records, state })
     }
 
     fn check(
         &self,
-        property: Property,
+        property: StateProperty,
         reload: Option<&Reload<M::State>>,
         rng: &mut Rng,
         steps: &mut Steps,
     ) -> CheckResult {
         let (first, rest) = self.records.split_at(rng.index(self.records.len() + 1));
         match property {
-            Property::Deterministic => {
+            StateProperty::Deterministic => {
                 steps.add(format_args!("apply the same records to another state"));
                 let mut state = AppliedState::<M>::new();
                 apply_valid_records(property, &mut state, &self.records, steps)?;
                 compare_states(property, &state, &self.state)
             }
-            Property::IndependentClones => {
+            StateProperty::IndependentClones => {
                 let mut state = AppliedState::<M>::new();
                 let mut expected = AppliedState::new();
                 apply_valid_records(property, &mut state, first, steps)?;
@@ -274,8 +276,8 @@ where
                 apply_valid_records(property, &mut state, rest, steps)?;
                 compare_states(property, &clone, &expected)
             }
-            Property::Pieces => self.apply_in_batches(rng, steps),
-            Property::Snapshot | Property::ContinuesAfterSnapshot => {
+            StateProperty::Pieces => self.apply_in_batches(rng, steps),
+            StateProperty::Snapshot | StateProperty::ContinuesAfterSnapshot => {
                 let mut state = AppliedState::<M>::new();
                 apply_valid_records(property, &mut state, first, steps)?;
 
@@ -288,16 +290,18 @@ where
                 steps.add(format_args!("write a snapshot at offset {}, and load it", end.offset));
                 let loaded = reload(content).map_err(|error| {
                     let details = format!("the snapshot cannot be loaded: {error}");
-                    (Property::Snapshot, details)
+                    (StateProperty::Snapshot, details)
                 })?;
                 let mut loaded = AppliedState::from_snapshot(loaded, end, last_append_time);
-                compare_states(Property::Snapshot, &loaded, &state)?;
+                compare_states(StateProperty::Snapshot, &loaded, &state)?;
 
-                let property = Property::ContinuesAfterSnapshot;
+                let property = StateProperty::ContinuesAfterSnapshot;
                 apply_valid_records(property, &mut loaded, rest, steps)?;
                 compare_states(property, &loaded, &self.state)
             }
-            Property::NoPanic | Property::ChangesState | Property::ErrorsKeepState => Ok(()),
+            StateProperty::NoPanic
+            | StateProperty::ChangesState
+            | StateProperty::ErrorsKeepState => Ok(()),
         }
     }
 
@@ -309,7 +313,7 @@ where
             let (piece, later) = rest.split_at(1 + rng.index(rest.len()));
             rest = later;
 
-            let batch = Batch::data(state.end(), Epoch(1), WallTime(0), piece.to_vec());
+            let batch = DecodedBatch::data(state.end(), Epoch(1), WallTime(0), piece.to_vec());
             steps.add(format_args!(
                 "clone the state, and apply a batch with the records {}..{}",
                 batch.base, batch.end
@@ -317,17 +321,17 @@ where
             state = state.clone();
             if let Err(error) = state.apply_batch(&batch) {
                 let details = format!("the records were accepted before, but now \"{error}\"");
-                return Err((Property::Pieces, details));
+                return Err((StateProperty::Pieces, details));
             }
         }
 
-        compare_states(Property::Pieces, &state, &self.state)
+        compare_states(StateProperty::Pieces, &state, &self.state)
     }
 }
 
 /// Applies records that were accepted before.
-fn apply_valid_records<M: StateMachine>(
-    property: Property,
+fn apply_valid_records<M: ReplicatedState>(
+    property: StateProperty,
     state: &mut AppliedState<M>,
     records: &[M::Record],
     steps: &mut Steps,
@@ -344,8 +348,8 @@ where
     Ok(())
 }
 
-fn compare_states<M: StateMachine>(
-    property: Property,
+fn compare_states<M: ReplicatedState>(
+    property: StateProperty,
     state: &AppliedState<M>,
     expected: &AppliedState<M>,
 ) -> CheckResult
@@ -360,13 +364,13 @@ where
     Err((property, format!("the state is {difference}")))
 }
 
-/// Expands to one test for each [`Property`](crate::conformance::state_machine::Property) of a state machine. The
-/// argument is a [`Suite`](crate::conformance::state_machine::Suite).
+/// Expands to one test for each [`StateProperty`](crate::conformance::state_machine::StateProperty) of a state machine. The
+/// argument is a [`StateSuite`](crate::conformance::state_machine::StateSuite).
 ///
 /// ```
-/// # use quorate_engine::{StateMachine, conformance::state_machine::Suite};
+/// # use quorate_engine::{ReplicatedState, conformance::state_machine::StateSuite};
 /// # struct Sum;
-/// # impl StateMachine for Sum {
+/// # impl ReplicatedState for Sum {
 /// #     type State = u64;
 /// #     type Record = u64;
 /// #     type Error = std::convert::Infallible;
@@ -378,7 +382,7 @@ where
 /// # #[cfg(test)]
 /// mod sum {
 ///     # use super::*;
-///     quorate_engine::state_machine_tests!(Suite::<Sum>::new(|rng| vec![rng.below(9); 9]));
+///     quorate_engine::state_machine_tests!(StateSuite::<Sum>::new(|rng| vec![rng.below(9); 9]));
 /// }
 /// ```
 #[macro_export]
@@ -399,7 +403,7 @@ macro_rules! state_machine_tests {
         $(
             #[test]
             fn $name() {
-                let property = $crate::conformance::state_machine::Property::$property;
+                let property = $crate::conformance::state_machine::StateProperty::$property;
                 if let Err(violation) = $suite.check_property(property) {
                     panic!("{violation}");
                 }

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use quorate_engine::conformance::controller::{Property, Suite};
-use quorate_engine::{Controller, EarlyReturn, Proposal, StateMachine};
+use quorate_engine::conformance::controller::{HandlerProperty, HandlerSuite};
+use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState};
 use quorate_types::{MonoTime, Offset};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -25,20 +25,20 @@ enum Fault {
     KeepsTheQuotaOfFailedCommands,
 }
 
-const FAULTS: [(Fault, Property); 13] = [
-    (Fault::PanicsOnACommand, Property::NoPanic),
-    (Fault::PanicsOnAnExpiredCommand, Property::NoPanic),
-    (Fault::ProposesAnInvalidRecord, Property::ValidRecords),
-    (Fault::ProposesTooMuchInATask, Property::ValidRecords),
-    (Fault::BootstrapsTwice, Property::Bootstrap),
-    (Fault::CannotRestoreItsSoftState, Property::Bootstrap),
-    (Fault::PanicsAfterAnAppend, Property::SoftState),
-    (Fault::PanicsAfterAFailure, Property::SoftState),
-    (Fault::PausesForever, Property::Terminates),
-    (Fault::RunsATaskForever, Property::Terminates),
-    (Fault::CountsOutsideOfTheState, Property::Deterministic),
-    (Fault::AppliesMoreOnTheLeader, Property::SameStateOnStandby),
-    (Fault::KeepsTheQuotaOfFailedCommands, Property::FailedCommands),
+const FAULTS: [(Fault, HandlerProperty); 13] = [
+    (Fault::PanicsOnACommand, HandlerProperty::NoPanic),
+    (Fault::PanicsOnAnExpiredCommand, HandlerProperty::NoPanic),
+    (Fault::ProposesAnInvalidRecord, HandlerProperty::ValidRecords),
+    (Fault::ProposesTooMuchInATask, HandlerProperty::ValidRecords),
+    (Fault::BootstrapsTwice, HandlerProperty::Bootstrap),
+    (Fault::CannotRestoreItsSoftState, HandlerProperty::Bootstrap),
+    (Fault::PanicsAfterAnAppend, HandlerProperty::SoftState),
+    (Fault::PanicsAfterAFailure, HandlerProperty::SoftState),
+    (Fault::PausesForever, HandlerProperty::Terminates),
+    (Fault::RunsATaskForever, HandlerProperty::Terminates),
+    (Fault::CountsOutsideOfTheState, HandlerProperty::Deterministic),
+    (Fault::AppliesMoreOnTheLeader, HandlerProperty::SameStateOnStandby),
+    (Fault::KeepsTheQuotaOfFailedCommands, HandlerProperty::FailedCommands),
 ];
 
 thread_local! {
@@ -60,7 +60,7 @@ enum Record {
 #[error("started twice")]
 struct StartedTwice;
 
-impl StateMachine for Sum {
+impl ReplicatedState for Sum {
     type State = Option<u64>;
     type Record = Record;
     type Error = StartedTwice;
@@ -79,7 +79,7 @@ impl StateMachine for Sum {
     }
 }
 
-impl Controller for Sum {
+impl CommandHandler for Sum {
     type Command = u64;
     type Response = Option<u64>;
     /// The number of commands, which a quota could limit.
@@ -160,12 +160,12 @@ impl Controller for Sum {
     }
 }
 
-fn suite(fault: Fault) -> Suite<Sum> {
+fn suite(fault: Fault) -> HandlerSuite<Sum> {
     let new_controller = move || {
         RECORDS_TO_APPLY_TWICE.set(u64::from(fault == Fault::AppliesMoreOnTheLeader) * 5);
         Sum(fault)
     };
-    Suite::new(new_controller, |rng, _| rng.below(30)).describe_soft_state(u64::to_string)
+    HandlerSuite::new(new_controller, |rng, _| rng.below(30)).describe_soft_state(u64::to_string)
 }
 
 mod sum {

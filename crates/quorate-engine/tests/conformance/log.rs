@@ -1,7 +1,7 @@
 //! Faulty logs.
 
-use quorate_engine::conformance::log::{self, LogUnderTest, Property};
-use quorate_engine::{AppendError, Batch, Log, MemoryLog};
+use quorate_engine::conformance::log::{self, LogProperty, LogUnderTest};
+use quorate_engine::{DecodedBatch, Log, LogAppendError, MemoryLog};
 use quorate_types::{Epoch, Offset};
 
 mod memory_log {
@@ -31,22 +31,22 @@ enum Fault {
     ResignsFromAnyEpoch,
 }
 
-const FAULTS: [(Fault, Property); 15] = [
-    (Fault::PanicsOnThreeBatches, Property::NoPanic),
-    (Fault::RejectsBatchesOfFour, Property::AcceptsAppends),
-    (Fault::EndMovesInTheFlush, Property::End),
-    (Fault::AppendsBackwards, Property::Order),
-    (Fault::UsesTheNextEpoch, Property::Order),
-    (Fault::SplitsBatches, Property::WholeBatches),
-    (Fault::StaysFull, Property::IsFull),
-    (Fault::IsFullWithoutNotice, Property::IsFull),
-    (Fault::IgnoresTheBase, Property::UnexpectedBase),
-    (Fault::AppendsWhatPrecedesALargeBatch, Property::AllOrNothing),
-    (Fault::RefusesEverythingAfterALargeBatch, Property::AllOrNothing),
-    (Fault::LosesABatchInAnElection, Property::KeepsCommitted),
-    (Fault::IgnoresTheEpoch, Property::StaleEpoch),
-    (Fault::IgnoresResignations, Property::Resign),
-    (Fault::ResignsFromAnyEpoch, Property::StaleResign),
+const FAULTS: [(Fault, LogProperty); 15] = [
+    (Fault::PanicsOnThreeBatches, LogProperty::NoPanic),
+    (Fault::RejectsBatchesOfFour, LogProperty::AcceptsAppends),
+    (Fault::EndMovesInTheFlush, LogProperty::End),
+    (Fault::AppendsBackwards, LogProperty::Order),
+    (Fault::UsesTheNextEpoch, LogProperty::Order),
+    (Fault::SplitsBatches, LogProperty::WholeBatches),
+    (Fault::StaysFull, LogProperty::IsFull),
+    (Fault::IsFullWithoutNotice, LogProperty::IsFull),
+    (Fault::IgnoresTheBase, LogProperty::UnexpectedBase),
+    (Fault::AppendsWhatPrecedesALargeBatch, LogProperty::AllOrNothing),
+    (Fault::RefusesEverythingAfterALargeBatch, LogProperty::AllOrNothing),
+    (Fault::LosesABatchInAnElection, LogProperty::KeepsCommitted),
+    (Fault::IgnoresTheEpoch, LogProperty::StaleEpoch),
+    (Fault::IgnoresResignations, LogProperty::Resign),
+    (Fault::ResignsFromAnyEpoch, LogProperty::StaleResign),
 ];
 
 /// The number of appends that a limited log keeps before they are committed.
@@ -86,20 +86,20 @@ impl Log<u64> for FaultyLog {
         mut epoch: Epoch,
         mut base: Offset,
         batches: &[&[u64]],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         self.uncommitted_appends += 1;
         let mut batches: Vec<Vec<u64>> = batches.iter().map(|batch| batch.to_vec()).collect();
         match self.fault {
             Fault::PanicsOnThreeBatches => assert_ne!(batches.len(), 3),
             Fault::RejectsBatchesOfFour if batches.iter().any(|batch| batch.len() == 4) => {
-                return Err(AppendError::TooLarge);
+                return Err(LogAppendError::TooLarge);
             }
             Fault::AppendsBackwards => batches.iter_mut().for_each(|batch| batch.reverse()),
             Fault::SplitsBatches => {
                 batches = batches.concat().into_iter().map(|record| vec![record]).collect();
             }
             Fault::IsFullWithoutNotice if self.uncommitted_appends > UNCOMMITTED_MAX => {
-                return Err(AppendError::NotLeader);
+                return Err(LogAppendError::NotLeader);
             }
             Fault::IgnoresTheBase => base = self.inner.end(),
             Fault::AppendsWhatPrecedesALargeBatch if base == self.inner.end() => {
@@ -109,19 +109,19 @@ impl Log<u64> for FaultyLog {
                 return Ok(());
             }
             Fault::RefusesEverythingAfterALargeBatch if self.has_refused => {
-                return Err(AppendError::TooLarge);
+                return Err(LogAppendError::TooLarge);
             }
             Fault::IgnoresTheEpoch => epoch = self.inner.epoch(),
             _ => {}
         }
         let slices: Vec<&[u64]> = batches.iter().map(Vec::as_slice).collect();
         let result = self.inner.append(epoch, base, &slices);
-        self.has_refused |= result == Err(AppendError::TooLarge);
+        self.has_refused |= result == Err(LogAppendError::TooLarge);
         self.unflushed += self.inner.end() - base;
         result
     }
 
-    fn flush(&mut self, _: Epoch) -> Result<(), AppendError> {
+    fn flush(&mut self, _: Epoch) -> Result<(), LogAppendError> {
         self.unflushed = 0;
         Ok(())
     }
@@ -158,7 +158,7 @@ impl LogUnderTest for FaultyLog {
         self.inner.become_leader()
     }
 
-    fn commit(&mut self) -> Vec<Batch<u64>> {
+    fn commit(&mut self) -> Vec<DecodedBatch<u64>> {
         if self.fault != Fault::StaysFull {
             self.uncommitted_appends = 0;
         }

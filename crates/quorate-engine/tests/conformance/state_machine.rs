@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::fmt;
 use std::rc::Rc;
 
-use quorate_engine::conformance::state_machine::{Property, Suite};
-use quorate_engine::{StateMachine, TransactionMarker};
+use quorate_engine::conformance::state_machine::{StateProperty, StateSuite};
+use quorate_engine::{ReplicatedState, TransactionMarker};
 use quorate_types::{Offset, Rng};
 
 const CORRECT: u8 = 0;
@@ -73,7 +73,7 @@ enum Record {
 #[error("{0} is too large")]
 struct TooLarge(u64);
 
-impl<const FAULT: u8> StateMachine for Sum<FAULT> {
+impl<const FAULT: u8> ReplicatedState for Sum<FAULT> {
     type State = State<FAULT>;
     type Record = Record;
     type Error = TooLarge;
@@ -108,7 +108,7 @@ impl<const FAULT: u8> StateMachine for Sum<FAULT> {
     }
 }
 
-fn suite<const FAULT: u8>() -> Suite<Sum<FAULT>> {
+fn suite<const FAULT: u8>() -> StateSuite<Sum<FAULT>> {
     let new_records = |rng: &mut Rng| {
         let new_record = |rng: &mut Rng| match rng.below(30) {
             0 => Record::Begin,
@@ -118,7 +118,7 @@ fn suite<const FAULT: u8>() -> Suite<Sum<FAULT>> {
         };
         (0..rng.index(60)).map(|_| new_record(rng)).collect()
     };
-    Suite::<Sum<FAULT>>::new(new_records).errors_keep_state().with_snapshots(|state| {
+    StateSuite::<Sum<FAULT>>::new(new_records).errors_keep_state().with_snapshots(|state| {
         let mut loaded = state.clone();
         match FAULT {
             SNAPSHOT_LOSES_THE_SUM => loaded.sum.set(0),
@@ -136,23 +136,23 @@ mod sum {
 
 #[test]
 fn each_faulty_state_machine_violates_the_expected_property() {
-    fn check<const FAULT: u8>(name: &str, property: Property) {
+    fn check<const FAULT: u8>(name: &str, property: StateProperty) {
         crate::assert_violated(&name, suite::<FAULT>().check(), property);
     }
-    check::<PANICS>("panics on a record", Property::NoPanic);
-    check::<DOES_NOTHING>("ignores all records", Property::ChangesState);
-    let property = Property::Deterministic;
+    check::<PANICS>("panics on a record", StateProperty::NoPanic);
+    check::<DOES_NOTHING>("ignores all records", StateProperty::ChangesState);
+    let property = StateProperty::Deterministic;
     check::<COUNTS_OUTSIDE_OF_THE_STATE>("counts outside of the state", property);
     check::<ACCEPTS_A_RECORD_ONCE>("rejects records at random", property);
-    let property = Property::IndependentClones;
+    let property = StateProperty::IndependentClones;
     check::<CLONES_SHARE_MEMORY>("clones share memory", property);
-    check::<CLONES_LOSE_A_COUNTER>("clones lose a counter", Property::Pieces);
-    check::<SNAPSHOT_LOSES_THE_SUM>("the snapshot loses the sum", Property::Snapshot);
-    let property = Property::Snapshot;
+    check::<CLONES_LOSE_A_COUNTER>("clones lose a counter", StateProperty::Pieces);
+    check::<SNAPSHOT_LOSES_THE_SUM>("the snapshot loses the sum", StateProperty::Snapshot);
+    let property = StateProperty::Snapshot;
     check::<SNAPSHOT_CANNOT_BE_LOADED>("the snapshot cannot be loaded", property);
-    let property = Property::ContinuesAfterSnapshot;
+    let property = StateProperty::ContinuesAfterSnapshot;
     check::<SNAPSHOT_LOSES_A_COUNTER>("the snapshot loses a counter", property);
-    let property = Property::ErrorsKeepState;
+    let property = StateProperty::ErrorsKeepState;
     check::<ERRORS_CHANGE_THE_STATE>("a rejected record changes the state", property);
 }
 

@@ -1,14 +1,14 @@
 //! Applying batches: transactions, gaps and errors.
 
 use proptest::prelude::*;
-use quorate_engine::{AppliedState, ApplyError, Batch, StateSnapshot, TransactionMarker};
+use quorate_engine::{AppliedState, ApplyError, DecodedBatch, StateSnapshot, TransactionMarker};
 use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
 
 use crate::lease::{LeaseError, LeaseService, Leases, Record};
 use crate::random_histories::expected_stable_state;
 use crate::test_node::granted_record;
 
-fn batches(lengths: &[usize], records: &[Record]) -> Vec<Batch<Record>> {
+fn batches(lengths: &[usize], records: &[Record]) -> Vec<DecodedBatch<Record>> {
     let mut rest = records;
     let mut base = Offset(0);
     let mut batches = Vec::new();
@@ -16,8 +16,8 @@ fn batches(lengths: &[usize], records: &[Record]) -> Vec<Batch<Record>> {
         let (now, later) = rest.split_at((*length).min(rest.len()));
         rest = later;
         let batch = match now {
-            [] => Batch::control(base, base + 1, Epoch(1), WallTime(base.0)),
-            _ => Batch::data(base, Epoch(1), WallTime(base.0), now.to_vec()),
+            [] => DecodedBatch::control(base, base + 1, Epoch(1), WallTime(base.0)),
+            _ => DecodedBatch::data(base, Epoch(1), WallTime(base.0), now.to_vec()),
         };
         base = batch.end;
         batches.push(batch);
@@ -30,7 +30,7 @@ fn held_lease_names(state: &Leases) -> String {
 }
 
 /// [A, Begin, B] [C, End, D], or with Abort for End.
-fn two_batches(close: Record) -> Vec<Batch<Record>> {
+fn two_batches(close: Record) -> Vec<DecodedBatch<Record>> {
     let lease = |name| granted_record(name, 1);
     let records =
         [vec![lease("a"), Record::Begin, lease("b")], vec![lease("c"), close, lease("d")]];
@@ -88,7 +88,7 @@ fn a_batch_with_an_invalid_record_changes_nothing() {
     let good = batches(&[2], &[granted_record("a", 1), Record::Begin]);
     applied.apply_batches(&good).unwrap();
     let twice = vec![granted_record("b", 1), Record::End, granted_record("b", 2)];
-    let bad = Batch::data(Offset(2), Epoch(2), WallTime(9), twice);
+    let bad = DecodedBatch::data(Offset(2), Epoch(2), WallTime(9), twice);
     let error = applied.apply_batch(&bad).unwrap_err();
     let (offset, reason) = (Offset(4), LeaseError::Held);
     assert_eq!(error, ApplyError::Rejected { offset, error: reason });
@@ -106,11 +106,13 @@ fn batches_must_continue_the_log() {
     applied.apply_batches(&all).unwrap();
     applied.apply_batches(&all).unwrap(); // applied batches are skipped
     assert_eq!(applied.stable_state().1, Offset(3));
-    let mut short = Batch::data(Offset(3), Epoch(1), WallTime(1), vec![granted_record("c", 1)]);
+    let mut short =
+        DecodedBatch::data(Offset(3), Epoch(1), WallTime(1), vec![granted_record("c", 1)]);
     short.end = Offset(5);
     let shape = applied.apply_batch(&short).unwrap_err();
     assert!(matches!(shape, ApplyError::RecordCountMismatch { records: 1, .. }));
-    let half_known = Batch::data(Offset(2), Epoch(1), WallTime(1), vec![granted_record("c", 1); 2]);
+    let half_known =
+        DecodedBatch::data(Offset(2), Epoch(1), WallTime(1), vec![granted_record("c", 1); 2]);
     let gap = applied.apply_batch(&half_known).unwrap_err();
     assert!(matches!(gap, ApplyError::OffsetGap { .. }));
 }
@@ -123,7 +125,7 @@ fn a_snapshot_replaces_the_log_before_it() {
     let StateSnapshot { state, end, last_append_time: at } = source.snapshot().unwrap();
     let mut applied = AppliedState::<LeaseService>::from_snapshot(state.clone(), end, at);
     assert_eq!(applied.snapshot(), source.snapshot());
-    let next = Batch::data(Offset(3), Epoch(1), WallTime(9), vec![granted_record("c", 1)]);
+    let next = DecodedBatch::data(Offset(3), Epoch(1), WallTime(9), vec![granted_record("c", 1)]);
     applied.apply_batches(&[all[0].clone(), next]).unwrap();
     assert_eq!(held_lease_names(applied.stable_state().0), "abc");
 }

@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 
 use quorate_engine::{
-    Batch, CommandError, CommandId, Controller, EarlyReturn, Engine, EngineConfig, EngineError,
-    Log, MemoryLog, Output, Priority, Proposal, StateMachine, StateSnapshot,
+    CommandError, CommandHandler, CommandId, DecodedBatch, EarlyReturn, Engine, EngineConfig,
+    EngineError, EngineOutput, Log, MemoryLog, Priority, Proposal, ReplicatedState, StateSnapshot,
 };
 use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 
@@ -52,7 +52,7 @@ fn an_empty_log_is_bootstrapped_before_the_leader_is_active() {
     node.process();
     assert_eq!(
         node.outputs(),
-        [Output::Inactive { epoch: Epoch(1) }, Output::Active { epoch: Epoch(2) },]
+        [EngineOutput::Inactive { epoch: Epoch(1) }, EngineOutput::Active { epoch: Epoch(2) },]
     );
     assert_eq!(node.appended(Offset::ZERO).len(), 1, "bootstrapped again");
 }
@@ -69,7 +69,9 @@ fn an_invalid_record_is_not_appended_and_fails_one_command() {
     assert_eq!(node.appended(end).concat(), [granted_record("a", 1), granted_record("b", 3)]);
     assert!(node.log.inner.is_leader(), "the leader resigned");
     let outputs = node.outputs();
-    assert!(matches!(&outputs[0], Output::Error(EngineError::Command { id, .. }) if *id == bug));
+    assert!(
+        matches!(&outputs[0], EngineOutput::Error(EngineError::Command { id, .. }) if *id == bug)
+    );
     assert_eq!(
         outputs[1..],
         [
@@ -100,7 +102,7 @@ fn committed_commands_are_acknowledged_after_the_leadership_is_lost() {
             rejected(unknown, CommandError::OutcomeUnknown),
             rejected(later, CommandError::OutcomeUnknown),
             rejected(queued, CommandError::NotActive),
-            Output::Inactive { epoch: Epoch(1) },
+            EngineOutput::Inactive { epoch: Epoch(1) },
         ]
     );
     let from = node.engine.next_apply_offset().unwrap();
@@ -119,7 +121,7 @@ fn the_engine_steps_down_when_the_log_has_another_leader() {
     node.process();
     assert_eq!(
         node.outputs(),
-        [rejected(id, CommandError::NotActive), Output::Inactive { epoch: Epoch(1) },]
+        [rejected(id, CommandError::NotActive), EngineOutput::Inactive { epoch: Epoch(1) },]
     );
     assert_eq!(node.engine.next_apply_offset(), Some(node.end()));
 }
@@ -136,7 +138,7 @@ fn leading_the_next_epoch_keeps_queued_and_pending_commands() {
     assert_eq!(
         node.outputs(),
         [
-            Output::Active { epoch: Epoch(2) },
+            EngineOutput::Active { epoch: Epoch(2) },
             stable(5),
             ok(parked, Response::Granted { token: Offset(2) }),
             ok(queued, Response::Granted { token: Offset(4) }),
@@ -161,9 +163,9 @@ fn leading_again_after_another_leader_starts_from_the_committed_state() {
         node.outputs(),
         [
             rejected(parked, CommandError::OutcomeUnknown),
-            Output::Inactive { epoch: Epoch(1) },
+            EngineOutput::Inactive { epoch: Epoch(1) },
             stable(4),
-            Output::Active { epoch: Epoch(3) },
+            EngineOutput::Active { epoch: Epoch(3) },
         ]
     );
 }
@@ -171,12 +173,12 @@ fn leading_again_after_another_leader_starts_from_the_committed_state() {
 #[test]
 fn a_committed_batch_that_cannot_be_applied_fails_the_engine_for_good() {
     let mut engine = Engine::new(LeaseService, Rng::new(1), EngineConfig::default());
-    let batch = |base, records| Batch::data(Offset(base), Epoch(1), WallTime(1), records);
+    let batch = |base, records| DecodedBatch::data(Offset(base), Epoch(1), WallTime(1), records);
     engine.apply_committed(&[batch(0, vec![granted_record("a", 1)])]);
     let released = |name: &str| Record::Released { name: name.to_string() };
     engine.apply_committed(&[batch(1, vec![released("a"), released("b")])]);
     assert_eq!(engine.poll(), Some(stable(1)));
-    assert!(matches!(engine.poll(), Some(Output::Error(EngineError::Committed { .. }))));
+    assert!(matches!(engine.poll(), Some(EngineOutput::Error(EngineError::Committed { .. }))));
     assert!(engine.state().held.contains_key("a"), "half a batch is visible");
     assert_eq!(engine.next_apply_offset(), None);
     engine.submit(CommandId(1), Priority::Admin, look("a"), None);
@@ -221,7 +223,7 @@ fn losing_the_leadership_within_a_round_responds_to_every_command() {
             rejected(second, CommandError::NotActive),
             rejected(first, CommandError::OutcomeUnknown),
             rejected(third, CommandError::NotActive),
-            Output::Inactive { epoch: Epoch(1) },
+            EngineOutput::Inactive { epoch: Epoch(1) },
         ]
     );
 }
@@ -259,7 +261,7 @@ fn installing_a_snapshot_makes_a_leader_step_down() {
     let state = state.clone();
     let later = OffsetAndEpoch::new(end.offset.0 + 10, 2);
     node.engine.install_snapshot(state, later, at);
-    assert_eq!(node.outputs(), [Output::Inactive { epoch: Epoch(1) }, stable(12)]);
+    assert_eq!(node.outputs(), [EngineOutput::Inactive { epoch: Epoch(1) }, stable(12)]);
     assert_eq!(node.engine.next_apply_offset(), Some(Offset(12)));
 }
 
@@ -281,7 +283,7 @@ fn a_snapshot_has_the_epoch_of_its_last_record() {
 /// A state machine with a bug.
 struct Panicking;
 
-impl StateMachine for Panicking {
+impl ReplicatedState for Panicking {
     type State = u32;
     type Record = u32;
     type Error = Infallible;
@@ -293,7 +295,7 @@ impl StateMachine for Panicking {
     }
 }
 
-impl Controller for Panicking {
+impl CommandHandler for Panicking {
     type Command = ();
     type Response = ();
     type SoftState = ();
@@ -309,8 +311,8 @@ impl Controller for Panicking {
 #[test]
 fn a_state_machine_that_panics_fails_the_engine_and_not_its_thread() {
     let mut engine = Engine::new(Panicking, Rng::new(1), EngineConfig::default());
-    engine.apply_committed(&[Batch::data(Offset(0), Epoch(1), WallTime(1), vec![1, 7])]);
-    let Some(Output::Error(error @ EngineError::Committed { .. })) = engine.poll() else {
+    engine.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(1), vec![1, 7])]);
+    let Some(EngineOutput::Error(error @ EngineError::Committed { .. })) = engine.poll() else {
         panic!("the engine has not failed");
     };
     assert!(error.to_string().contains("7 is not supported"), "{error}");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_engine::{Controller, EarlyReturn, Proposal, StateMachine, TransactionMarker};
+use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState, TransactionMarker};
 use quorate_types::{MonoTime, Offset};
 
 /// The lifetime of a lease without a renewal.
@@ -111,7 +111,7 @@ struct AcquireProgress {
 
 pub struct LeaseService;
 
-impl StateMachine for LeaseService {
+impl ReplicatedState for LeaseService {
     type State = Leases;
     type Record = Record;
     type Error = LeaseError;
@@ -147,7 +147,7 @@ impl StateMachine for LeaseService {
     }
 }
 
-impl Controller for LeaseService {
+impl CommandHandler for LeaseService {
     type Command = Command;
     type Response = Response;
     type SoftState = Sessions;

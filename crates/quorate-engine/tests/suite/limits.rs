@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_engine::{
-    CommandError, CommandId, Controller, EarlyReturn, Engine, EngineConfig, MemoryLog, Priority,
-    Proposal, SingleNode, StateMachine,
+    CommandError, CommandHandler, CommandId, EarlyReturn, Engine, EngineConfig, MemoryLog,
+    Priority, Proposal, ReplicatedState, SingleNode,
 };
 use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
@@ -206,7 +206,7 @@ fn a_round_with_many_records_leaves_commands_for_the_next() {
 /// Ignores the errors of `push`.
 struct IgnoresPushErrors;
 
-impl StateMachine for IgnoresPushErrors {
+impl ReplicatedState for IgnoresPushErrors {
     type State = u64;
     type Record = ();
     type Error = std::convert::Infallible;
@@ -217,7 +217,7 @@ impl StateMachine for IgnoresPushErrors {
     }
 }
 
-impl Controller for IgnoresPushErrors {
+impl CommandHandler for IgnoresPushErrors {
     type Command = u64;
     type Response = u64;
     type SoftState = ();
@@ -244,7 +244,7 @@ fn a_failed_push_cannot_be_ignored() {
 /// A controller whose commands have a size.
 struct SizedCommands;
 
-impl StateMachine for SizedCommands {
+impl ReplicatedState for SizedCommands {
     type State = usize;
     type Record = usize;
     type Error = std::convert::Infallible;
@@ -255,7 +255,7 @@ impl StateMachine for SizedCommands {
     }
 }
 
-impl Controller for SizedCommands {
+impl CommandHandler for SizedCommands {
     type Command = usize;
     type Response = ();
     type SoftState = ();

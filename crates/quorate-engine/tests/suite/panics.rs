@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_engine::{
-    CommandError, CommandId, Controller, EarlyReturn, Engine, EngineConfig, EngineError, MemoryLog,
-    Output, Priority, Proposal, StateMachine,
+    CommandError, CommandHandler, CommandId, EarlyReturn, Engine, EngineConfig, EngineError,
+    EngineOutput, MemoryLog, Priority, Proposal, ReplicatedState,
 };
 use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
@@ -38,7 +38,7 @@ impl Sum {
     }
 }
 
-impl StateMachine for Sum {
+impl ReplicatedState for Sum {
     type State = u64;
     type Record = u64;
     type Error = Infallible;
@@ -50,7 +50,7 @@ impl StateMachine for Sum {
     }
 }
 
-impl Controller for Sum {
+impl CommandHandler for Sum {
     type Command = u64;
     type Response = u64;
     /// The used quota: the total, and that of the latest command.
@@ -109,7 +109,7 @@ impl Controller for Sum {
     }
 }
 
-type TestOutput = Output<u64, Infallible>;
+type TestOutput = EngineOutput<u64, Infallible>;
 
 struct Node {
     engine: Engine<Sum>,
@@ -157,7 +157,7 @@ impl Node {
 
 fn response(outputs: &[TestOutput], id: u64) -> Option<Result<u64, CommandError>> {
     let mut responses = outputs.iter().filter_map(|output| match output {
-        Output::Response { id: to, result } if to.0 == id => Some(*result),
+        EngineOutput::Response { id: to, result } if to.0 == id => Some(*result),
         _ => None,
     });
     let response = responses.next();
@@ -166,7 +166,7 @@ fn response(outputs: &[TestOutput], id: u64) -> Option<Result<u64, CommandError>
 }
 
 fn errors(outputs: &[TestOutput]) -> usize {
-    let is_error = |output: &&TestOutput| matches!(output, Output::Error(_));
+    let is_error = |output: &&TestOutput| matches!(output, EngineOutput::Error(_));
     outputs.iter().filter(is_error).count()
 }
 
@@ -202,8 +202,9 @@ fn a_panic_after_the_append_costs_the_leadership_but_no_record() {
         let mut node = Node::new(None);
         node.engine.controller().panics_in.set(Some(hook));
         let outputs = node.run_commands(&[1, 2], 9);
-        let is_soft_state_error =
-            |output: &TestOutput| matches!(output, Output::Error(EngineError::SoftState { .. }));
+        let is_soft_state_error = |output: &TestOutput| {
+            matches!(output, EngineOutput::Error(EngineError::SoftState { .. }))
+        };
         assert!(outputs.iter().any(is_soft_state_error), "{hook:?}: {outputs:?}");
         assert!(!node.log.is_leader(), "{hook:?} did not resign");
         let unknown = Some(Err(CommandError::OutcomeUnknown));

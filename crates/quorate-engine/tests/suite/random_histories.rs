@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::lease::{Command, LeaseService, Leases, Record, Response};
 use proptest::prelude::*;
 use quorate_engine::{
-    Batch, CommandError, CommandId, Engine, EngineConfig, EngineError, MemoryLog, Output, Priority,
-    StateSnapshot,
+    CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineError, EngineOutput,
+    MemoryLog, Priority, StateSnapshot,
 };
 use quorate_types::{Epoch, MonoTime, Offset, Rng, WallTime};
 
@@ -237,12 +237,12 @@ impl Cluster {
         let node = &mut self.nodes[node];
         while let Some(output) = node.engine.poll() {
             match output {
-                Output::Stable { end } => {
+                EngineOutput::Stable { end } => {
                     assert!(end > node.stable_end, "stable went from {} to {end}", node.stable_end);
                     assert!(end <= self.high_watermark, "{end} is not committed");
                     node.stable_end = end;
                 }
-                Output::Response { id, result } => {
+                EngineOutput::Response { id, result } => {
                     if let Ok(Response::Granted { token } | Response::Held { token, .. }) = result
                         && !matches!(self.commands[id.0 as usize], Command::Probe { .. })
                     {
@@ -255,15 +255,15 @@ impl Cluster {
                     let before = self.responses.insert(id, result);
                     assert_eq!(before, None, "{id:?} has two responses");
                 }
-                Output::Error(error) => {
+                EngineOutput::Error(error) => {
                     let EngineError::Command { id, .. } = error else {
                         panic!("{error}");
                     };
                     let command = &self.commands[id.0 as usize];
                     assert!(matches!(command, Command::Bug { .. }), "{error}");
                 }
-                Output::Active { .. } => {}
-                Output::Inactive { .. } => node.is_leader = false,
+                EngineOutput::Active { .. } => {}
+                EngineOutput::Inactive { .. } => node.is_leader = false,
             }
         }
     }
@@ -344,14 +344,14 @@ impl Cluster {
     }
 }
 
-fn records(batches: &[Batch<Record>]) -> impl Iterator<Item = (Offset, &Record)> {
-    let at = |batch: &'_ Batch<Record>| (batch.base.0..).map(Offset);
+fn records(batches: &[DecodedBatch<Record>]) -> impl Iterator<Item = (Offset, &Record)> {
+    let at = |batch: &'_ DecodedBatch<Record>| (batch.base.0..).map(Offset);
     batches.iter().flat_map(move |batch| at(batch).zip(&batch.records))
 }
 
 /// The state that the log up to `end` makes visible, and where that ends, without any of the engine's
 /// code: transactions are looked up ahead instead of being held back.
-pub fn expected_stable_state(batches: &[Batch<Record>], end: Offset) -> (Leases, Offset) {
+pub fn expected_stable_state(batches: &[DecodedBatch<Record>], end: Offset) -> (Leases, Offset) {
     let log: Vec<(Offset, &Record)> = records(batches).filter(|(at, _)| *at < end).collect();
     let mut state = Leases::default();
     let mut rest = &log[..];

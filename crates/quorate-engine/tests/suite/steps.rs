@@ -1,6 +1,6 @@
 //! Commands that run in several steps.
 
-use quorate_engine::{CommandError, EngineConfig, Output, Priority};
+use quorate_engine::{CommandError, EngineConfig, EngineOutput, Priority};
 use quorate_types::{MonoTime, Offset};
 
 use crate::lease::{Command, Record, Response, TTL};
@@ -17,7 +17,7 @@ fn acquire_in_steps(owner: u32, count: u32) -> Command {
 
 fn responses(node: &mut TestNode) -> Vec<TestOutput> {
     let mut outputs = node.outputs();
-    outputs.retain(|outputs| matches!(outputs, Output::Response { .. }));
+    outputs.retain(|outputs| matches!(outputs, EngineOutput::Response { .. }));
     outputs
 }
 

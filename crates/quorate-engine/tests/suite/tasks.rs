@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_engine::{
-    CommandId, Controller, EarlyReturn, EngineConfig, EngineError, Output, Priority, Proposal,
-    SingleNode, StateMachine,
+    CommandHandler, CommandId, EarlyReturn, EngineConfig, EngineError, EngineOutput, Priority,
+    Proposal, ReplicatedState, SingleNode,
 };
 use quorate_types::{MonoTime, Offset};
 
@@ -24,7 +24,7 @@ fn heartbeats_go_first_and_no_priority_starves() {
     while node.engine.deadline() == Some(MonoTime::ZERO) {
         node.process();
         for outputs in node.outputs() {
-            if let Output::Response { id, .. } = outputs {
+            if let EngineOutput::Response { id, .. } = outputs {
                 order.push(id);
             }
         }
@@ -108,7 +108,7 @@ struct Counter;
 #[error("that is too much")]
 struct TooMuch;
 
-impl StateMachine for Counter {
+impl ReplicatedState for Counter {
     type State = u64;
     type Record = u64;
     type Error = TooMuch;
@@ -119,7 +119,7 @@ impl StateMachine for Counter {
     }
 }
 
-impl Controller for Counter {
+impl CommandHandler for Counter {
     type Command = Infallible;
     type Response = ();
     type SoftState = ();

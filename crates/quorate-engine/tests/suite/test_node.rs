@@ -2,11 +2,12 @@
 
 use crate::lease::{Command, LeaseError, LeaseService, Record, Response};
 use quorate_engine::{
-    AppendError, CommandError, CommandId, Engine, EngineConfig, Log, MemoryLog, Output, Priority,
+    CommandError, CommandId, Engine, EngineConfig, EngineOutput, Log, LogAppendError, MemoryLog,
+    Priority,
 };
 use quorate_types::{Epoch, MonoTime, Offset, Rng, WallTime};
 
-pub type TestOutput = Output<Response, LeaseError>;
+pub type TestOutput = EngineOutput<Response, LeaseError>;
 
 /// A log that counts flushes and can be full or lose the leadership.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl Log<Record> for TestLog {
         epoch: Epoch,
         base: Offset,
         batches: &[&[Record]],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), LogAppendError> {
         if self.appends_before_leadership_loss == Some(0) {
             self.inner.become_follower();
         }
@@ -42,11 +43,11 @@ impl Log<Record> for TestLog {
         Ok(())
     }
 
-    fn flush(&mut self, _epoch: Epoch) -> Result<(), AppendError> {
+    fn flush(&mut self, _epoch: Epoch) -> Result<(), LogAppendError> {
         self.flushes += 1;
         match self.inner.is_leader() {
             true => Ok(()),
-            false => Err(AppendError::NotLeader),
+            false => Err(LogAppendError::NotLeader),
         }
     }
 
@@ -144,13 +145,13 @@ pub fn granted_record(name: &str, owner: u32) -> Record {
 }
 
 pub fn ok(id: CommandId, response: Response) -> TestOutput {
-    Output::Response { id, result: Ok(response) }
+    EngineOutput::Response { id, result: Ok(response) }
 }
 
 pub fn rejected(id: CommandId, error: CommandError) -> TestOutput {
-    Output::Response { id, result: Err(error) }
+    EngineOutput::Response { id, result: Err(error) }
 }
 
 pub fn stable(end: i64) -> TestOutput {
-    Output::Stable { end: Offset(end) }
+    EngineOutput::Stable { end: Offset(end) }
 }

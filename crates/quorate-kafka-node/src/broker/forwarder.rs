@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::{BrokerRequestId, Destination};
-use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
-use quorate_node::io::{Address, Input, Output};
+use quorate_broker::{BrokerRequestId, RequestTarget};
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
+use quorate_node::io::{Address, NodeInput, NodeOutput};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
@@ -51,7 +51,7 @@ pub(super) enum RequestOrigin {
 #[derive(Debug)]
 struct PendingRequest {
     channel: OutboundChannel,
-    to: Destination,
+    to: RequestTarget,
     request: Request,
     origin: RequestOrigin,
     expires: Option<MonoTime>,
@@ -95,7 +95,7 @@ impl RequestForwarder {
         &mut self,
         now: MonoTime,
         channel: OutboundChannel,
-        to: Destination,
+        to: RequestTarget,
         request: Request,
         origin: RequestOrigin,
         timeout: Option<Duration>,
@@ -125,8 +125,8 @@ impl RequestForwarder {
     pub(super) fn process_requests(
         &mut self,
         now: MonoTime,
-        address_of: impl Fn(Destination) -> Option<Address>,
-    ) -> Vec<(RequestOrigin, Result<Response, RequestError>)> {
+        address_of: impl Fn(RequestTarget) -> Option<Address>,
+    ) -> Vec<(RequestOrigin, Result<Response, OutboundError>)> {
         for pool in self.channels.values_mut() {
             pool.tick(now);
         }
@@ -166,21 +166,21 @@ impl RequestForwarder {
         self.channels.get(&OutboundChannel::Lifecycle)?.api_versions(controller)
     }
 
-    pub(super) fn drain_outputs(&mut self, out: &mut impl Extend<Output>) {
+    pub(super) fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         for pool in self.channels.values_mut() {
             pool.drain_outputs(out);
         }
     }
 
     /// The pool whose connection an input is for.
-    pub(super) fn pool_of_input(&mut self, input: &Input) -> Option<&mut ConnectionPool> {
+    pub(super) fn pool_of_input(&mut self, input: &NodeInput) -> Option<&mut ConnectionPool> {
         self.channels.values_mut().find(|pool| pool.accepts_input(input))
     }
 
     fn process_responses(
         &mut self,
         now: MonoTime,
-    ) -> Vec<(RequestOrigin, Result<Response, RequestError>)> {
+    ) -> Vec<(RequestOrigin, Result<Response, OutboundError>)> {
         let mut finished = Vec::new();
         for pool in self.channels.values_mut() {
             while let Some(event) = pool.poll() {
@@ -203,7 +203,7 @@ impl RequestForwarder {
     fn expire_requests(
         &mut self,
         now: MonoTime,
-    ) -> Vec<(RequestOrigin, Result<Response, RequestError>)> {
+    ) -> Vec<(RequestOrigin, Result<Response, OutboundError>)> {
         let is_expired =
             |pending: &PendingRequest| pending.expires.is_some_and(|expires| expires <= now);
         let expired: Vec<u64> = self
@@ -215,7 +215,7 @@ impl RequestForwarder {
         expired
             .into_iter()
             .filter_map(|id| self.requests.remove(&id))
-            .map(|pending| (pending.origin, Err(RequestError::TimedOut)))
+            .map(|pending| (pending.origin, Err(OutboundError::TimedOut)))
             .collect()
     }
 }
@@ -223,14 +223,14 @@ impl RequestForwarder {
 impl PendingRequest {
     /// Whether to retry: the receiver is gone or is not the active controller. Requests to other brokers
     /// are not retried, because the follower sends its next fetch anyway.
-    fn should_retry(&self, result: &Result<Response, RequestError>) -> bool {
-        if self.to != Destination::ActiveController {
+    fn should_retry(&self, result: &Result<Response, OutboundError>) -> bool {
+        if self.to != RequestTarget::ActiveController {
             return false;
         }
         match result {
             Ok(response) => is_not_controller_response(response),
-            Err(RequestError::Disconnected | RequestError::TimedOut) => true,
-            Err(RequestError::Unsupported | RequestError::Malformed) => false,
+            Err(OutboundError::Disconnected | OutboundError::TimedOut) => true,
+            Err(OutboundError::Unsupported | OutboundError::Malformed) => false,
         }
     }
 }
@@ -258,7 +258,7 @@ mod tests {
         forwarder.send_request(
             MonoTime::ZERO,
             OutboundChannel::PartitionUpdates,
-            Destination::ActiveController,
+            RequestTarget::ActiveController,
             Request::AlterPartition(Default::default()),
             RequestOrigin::AutoCreate(Vec::new()),
             None,
@@ -270,6 +270,6 @@ mod tests {
             forwarder.process_requests(now, |_| Some(leader.clone()));
             forwarder.drain_outputs(&mut outputs);
         }
-        assert!(matches!(outputs.last(), Some(Output::Connect { to, .. }) if *to == real));
+        assert!(matches!(outputs.last(), Some(NodeOutput::Connect { to, .. }) if *to == real));
     }
 }

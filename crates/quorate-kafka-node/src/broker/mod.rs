@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::{
-    ApiVersionManager, Broker, BrokerInput, BrokerOutput, BrokerRequestId, Destination,
-    MetadataCacheConfig, clean_shutdown,
+    ApiVersionManager, Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig,
+    RequestTarget, clean_shutdown,
 };
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Address, ConnId, Input, Node, Now, Output};
+use quorate_node::io::{Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
 use quorate_raft::{PersistentState, RecoveryError};
@@ -59,7 +59,7 @@ pub struct BrokerNode {
     auto_creating_topics: BTreeSet<String>,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<NodeOutput>,
 }
 
 impl BrokerNode {
@@ -128,7 +128,7 @@ impl BrokerNode {
         }
         while let Some(output) = self.observer.poll() {
             any = true;
-            self.is_stopping |= matches!(output, Output::Stopped { .. });
+            self.is_stopping |= matches!(output, NodeOutput::Stopped { .. });
             self.outputs.push_back(output);
         }
         any
@@ -173,7 +173,7 @@ impl BrokerNode {
                         name: clean_shutdown::FILE_NAME,
                         content: clean_shutdown::encode_broker_epoch(epoch).into(),
                     };
-                    self.outputs.push_back(Output::Disk(job));
+                    self.outputs.push_back(NodeOutput::Disk(job));
                 }
                 if !self.is_stopping {
                     let text = format!("the broker shuts down on its own: {reason:?}");
@@ -182,7 +182,7 @@ impl BrokerNode {
                     let text = "the controller did not grant the shutdown in time";
                     self.push_event(NodeEvent::Warning(text.to_owned()));
                 }
-                self.observer.handle(now, Input::Shutdown);
+                self.observer.handle(now, NodeInput::Shutdown);
             }
             _ => {}
         }
@@ -199,8 +199,8 @@ impl BrokerNode {
         }
         let (image, listener) = (&self.observer.published_image, &self.listener);
         let address_of = |to| match to {
-            Destination::ActiveController => controller.clone(),
-            Destination::Broker(node) => {
+            RequestTarget::ActiveController => controller.clone(),
+            RequestTarget::Broker(node) => {
                 let endpoint = image.broker(node)?.endpoint(listener)?;
                 Some(Address::new(endpoint.host.clone(), endpoint.port))
             }
@@ -231,17 +231,17 @@ impl Node for BrokerNode {
     type Event = KafkaEvent;
     type Metrics = KafkaMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            Input::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
-            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request_frame(now, conn, &frame);
             }
-            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
                 self.connections.remove_connection(conn)
             }
-            Input::Shutdown => {
+            NodeInput::Shutdown => {
                 self.is_stopping = true;
                 self.broker.handle(now.mono, BrokerInput::BeginControlledShutdown);
             }
@@ -274,7 +274,7 @@ impl Node for BrokerNode {
         self.events.pop_front()
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.outputs.pop_front()
     }
 

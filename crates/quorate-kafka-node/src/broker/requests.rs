@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::Destination;
+use quorate_broker::RequestTarget;
 use quorate_broker::cache::{self, ClientContext, FORWARDABLE_API_KEYS};
 use quorate_controller::authorizer::ClientAuthorizer;
 use quorate_controller::configs::DescribeConfigsContext;
 use quorate_controller::{ApiError, ControllerRequest, describe_configs};
-use quorate_node::connection_pool::RequestError;
+use quorate_node::connection_pool::OutboundError;
 use quorate_node::io::{ConnId, Now};
 use quorate_node::responder::Responder;
 use quorate_protocol::DefaultPrincipalData;
@@ -181,7 +181,7 @@ impl BrokerNode {
         self.forwarder.send_request(
             now.mono,
             OutboundChannel::Forward,
-            Destination::ActiveController,
+            RequestTarget::ActiveController,
             envelope.into(),
             origin,
             timeout,
@@ -221,7 +221,7 @@ impl BrokerNode {
         self.forwarder.send_request(
             now.mono,
             OutboundChannel::Forward,
-            Destination::ActiveController,
+            RequestTarget::ActiveController,
             envelope.into(),
             origin,
             Some(timeout),
@@ -233,7 +233,7 @@ impl BrokerNode {
         &mut self,
         to: &Responder,
         body: &Bytes,
-        result: Result<Response, RequestError>,
+        result: Result<Response, OutboundError>,
     ) {
         let error = match result {
             Ok(Response::Envelope(EnvelopeResponse {
@@ -251,7 +251,7 @@ impl BrokerNode {
             })) => {
                 return self.connections.close_connection(to.conn());
             }
-            Err(RequestError::TimedOut) => ErrorCode::RequestTimedOut,
+            Err(OutboundError::TimedOut) => ErrorCode::RequestTimedOut,
             _ => ErrorCode::UnknownServerError,
         };
         let error_response =

@@ -24,7 +24,7 @@ use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Input, Node, Now, Output};
+use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -88,7 +88,7 @@ pub struct ControllerNode {
     counts: ControllerCounts,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<NodeOutput>,
 }
 
 impl ControllerNode {
@@ -201,14 +201,16 @@ impl ControllerNode {
                 ReplicaEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
                 ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),
-                ReplicaEvent::Stopped => self.outputs.push_back(Output::Stopped { fault: None }),
+                ReplicaEvent::Stopped => {
+                    self.outputs.push_back(NodeOutput::Stopped { fault: None })
+                }
             }
         }
     }
 
     fn stop_with_fault(&mut self, reason: String) {
         self.is_stopping = true;
-        self.outputs.push_back(Output::Stopped { fault: Some(reason) });
+        self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
 
     /// Reports a request that failed because of a bug in quorate, a placer or a policy.
@@ -330,21 +332,23 @@ impl Node for ControllerNode {
     type Event = KafkaEvent;
     type Metrics = KafkaMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            Input::Accepted { conn, peer } => {
+            NodeInput::Accepted { conn, peer } => {
                 self.authenticator.on_accepted(conn, &peer);
                 self.connections.add_connection(conn, peer);
             }
-            Input::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+            NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request_frame(now, conn, &frame);
             }
-            Input::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
                 self.on_connection_closed(now, conn)
             }
-            Input::Resolved { lookup, hosts } => self.on_hosts_resolved(CommandId(lookup), hosts),
-            Input::Shutdown => {
+            NodeInput::Resolved { lookup, hosts } => {
+                self.on_hosts_resolved(CommandId(lookup), hosts)
+            }
+            NodeInput::Shutdown => {
                 self.is_stopping = true;
                 self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT);
             }
@@ -372,7 +376,7 @@ impl Node for ControllerNode {
         self.events.pop_front()
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.outputs.pop_front()
     }
 

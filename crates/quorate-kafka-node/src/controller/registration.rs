@@ -23,7 +23,7 @@ use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
 use quorate_raft::Role;
-use quorate_types::{IncarnationId, KRaftVersion, MonoTime, NodeId};
+use quorate_types::{Backoff, IncarnationId, KRaftVersion, MonoTime, NodeId};
 
 use super::ControllerNode;
 
@@ -67,13 +67,13 @@ pub(super) struct ControllerRegistrationManager {
     /// The connection to the active controller.
     pub(super) pool: ConnectionPool,
     state: RegistrationState,
-    failures: u32,
+    failures: Backoff,
     /// The incarnation that was registered before this one first was.
     predecessor: Option<IncarnationId>,
     /// Whether the published metadata contains this incarnation.
     is_registered: bool,
     /// How often another incarnation has replaced this one.
-    replacements: u32,
+    replacements: Backoff,
     /// Whether the predecessor still runs, and keeps the registration.
     has_yielded: bool,
     last_request_id: u64,
@@ -101,10 +101,10 @@ impl ControllerRegistrationManager {
             },
             pool: ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids),
             state: RegistrationState::Idle,
-            failures: 0,
+            failures: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
             predecessor: None,
             is_registered: false,
-            replacements: 0,
+            replacements: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
             has_yielded: false,
             last_request_id: 0,
         }
@@ -123,7 +123,7 @@ impl ControllerRegistrationManager {
         if self.is_registered || !image.features().metadata_version().has_controller_registration()
         {
             self.state = RegistrationState::Idle;
-            self.failures = 0;
+            self.failures.reset();
             return None;
         }
 
@@ -132,7 +132,9 @@ impl ControllerRegistrationManager {
         }
         match current {
             Some(other) if was_registered => return self.on_replaced(now, other),
-            Some(other) if self.replacements == 0 => self.predecessor = Some(other.incarnation),
+            Some(other) if self.replacements.failures() == 0 => {
+                self.predecessor = Some(other.incarnation)
+            }
             Some(_) => {}
             None => self.has_yielded = false,
         }
@@ -142,11 +144,12 @@ impl ControllerRegistrationManager {
     /// Another incarnation has replaced this one. Returns a warning once that is a conflict.
     fn on_replaced(&mut self, now: MonoTime, other: &ControllerRegistration) -> Option<String> {
         // Kafka's controllers never give up. The backoff keeps the two from filling the log.
-        self.state = RegistrationState::Due { at: now + backoff(self.replacements) };
-        self.replacements = self.replacements.saturating_add(1);
-        self.has_yielded = self.replacements >= CONFLICT_REPLACEMENTS
+        self.replacements.on_failure(now);
+        self.state = RegistrationState::Due { at: self.replacements.retry_at() };
+
+        self.has_yielded = self.replacements.failures() >= CONFLICT_REPLACEMENTS
             && self.predecessor == Some(other.incarnation);
-        if self.replacements != CONFLICT_REPLACEMENTS {
+        if self.replacements.failures() != CONFLICT_REPLACEMENTS {
             return None;
         }
 
@@ -163,7 +166,7 @@ impl ControllerRegistrationManager {
     pub(super) fn on_leader_changed(&mut self, now: MonoTime) {
         if self.state != RegistrationState::Idle {
             self.state = RegistrationState::Due { at: now };
-            self.failures = 0;
+            self.failures.reset();
         }
     }
 
@@ -179,13 +182,13 @@ impl ControllerRegistrationManager {
         now: MonoTime,
         response: Option<ControllerRegistrationResponse>,
     ) {
-        let delay = if response.is_some_and(|response| response.error_code.is_none()) {
-            REGISTRATION_TIMEOUT
+        let at = if response.is_some_and(|response| response.error_code.is_none()) {
+            now + REGISTRATION_TIMEOUT
         } else {
-            self.failures += 1;
-            backoff(self.failures - 1)
+            self.failures.on_failure(now);
+            self.failures.retry_at()
         };
-        self.state = RegistrationState::Due { at: now + delay };
+        self.state = RegistrationState::Due { at };
     }
 
     pub(super) fn deadline(&self) -> Option<MonoTime> {
@@ -207,11 +210,6 @@ impl ControllerRegistrationManager {
             }
         }
     }
-}
-
-/// The delay after that many earlier failures.
-fn backoff(failures: u32) -> Duration {
-    MIN_REGISTRATION_BACKOFF.saturating_mul(1 << failures.min(11)).min(MAX_REGISTRATION_BACKOFF)
 }
 
 impl ControllerNode {

@@ -13,7 +13,7 @@ use quorate_controller::{
 };
 use quorate_engine::CommandId;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
-use quorate_node::io::{ConnId, Now, Output};
+use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
@@ -368,7 +368,7 @@ impl ControllerNode {
         }
         self.resolving_commands.insert(id, command);
         let lookup = id.0;
-        self.outputs.push_back(Output::Resolve { lookup, hosts });
+        self.outputs.push_back(NodeOutput::Resolve { lookup, hosts });
     }
 
     /// Submits a command after the lookup of its host names.

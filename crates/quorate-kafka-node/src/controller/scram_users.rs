@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_controller::{Principal, SecretKey, token_secret};
+use quorate_controller::{Principal, token_secret};
 use quorate_metadata::MetadataImage;
 use quorate_sasl::server::{ScramUsers, TokenOwner};
 use quorate_sasl::{Nonces, ScramHash, scram};
+use quorate_types::Secret;
 use quorate_types::{MonoTime, ScramCredential, WallTime};
 
 /// The iterations of a token's SCRAM credential: the minimum of SCRAM, because a random secret cannot be
@@ -21,7 +22,7 @@ pub(super) struct MetadataScramUsers<'a> {
     /// The metadata.
     pub image: &'a MetadataImage,
     /// The key that the secrets of tokens are derived from. Without it no token is accepted.
-    pub token_key: Option<&'a SecretKey>,
+    pub token_key: Option<&'a Secret>,
     /// The current time.
     pub now: WallTime,
     /// The credentials of tokens.

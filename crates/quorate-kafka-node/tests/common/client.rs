@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::io::{ConnId, Input};
+use quorate_node::io::{ConnId, NodeInput};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
     ApiKey, ApiRequest, CreateTopicsRequest, Request, RequestHeader, Response,
@@ -78,12 +78,12 @@ impl TestCluster {
 
     /// Sends a frame.
     pub fn send(&mut self, conn: ConnId, frame: Bytes) {
-        self.deliver(TEST_CLIENT, conn, |conn| Input::Frame { conn, frame });
+        self.deliver(TEST_CLIENT, conn, |conn| NodeInput::Frame { conn, frame });
     }
 
     /// Closes a connection.
     pub fn close(&mut self, conn: ConnId) {
-        self.deliver(TEST_CLIENT, conn, |conn| Input::Closed { conn });
+        self.deliver(TEST_CLIENT, conn, |conn| NodeInput::Closed { conn });
         if let Some(other) = self.peers.remove(&(TEST_CLIENT, conn)) {
             self.peers.remove(&other);
         }

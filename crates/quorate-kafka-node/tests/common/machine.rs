@@ -15,9 +15,9 @@ use quorate_kafka_node::controller::{
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::startup;
-use quorate_metadata::{Listener as BrokerListener, SecurityProtocol};
+use quorate_metadata::{RegisteredListener as BrokerListener, SecurityProtocol};
 use quorate_node::disk::{DiskDone, DiskJob, DiskWorker};
-use quorate_node::io::{Address, Input, Node, Now, Output};
+use quorate_node::io::{Address, Node, NodeInput, NodeOutput, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
@@ -246,7 +246,7 @@ impl Machine {
         metrics.expect("the node does not run")
     }
 
-    pub(super) fn handle(&mut self, now: Now, input: Input) {
+    pub(super) fn handle(&mut self, now: Now, input: NodeInput) {
         if let Some(node) = self.node_mut() {
             node.handle(now, input);
         }
@@ -262,7 +262,7 @@ impl Machine {
         self.node_mut()?.poll_event()
     }
 
-    pub(super) fn poll(&mut self) -> Option<Output> {
+    pub(super) fn poll(&mut self) -> Option<NodeOutput> {
         self.node_mut()?.poll()
     }
 

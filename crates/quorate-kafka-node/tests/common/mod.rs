@@ -19,7 +19,7 @@ use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 use quorate_node::disk::DiskDone;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{AcceptedPeer, Address, ConnId, Input, Now, Output};
+use quorate_node::io::{AcceptedPeer, Address, ConnId, NodeInput, NodeOutput, Now};
 use quorate_protocol::messages::ApiKey;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, format};
@@ -51,7 +51,7 @@ pub enum Action {
 }
 
 enum Event {
-    Input(Input),
+    Input(NodeInput),
     DiskRound,
 }
 
@@ -217,7 +217,7 @@ impl TestCluster {
     /// Shuts down the process of a machine.
     pub fn stop(&mut self, id: NodeId) {
         let incarnation = self.machine(id).incarnation;
-        self.process_event(id, incarnation, Event::Input(Input::Shutdown));
+        self.process_event(id, incarnation, Event::Input(NodeInput::Shutdown));
     }
 
     /// The duration of the shutdown of a machine.
@@ -333,10 +333,10 @@ impl TestCluster {
     fn process_event(&mut self, id: NodeId, incarnation: u64, event: Event) {
         if id == TEST_CLIENT {
             match event {
-                Event::Input(Input::Frame { conn, frame }) => {
+                Event::Input(NodeInput::Frame { conn, frame }) => {
                     self.inbox.entry(conn).or_default().push_back(frame);
                 }
-                Event::Input(Input::Closed { conn }) => {
+                Event::Input(NodeInput::Closed { conn }) => {
                     self.peers.remove(&(TEST_CLIENT, conn));
                 }
                 _ => {}
@@ -352,7 +352,7 @@ impl TestCluster {
             Event::Input(input) => machine.handle(now, input),
             Event::DiskRound => {
                 let done: Vec<DiskDone> = machine.finish_disk_round();
-                done.into_iter().for_each(|done| machine.handle(now, Input::Disk(done)));
+                done.into_iter().for_each(|done| machine.handle(now, NodeInput::Disk(done)));
                 self.start_disk_round(id);
             }
         }
@@ -380,39 +380,39 @@ impl TestCluster {
         self.machine(id).events.push(event);
     }
 
-    fn process_output(&mut self, id: NodeId, output: Output) {
+    fn process_output(&mut self, id: NodeId, output: NodeOutput) {
         let incarnation = self.machine(id).incarnation;
         match output {
-            Output::Connect { conn, to } => self.open_connection(id, incarnation, conn, &to),
-            Output::Send { conn, frame } => {
+            NodeOutput::Connect { conn, to } => self.open_connection(id, incarnation, conn, &to),
+            NodeOutput::Send { conn, frame } => {
                 self.actions.push((id, Action::Send(conn)));
                 self.record_frame(id, conn, &frame);
                 if self.is_dropped(conn, &frame) {
                     return;
                 }
-                self.deliver(id, conn, |conn| Input::Frame { conn, frame });
+                self.deliver(id, conn, |conn| NodeInput::Frame { conn, frame });
             }
             // Names below `.invalid` never have an address (RFC 2606).
-            Output::Resolve { lookup, mut hosts } => {
+            NodeOutput::Resolve { lookup, mut hosts } => {
                 hosts.retain(|host| !host.ends_with(".invalid") && !host.contains(' '));
-                let resolved = Event::Input(Input::Resolved { lookup, hosts });
+                let resolved = Event::Input(NodeInput::Resolved { lookup, hosts });
                 self.schedule(FRAME_DELAY, id, incarnation, resolved);
             }
-            Output::Authenticated { .. } => {}
-            Output::Throttle { conn, duration } => {
+            NodeOutput::Authenticated { .. } => {}
+            NodeOutput::Throttle { conn, duration } => {
                 self.actions.push((id, Action::Throttle(conn, duration)))
             }
-            Output::Close { conn } => {
-                self.deliver(id, conn, |conn| Input::Closed { conn });
+            NodeOutput::Close { conn } => {
+                self.deliver(id, conn, |conn| NodeInput::Closed { conn });
                 self.peers.remove(&(id, conn));
-                let closed = Event::Input(Input::Closed { conn });
+                let closed = Event::Input(NodeInput::Closed { conn });
                 self.schedule(FRAME_DELAY, id, incarnation, closed);
             }
-            Output::Disk(job) => {
+            NodeOutput::Disk(job) => {
                 self.machine(id).jobs.push(job);
                 self.start_disk_round(id);
             }
-            Output::Stopped { fault } => {
+            NodeOutput::Stopped { fault } => {
                 self.actions.push((id, Action::Stop));
                 self.machine(id).end_process();
                 self.machine(id).exit_status = Some(fault);
@@ -465,20 +465,20 @@ impl TestCluster {
                 self.peers.insert((from, conn), (id, accepted));
                 self.peers.insert((id, accepted), (from, conn));
                 let incarnation = self.machine(id).incarnation;
-                let input = Input::Accepted {
+                let input = NodeInput::Accepted {
                     conn: accepted,
                     peer: AcceptedPeer::with_address(vec![127, 0, 0, 1]),
                 };
                 self.schedule(FRAME_DELAY, id, incarnation, Event::Input(input));
-                Input::Connected { conn }
+                NodeInput::Connected { conn }
             }
-            None => Input::ConnectFailed { conn, refused: true },
+            None => NodeInput::ConnectFailed { conn, refused: true },
         };
         self.schedule(FRAME_DELAY, from, incarnation, Event::Input(outcome));
     }
 
     /// Passes an input to the other end of a connection.
-    fn deliver(&mut self, from: NodeId, conn: ConnId, input: impl FnOnce(ConnId) -> Input) {
+    fn deliver(&mut self, from: NodeId, conn: ConnId, input: impl FnOnce(ConnId) -> NodeInput) {
         let Some(&(to, conn)) = self.peers.get(&(from, conn)) else {
             return;
         };
@@ -493,7 +493,7 @@ impl TestCluster {
         let own: BTreeMap<(NodeId, ConnId), (NodeId, ConnId)> = own;
         for (to, conn) in own.into_values() {
             let incarnation = self.machines.get(&to).map_or(0, |machine| machine.incarnation);
-            let closed = Event::Input(Input::Closed { conn });
+            let closed = Event::Input(NodeInput::Closed { conn });
             self.schedule(FRAME_DELAY, to, incarnation, closed);
         }
     }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_controller::features::default_feature_levels;
-use quorate_engine::{StateMachine as _, TransactionMarker};
+use quorate_engine::{ReplicatedState as _, TransactionMarker};
 use quorate_metadata::{MetadataImage, MetadataStateMachine, MetadataVersion, decode_batch};
 use quorate_protocol::batch::split_batches;
 use quorate_protocol::records::{UserScramCredentialRecord, VersionedRecord};

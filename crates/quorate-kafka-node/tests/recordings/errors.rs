@@ -41,7 +41,7 @@ fn fill_in(cluster: &TestCluster, node: NodeId, request: &str, hmac: &str) -> St
     for name in TOPICS {
         if let Some(topic) = image.topics().by_name(name) {
             let placeholder = format!("topic-id-{name}");
-            let id = to_hex(topic.id().0.0);
+            let id = to_hex(topic.id().0.as_bytes());
             request = request.replace(&to_hex(format!("{placeholder:.<16}")), &id);
         }
     }

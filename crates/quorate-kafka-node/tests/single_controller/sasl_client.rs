@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
-use quorate_node::io::{Address, ConnId, Input, Output};
+use quorate_node::io::{Address, ConnId, NodeInput, NodeOutput};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{
@@ -69,12 +69,12 @@ impl PoolTest {
             }
             for output in out {
                 match output {
-                    Output::Connect { conn, .. } => {
+                    NodeOutput::Connect { conn, .. } => {
                         self.server = SaslServer::new();
-                        self.pool.handle(self.now, Input::Connected { conn });
+                        self.pool.handle(self.now, NodeInput::Connected { conn });
                     }
-                    Output::Send { conn, frame } => self.serve(conn, &frame),
-                    Output::Close { .. } => {}
+                    NodeOutput::Send { conn, frame } => self.serve(conn, &frame),
+                    NodeOutput::Close { .. } => {}
                     other => panic!("{other:?}"),
                 }
             }
@@ -101,7 +101,7 @@ impl PoolTest {
             AuthOutcome::Failed { response, .. } => response.expect("no error response"),
             AuthOutcome::Close { reason } => panic!("{reason}"),
         };
-        self.pool.handle(self.now, Input::Frame { conn, frame: response });
+        self.pool.handle(self.now, NodeInput::Frame { conn, frame: response });
     }
 
     fn events(&mut self) -> Vec<String> {

@@ -13,7 +13,7 @@ use quorate_kafka_node::controller::{
     SecurityConfig,
 };
 use quorate_node::disk::{DiskJob, DiskWorker};
-use quorate_node::io::{AcceptedPeer, ConnId, Input, Node, Now, Output};
+use quorate_node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::controller_registration::Listener;
@@ -93,7 +93,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
         controller: KafkaController::new(settings),
         engine: EngineConfig::default(),
         registration: ControllerRegistrationConfig {
-            incarnation: IncarnationId(Uuid([1; 16])),
+            incarnation: IncarnationId(Uuid::from_bytes([1; 16])),
             listeners: LISTENER_NAMES.iter().zip(9093..).map(listener).collect(),
         },
         security: SecurityConfig {
@@ -168,18 +168,18 @@ impl SingleController {
             listener_index: listener,
             certificate_subject: subject.map(str::to_owned),
         };
-        self.input(Input::Accepted { conn, peer });
+        self.input(NodeInput::Accepted { conn, peer });
         conn
     }
 
     pub fn send(&mut self, conn: ConnId, frame: Bytes) {
-        self.input(Input::Frame { conn, frame });
+        self.input(NodeInput::Frame { conn, frame });
         self.run_until_idle();
     }
 
     /// Passes a request to the controller without running it.
     pub fn input_request(&mut self, conn: ConnId, version: i16, request: impl Into<Request>) {
-        self.input(Input::Frame { conn, frame: frame(version, &request.into()) });
+        self.input(NodeInput::Frame { conn, frame: frame(version, &request.into()) });
     }
 
     /// Sends a request and returns the response, if there is one already.
@@ -231,7 +231,7 @@ impl SingleController {
         self.send_request(conn, 2, sasl_authenticate_request(message))
     }
 
-    fn input(&mut self, input: Input) {
+    fn input(&mut self, input: NodeInput) {
         self.node.handle(now_at(self.now), input);
     }
 
@@ -243,11 +243,11 @@ impl SingleController {
         }
         while let Some(output) = self.node.poll() {
             match output {
-                Output::Disk(job) => self.jobs.push(job),
-                Output::Send { conn, frame } => self.sent.push((conn, frame)),
-                Output::Close { conn } => self.closed.push(conn),
-                Output::Authenticated { conn } => self.authenticated_conns.push(conn),
-                Output::Stopped { fault } => panic!("the node stopped: {fault:?}"),
+                NodeOutput::Disk(job) => self.jobs.push(job),
+                NodeOutput::Send { conn, frame } => self.sent.push((conn, frame)),
+                NodeOutput::Close { conn } => self.closed.push(conn),
+                NodeOutput::Authenticated { conn } => self.authenticated_conns.push(conn),
+                NodeOutput::Stopped { fault } => panic!("the node stopped: {fault:?}"),
                 _ => {}
             }
         }
@@ -258,7 +258,7 @@ impl SingleController {
         self.run_round();
         while !self.jobs.is_empty() {
             for done in self.worker.execute_jobs(std::mem::take(&mut self.jobs)) {
-                self.input(Input::Disk(done));
+                self.input(NodeInput::Disk(done));
             }
             self.run_round();
         }

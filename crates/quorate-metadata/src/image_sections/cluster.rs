@@ -9,7 +9,8 @@ use quorate_protocol::records::{
     UnregisterBrokerRecord, UnregisterControllerRecord,
 };
 use quorate_types::{
-    BrokerEpoch, DirectoryId, Endpoint, IncarnationId, NodeId, Offset, Uuid, VersionRange,
+    BrokerEpoch, DirectoryId, Endpoint, IncarnationId, NodeId, Offset, SecurityProtocol, Uuid,
+    VersionRange,
 };
 
 use crate::change::{Change, diff_maps};
@@ -211,7 +212,7 @@ pub struct BrokerRegistration {
     /// The incarnation id of its process.
     pub incarnation: IncarnationId,
     /// The endpoints by listener name.
-    pub endpoints: Vec<Listener>,
+    pub endpoints: Vec<RegisteredListener>,
     /// The supported feature levels.
     pub features: BTreeMap<String, VersionRange>,
     /// Its rack.
@@ -234,7 +235,7 @@ pub struct BrokerRegistration {
 
 impl BrokerRegistration {
     /// The endpoint with that listener name.
-    pub fn endpoint(&self, listener: &str) -> Option<&Listener> {
+    pub fn endpoint(&self, listener: &str) -> Option<&RegisteredListener> {
         self.endpoints.iter().find(|endpoint| endpoint.name == listener)
     }
 
@@ -352,14 +353,14 @@ pub struct ControllerRegistration {
     /// Whether it was ready for a migration from ZooKeeper; kept because the records contain it.
     pub zk_migration_ready: bool,
     /// The endpoints by listener name.
-    pub endpoints: Vec<Listener>,
+    pub endpoints: Vec<RegisteredListener>,
     /// The supported feature levels.
     pub features: BTreeMap<String, VersionRange>,
 }
 
 impl ControllerRegistration {
     /// The endpoint with that listener name.
-    pub fn endpoint(&self, listener: &str) -> Option<&Listener> {
+    pub fn endpoint(&self, listener: &str) -> Option<&RegisteredListener> {
         self.endpoints.iter().find(|endpoint| endpoint.name == listener)
     }
 
@@ -389,7 +390,7 @@ impl ControllerRegistration {
 
 /// A named listener of a broker or a controller.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listener {
+pub struct RegisteredListener {
     /// The name of the listener, which is never empty.
     pub name: String,
     /// The host name or address.
@@ -400,9 +401,9 @@ pub struct Listener {
     pub security_protocol: SecurityProtocol,
 }
 
-impl From<&records::Listener> for Listener {
-    fn from(listener: &records::Listener) -> Listener {
-        Listener {
+impl From<&records::Listener> for RegisteredListener {
+    fn from(listener: &records::Listener) -> RegisteredListener {
+        RegisteredListener {
             name: listener.name.clone(),
             host: listener.host.clone(),
             port: listener.port,
@@ -411,8 +412,8 @@ impl From<&records::Listener> for Listener {
     }
 }
 
-impl From<&Listener> for records::Listener {
-    fn from(listener: &Listener) -> records::Listener {
+impl From<&RegisteredListener> for records::Listener {
+    fn from(listener: &RegisteredListener) -> records::Listener {
         records::Listener {
             name: listener.name.clone(),
             host: listener.host.clone(),
@@ -423,29 +424,9 @@ impl From<&Listener> for records::Listener {
     }
 }
 
-impl From<&Listener> for Endpoint {
-    fn from(listener: &Listener) -> Endpoint {
+impl From<&RegisteredListener> for Endpoint {
+    fn from(listener: &RegisteredListener) -> Endpoint {
         Endpoint { name: listener.name.clone(), host: listener.host.clone(), port: listener.port }
-    }
-}
-
-/// A security protocol, with Kafka's number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct SecurityProtocol(pub i16);
-
-impl SecurityProtocol {
-    /// No encryption and no authentication.
-    pub const PLAINTEXT: SecurityProtocol = SecurityProtocol(0);
-    /// TLS.
-    pub const SSL: SecurityProtocol = SecurityProtocol(1);
-    /// SASL without TLS.
-    pub const SASL_PLAINTEXT: SecurityProtocol = SecurityProtocol(2);
-    /// SASL over TLS.
-    pub const SASL_SSL: SecurityProtocol = SecurityProtocol(3);
-
-    /// Whether this is one of the four that exist.
-    pub fn is_known(self) -> bool {
-        (0..=3).contains(&self.0)
     }
 }
 
@@ -453,7 +434,7 @@ impl SecurityProtocol {
 fn listeners_from_records(
     id: NodeId,
     listeners: &[records::Listener],
-) -> Result<Vec<Listener>, InvalidRecordKind> {
+) -> Result<Vec<RegisteredListener>, InvalidRecordKind> {
     let mut named = BTreeMap::new();
     for listener in listeners {
         if listener.name.is_empty() {
@@ -461,7 +442,7 @@ fn listeners_from_records(
         }
         named.insert(&listener.name, listener);
     }
-    Ok(named.into_values().map(Listener::from).collect())
+    Ok(named.into_values().map(RegisteredListener::from).collect())
 }
 
 fn feature_levels(features: &[records::Feature]) -> BTreeMap<String, VersionRange> {

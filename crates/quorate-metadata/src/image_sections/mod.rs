@@ -18,9 +18,7 @@ use std::sync::Arc;
 use im::OrdMap;
 
 pub use acls::{Acl, AclId, AclOperation, AclPermission, Acls, PatternType, ResourceType};
-pub use cluster::{
-    BrokerRegistration, Cluster, ControllerRegistration, Listener, SecurityProtocol,
-};
+pub use cluster::{BrokerRegistration, Cluster, ControllerRegistration, RegisteredListener};
 pub use configs::{ConfigChange, ConfigKind, ConfigResource, Configs};
 pub use delegation_tokens::{DelegationToken, DelegationTokens};
 pub use features::Features;

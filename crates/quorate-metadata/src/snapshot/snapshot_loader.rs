@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotError, SnapshotHeader, SnapshotReader};
 use quorate_types::OffsetAndEpoch;
 

@@ -240,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    const TOPIC: Uuid = Uuid([7; 16]);
+    const TOPIC: Uuid = Uuid::from_bytes([7; 16]);
 
     fn nodes() -> impl Strategy<Value = Vec<i32>> {
         prop::collection::vec(1..5, 0..5)

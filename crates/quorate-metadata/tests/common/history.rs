@@ -1,7 +1,7 @@
 //! Generates random sequences of valid records.
 
 use proptest::prelude::*;
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     ConfigKind, ConfigResource, Features, MetadataImage, MetadataStateMachine, MetadataVersion,
     PartitionId,
@@ -77,12 +77,14 @@ impl RecordGenerator {
 
     fn uuid(&mut self) -> Uuid {
         let (high, low) = (self.0.next_u64().to_be_bytes(), self.0.next_u64().to_be_bytes());
-        Uuid(std::array::from_fn(|place| if place < 8 { high[place] } else { low[place - 8] }))
+        Uuid::from_bytes(std::array::from_fn(
+            |place| if place < 8 { high[place] } else { low[place - 8] },
+        ))
     }
 
     /// One of a few directory ids, some of them reserved.
     fn directory(&mut self) -> Uuid {
-        let real = |n: usize| Uuid([n as u8 + 1; 16]);
+        let real = |n: usize| Uuid::from_bytes([n as u8 + 1; 16]);
         match self.random_below(6) {
             0 => DirectoryId::UNASSIGNED.0,
             1 => DirectoryId::LOST.0,
@@ -171,7 +173,10 @@ impl RecordGenerator {
             in_controlled_shutdown: self.random_bool(),
             is_migrating_zk_broker: version.level() >= 8 && self.random_below(9) == 0,
             log_dirs: match version.has_directories() {
-                true => (0..self.random_below(4)).map(|n| Uuid([n as u8 + 3; 16])).rev().collect(),
+                true => (0..self.random_below(4))
+                    .map(|n| Uuid::from_bytes([n as u8 + 3; 16]))
+                    .rev()
+                    .collect(),
                 false => Vec::new(),
             },
             cordoned_log_dirs: self.cordoned_dirs(version),

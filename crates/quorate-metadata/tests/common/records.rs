@@ -1,6 +1,6 @@
 //! Builders of records and images.
 
-use quorate_engine::StateMachine;
+use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     InvalidRecordKind, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotRecords, Topic,
 };
@@ -8,7 +8,7 @@ use quorate_protocol::records::*;
 use quorate_types::{Offset, TopicId, Uuid};
 
 pub fn id(n: u8) -> TopicId {
-    TopicId(Uuid([n; 16]))
+    TopicId(Uuid::from_bytes([n; 16]))
 }
 
 pub fn topic(name: &str, n: u8) -> MetadataRecord {

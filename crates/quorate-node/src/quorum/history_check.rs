@@ -26,7 +26,7 @@ use bytes::Bytes;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotReader};
 use quorate_raft::rpc::{self, FetchResult, PeerResponse};
-use quorate_raft::{Input, OutboundId, RequestId, Role, RpcError};
+use quorate_raft::{OutboundId, RaftInput, RequestId, Role, RpcError};
 use quorate_types::{Epoch, EpochHistory, EpochStart, ErrorCode, MonoTime, Offset, OffsetAndEpoch};
 
 use super::conversions::pick_endpoint;
@@ -183,7 +183,7 @@ impl Quorum {
         );
         match &mut self.history_checks.startup {
             Some(startup) if is_election => startup.received.push((from, body)),
-            _ => self.step_raft(now, Input::Request { from, body }),
+            _ => self.step_raft(now, RaftInput::Request { from, body }),
         }
     }
 
@@ -233,7 +233,7 @@ impl Quorum {
             self.send_after_checks(now, request);
         }
         for (from, body) in startup.received {
-            self.step_raft(now, Input::Request { from, body });
+            self.step_raft(now, RaftInput::Request { from, body });
         }
     }
 
@@ -366,7 +366,7 @@ impl Quorum {
         result: Result<PeerResponse<Bytes>, RpcError>,
     ) {
         if let Some(fetch) = check.pending_fetch {
-            self.step_raft(now, Input::Response { call: fetch.id, result });
+            self.step_raft(now, RaftInput::Response { call: fetch.id, result });
         }
         self.end_startup_if_due(now);
     }

@@ -12,7 +12,7 @@ use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::DiskJob;
-use crate::io::{Now, Output};
+use crate::io::{NodeOutput, Now};
 
 impl Quorum {
     /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
@@ -120,12 +120,12 @@ impl Quorum {
             end,
             max_bytes,
         });
-        self.outputs.extend(job.map(Output::Disk));
+        self.outputs.extend(job.map(NodeOutput::Disk));
     }
 
     pub(super) fn start_queued_reads(&mut self) {
         while let Some(job) = self.disk_reads.start_next_read() {
-            self.outputs.push(Output::Disk(job));
+            self.outputs.push(NodeOutput::Disk(job));
         }
     }
 }

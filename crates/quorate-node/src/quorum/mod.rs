@@ -30,8 +30,8 @@ use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
 use quorate_protocol::messages::Response;
 use quorate_raft::{
-    Batch, Config, DiskOp, DiskSeq, FatalError, IdentityConflict, Input, OutboundId,
-    PersistentState, Raft, ReadId, RecoveryError, RequestId, Role, UpgradeError,
+    Config, DiskOp, DiskSeq, FatalError, IdentityConflict, OutboundId, PersistentState, Raft,
+    RaftBatch, RaftInput, ReadId, RecoveryError, RequestId, Role, UpgradeError,
 };
 use quorate_types::{
     Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
@@ -45,7 +45,7 @@ use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
 use crate::connection_pool::{ConnIdAllocator, ConnectionPool};
 use crate::disk::{self, DiskDone, DiskJob};
-use crate::io::{Address, Now, Output};
+use crate::io::{Address, NodeOutput, Now};
 use crate::metrics::QuorumCounts;
 use crate::snapshots::{SnapshotConfig, SnapshotScheduler};
 
@@ -155,7 +155,7 @@ pub struct Quorum {
     snapshot_scheduler: SnapshotScheduler,
     counts: QuorumCounts,
     events: VecDeque<QuorumEvent>,
-    outputs: Vec<Output>,
+    outputs: Vec<NodeOutput>,
 }
 
 impl Quorum {
@@ -216,7 +216,7 @@ impl Quorum {
         self.process_pool_events(now);
 
         if self.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
-            self.step_raft(now, Input::Tick);
+            self.step_raft(now, RaftInput::Tick);
         }
     }
 
@@ -242,20 +242,20 @@ impl Quorum {
     }
 
     /// Moves the outputs to `out`.
-    pub fn drain_outputs(&mut self, out: &mut impl Extend<Output>) {
+    pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         self.pool.drain_outputs(&mut self.outputs);
         out.extend(self.outputs.drain(..));
     }
 
     /// Resigns as the leader of `epoch`.
     pub fn resign(&mut self, now: Now, epoch: Epoch) {
-        self.step_raft(now, Input::Resign { epoch });
+        self.step_raft(now, RaftInput::Resign { epoch });
     }
 
     /// Transfers the leadership, if this node leads, and stops within that time.
     /// [`QuorumEvent::Stopped`] follows.
     pub fn shut_down(&mut self, now: Now, within: Duration) {
-        self.step_raft(now, Input::Shutdown { within });
+        self.step_raft(now, RaftInput::Shutdown { within });
     }
 
     /// Appends records as the leader, each item of `batches` as one batch. Call it only after the first
@@ -269,16 +269,16 @@ impl Quorum {
         epoch: Epoch,
         base: Offset,
         batches: &[Vec<Bytes>],
-    ) -> Result<(), AppendError> {
+    ) -> Result<(), QuorumAppendError> {
         let mut next = base;
         let mut encoded = Vec::with_capacity(batches.len());
         for values in batches {
             let bytes = batch::encode_data_batch(next, epoch, now.wall, values)
-                .map_err(|_| AppendError::TooLarge)?;
+                .map_err(|_| QuorumAppendError::TooLarge)?;
             if bytes.len() > MAX_BATCH_BYTES {
-                return Err(AppendError::TooLarge);
+                return Err(QuorumAppendError::TooLarge);
             }
-            let batch = Batch::data(next, values.len() as i64, epoch, bytes);
+            let batch = RaftBatch::data(next, values.len() as i64, epoch, bytes);
             next = batch.end;
             encoded.push(batch);
         }
@@ -316,7 +316,7 @@ impl Quorum {
 
         self.last_read_id = ReadId(self.last_read_id.0 + 1);
         let id = self.last_read_id;
-        self.step_raft(now, Input::Read { id });
+        self.step_raft(now, RaftInput::Read { id });
         Some(id)
     }
 
@@ -352,20 +352,20 @@ impl Quorum {
     fn on_disk_done(&mut self, now: Now, done: DiskDone) {
         match done {
             DiskDone::Durable { upto } => {
-                self.step_raft(now, Input::Durable { upto });
+                self.step_raft(now, RaftInput::Durable { upto });
                 self.batch_cache.evict_durable_batches(self.raft.durable_end());
             }
             DiskDone::Failed { seq, error } => {
                 self.events.push_back(QuorumEvent::Fatal(error));
-                self.step_raft(now, Input::DiskFailed { seq });
+                self.step_raft(now, RaftInput::DiskFailed { seq });
             }
             DiskDone::Installed { upto, id, size, voters, version, epochs } => {
                 self.epoch_history = epochs.into_iter().collect();
                 self.batch_cache.reset(id.offset);
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);
-                self.step_raft(now, Input::SnapshotInstalled { id, size, voters, version });
-                self.step_raft(now, Input::Durable { upto });
+                self.step_raft(now, RaftInput::SnapshotInstalled { id, size, voters, version });
+                self.step_raft(now, RaftInput::Durable { upto });
             }
             DiskDone::Read { token, result } => self.on_batches_read(now, token, result),
             DiskDone::Snapshot { id, result } => self.on_snapshot_progress(now, id, result),
@@ -407,7 +407,7 @@ impl Quorum {
     }
 
     /// Passes an input to Raft and processes the outputs.
-    fn step_raft(&mut self, now: Now, input: Input<Bytes>) {
+    fn step_raft(&mut self, now: Now, input: RaftInput<Bytes>) {
         self.raft.handle(now.mono, input);
         self.process_raft_outputs(now);
     }
@@ -417,7 +417,7 @@ impl Quorum {
         self.counts.record_role_change(now.mono, self.raft.role());
 
         while let Some(output) = self.raft.poll() {
-            use quorate_raft::Output as Raft;
+            use quorate_raft::RaftOutput as Raft;
             match output {
                 Raft::Disk { seq, op } => self.write_to_disk(now, seq, op),
                 Raft::SendResponse { to, body } if self.is_observer_fetch(to) => {
@@ -511,7 +511,7 @@ impl Quorum {
             DiskOp::DropSnapshot { id } => disk::DiskWrite::DropSnapshot { id },
         };
 
-        self.outputs.push(Output::Disk(DiskJob::Write { seq, op }));
+        self.outputs.push(NodeOutput::Disk(DiskJob::Write { seq, op }));
     }
 
     /// Adds batches to the cache. Returns the disk operation that appends them.
@@ -535,10 +535,10 @@ impl Quorum {
 /// The reason why records were not appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AppendError {
+pub enum QuorumAppendError {
     /// Raft has rejected them.
     #[error(transparent)]
-    Raft(#[from] quorate_raft::AppendError),
+    Raft(#[from] quorate_raft::RaftAppendError),
     /// A batch exceeds Kafka's size limit.
     #[error("a batch is larger than {MAX_BATCH_BYTES} bytes")]
     TooLarge,

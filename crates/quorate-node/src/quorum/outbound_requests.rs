@@ -7,13 +7,13 @@ use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
 use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
-use quorate_raft::{Batch, Destination, Input, OutboundId, RpcError};
+use quorate_raft::{Destination, OutboundId, RaftBatch, RaftInput, RpcError};
 use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, VersionRange};
 
 use super::conversions::{pick_endpoint, port_from_wire, single_item};
 use super::history_check::HistoryChecks;
 use super::{Quorum, QuorumEvent};
-use crate::connection_pool::RequestError;
+use crate::connection_pool::OutboundError;
 use crate::io::{Address, Now};
 
 /// The partition and the leadership in a response to an election request. Their types differ, their fields do not.
@@ -97,7 +97,7 @@ impl Quorum {
         &mut self,
         now: Now,
         request: OutboundId,
-        result: Result<Response, RequestError>,
+        result: Result<Response, OutboundError>,
     ) {
         let Some(sent) = self.outbound_requests.remove(&request) else {
             return;
@@ -105,10 +105,10 @@ impl Quorum {
 
         let result = match result {
             Ok(response) => self.peer_response_from_wire(&sent, response),
-            Err(RequestError::TimedOut) => Err(RpcError::TimedOut),
-            Err(RequestError::Disconnected) => Err(RpcError::Disconnected),
-            Err(RequestError::Unsupported) => Err(RpcError::Unsupported),
-            Err(RequestError::Malformed) => Err(RpcError::Malformed),
+            Err(OutboundError::TimedOut) => Err(RpcError::TimedOut),
+            Err(OutboundError::Disconnected) => Err(RpcError::Disconnected),
+            Err(OutboundError::Unsupported) => Err(RpcError::Unsupported),
+            Err(OutboundError::Malformed) => Err(RpcError::Malformed),
         };
 
         if let (Some(to), Some(error)) = (&sent.to, request_level_error(&result))
@@ -131,7 +131,7 @@ impl Quorum {
             &result,
             Ok(rpc::PeerResponse::Fetch(fetch)) if fetch.error.is_none() && fetch.high_watermark.is_some()
         );
-        self.step_raft(now, Input::Response { call: request, result });
+        self.step_raft(now, RaftInput::Response { call: request, result });
         if is_from_leader {
             self.on_leader_contact();
         }
@@ -326,7 +326,7 @@ impl Quorum {
 
 /// The valid batches of a fetch response that continue a log ending at `from`, and whether all of
 /// them are valid. Nothing after an invalid batch is kept, because the log must have no gap.
-fn decode_valid_batches(bytes: Bytes, from: Offset) -> (Vec<Batch<Bytes>>, bool) {
+fn decode_valid_batches(bytes: Bytes, from: Offset) -> (Vec<RaftBatch<Bytes>>, bool) {
     let found = valid_prefix(bytes, from);
     let mut all_valid = found.error.is_none();
     let mut batches = Vec::new();
@@ -344,7 +344,7 @@ fn decode_valid_batches(bytes: Bytes, from: Offset) -> (Vec<Batch<Bytes>>, bool)
             Vec::new()
         };
 
-        batches.push(Batch {
+        batches.push(RaftBatch {
             base: view.base_offset(),
             end: view.end_offset(),
             epoch: view.epoch(),

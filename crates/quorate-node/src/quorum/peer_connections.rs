@@ -5,7 +5,7 @@ use quorate_sasl::{Credentials, Nonces};
 
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::PoolEvent;
-use crate::io::{Input, Now};
+use crate::io::{NodeInput, Now};
 
 impl Quorum {
     /// Processes the events of the connection pool.
@@ -21,7 +21,7 @@ impl Quorum {
                 }
                 PoolEvent::PeerDown { address } => {
                     if let Some(node) = self.node_ids.get(&address) {
-                        self.step_raft(now, raft::Input::PeerDown { node: *node });
+                        self.step_raft(now, raft::RaftInput::PeerDown { node: *node });
                     }
                 }
             }
@@ -47,8 +47,8 @@ impl Quorum {
     }
 
     /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.
-    pub fn handle(&mut self, now: Now, input: Input) {
-        if let Input::Disk(done) = input {
+    pub fn handle(&mut self, now: Now, input: NodeInput) {
+        if let NodeInput::Disk(done) = input {
             return self.on_disk_done(now, done);
         }
 

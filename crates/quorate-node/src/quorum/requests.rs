@@ -9,7 +9,7 @@ use quorate_protocol::messages::{
     RemoveRaftVoterResponse, Request, Response, UpdateRaftVoterResponse, VoteRequest, VoteResponse,
 };
 use quorate_raft::rpc::{self, LeaderAndEpoch};
-use quorate_raft::{Input, RequestId};
+use quorate_raft::{RaftInput, RequestId};
 use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, Uuid, VersionRange};
 
 use super::conversions::{
@@ -109,7 +109,7 @@ impl Quorum {
         let from = RequestId(token);
         if self.pending_requests.remove(&from).is_some() {
             self.disk_reads.cancel_reads(from);
-            self.step_raft(now, Input::RequestCancelled { from });
+            self.step_raft(now, RaftInput::RequestCancelled { from });
         }
     }
 

@@ -18,7 +18,7 @@ use super::log_reads::drop_later_epochs;
 use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::DiskJob;
-use crate::io::{Now, Output};
+use crate::io::{NodeOutput, Now};
 
 /// The leader's endpoint in a response, if it is known. Each message has its own type for it.
 macro_rules! node_endpoints {
@@ -184,7 +184,7 @@ impl Quorum {
             position,
             max_bytes,
         });
-        self.outputs.extend(job.map(Output::Disk));
+        self.outputs.extend(job.map(NodeOutput::Disk));
     }
 
     /// Responds to a FetchSnapshot request with this chunk.
@@ -330,7 +330,9 @@ fn describe_quorum_response_to_wire(
     response: &rpc::DescribeQuorumResponse,
     version: i16,
 ) -> DescribeQuorumResponse {
-    use messages::describe_quorum::{Node, ReplicaState, ResponsePartitionData, ResponseTopicData};
+    use messages::describe_quorum::{
+        QuorumNode, ReplicaState, ResponsePartitionData, ResponseTopicData,
+    };
 
     // Raft measures ages on the monotonic clock. Kafka's message has timestamps, -1 if unknown.
     let wall = |age: Option<std::time::Duration>| {
@@ -371,7 +373,7 @@ fn describe_quorum_response_to_wire(
             ..Default::default()
         }],
         nodes: if version >= 2 && is_leader {
-            let node = |(id, endpoints): &(NodeId, Vec<Endpoint>)| Node {
+            let node = |(id, endpoints): &(NodeId, Vec<Endpoint>)| QuorumNode {
                 node_id: id.0,
                 listeners: endpoints_to_wire(endpoints),
                 ..Default::default()

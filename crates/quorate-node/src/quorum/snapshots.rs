@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use quorate_engine::StateSnapshot;
 use quorate_protocol::snapshot::SnapshotHeader;
-use quorate_raft::Input;
+use quorate_raft::RaftInput;
 use quorate_types::{KRaftVersion, Offset, OffsetAndEpoch};
 
 use super::disk_reads::PendingRead;
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::DiskJob;
-use crate::io::{Now, Output};
+use crate::io::{NodeOutput, Now};
 use crate::snapshots::{SnapshotContent, SnapshotProgress};
 
 /// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few milliseconds.
@@ -80,7 +80,7 @@ impl Quorum {
     ) {
         if let Ok(SnapshotProgress::Published { size }) = result {
             self.counts.last_snapshot = (size, now.mono);
-            self.step_raft(now, Input::SnapshotAdded { id, size });
+            self.step_raft(now, RaftInput::SnapshotAdded { id, size });
             self.events.push_back(QuorumEvent::SnapshotWritten(id));
         }
 
@@ -122,7 +122,7 @@ impl Quorum {
         let job = self.disk_reads.start_read(PendingRead::Load { id }, |token| {
             DiskJob::ReadSnapshot { token, id, position, max_bytes: LOAD_CHUNK_BYTES }
         });
-        self.outputs.extend(job.map(Output::Disk));
+        self.outputs.extend(job.map(NodeOutput::Disk));
     }
 
     /// The disk has read a chunk of a snapshot for this node.
@@ -158,7 +158,7 @@ impl Quorum {
     /// Starts the cleanup of old snapshots if it is due.
     pub(super) fn clean_snapshots(&mut self, now: Now) {
         let job = self.snapshot_scheduler.take_due_cleanup(now);
-        self.outputs.extend(job.map(Output::Disk));
+        self.outputs.extend(job.map(NodeOutput::Disk));
     }
 
     /// The cleanup of old snapshots has finished.
@@ -170,7 +170,10 @@ impl Quorum {
         match result {
             Ok(None) => {}
             Ok(Some(earliest)) => {
-                self.step_raft(now, Input::LogStartMoved { log_start: earliest.offset, earliest });
+                self.step_raft(
+                    now,
+                    RaftInput::LogStartMoved { log_start: earliest.offset, earliest },
+                );
             }
             Err(error) => {
                 let text = format!("cannot delete old snapshots: {error}");
@@ -182,7 +185,7 @@ impl Quorum {
     /// Runs the next step of a snapshot, if there is one, or reports why it ended.
     fn continue_snapshot(&mut self, next: Result<Option<DiskJob>, String>) {
         match next {
-            Ok(job) => self.outputs.extend(job.map(Output::Disk)),
+            Ok(job) => self.outputs.extend(job.map(NodeOutput::Disk)),
             Err(error) => {
                 let text = format!("a snapshot could not be written: {error}");
                 self.events.push_back(QuorumEvent::Warning(text));

@@ -6,7 +6,7 @@
 use quorate_types::{NodeId, Rng};
 
 use super::property::{BrokerCounts, check_follower_spread};
-use super::{CheckFailure, PlacerCall, Property, Suite, Violation, add_partition_load};
+use super::{PlacerCall, PlacerProperty, PlacerSuite, Violation, add_partition_load};
 use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 
 /// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor of its topics.
@@ -58,12 +58,12 @@ const GROWTH_SAMPLE: (usize, f64) = (100, 0.5);
 
 impl BalanceCluster {
     /// The clusters for a property. There are none if one call of a placer shows the property.
-    pub(super) fn for_property(property: Property) -> &'static [BalanceCluster] {
+    pub(super) fn for_property(property: PlacerProperty) -> &'static [BalanceCluster] {
         match property {
-            Property::FollowerSpread => FOLLOWER_CLUSTERS,
-            Property::GrowthBalance => GROWTH_CLUSTERS,
-            Property::FencedLeaderBalance => FENCED_CLUSTERS,
-            _ if property >= Property::AllRacksUsed => CLUSTERS,
+            PlacerProperty::FollowerSpread => FOLLOWER_CLUSTERS,
+            PlacerProperty::GrowthBalance => GROWTH_CLUSTERS,
+            PlacerProperty::FencedLeaderBalance => FENCED_CLUSTERS,
+            _ if property >= PlacerProperty::AllRacksUsed => CLUSTERS,
             _ => &[],
         }
     }
@@ -77,29 +77,31 @@ impl BalanceCluster {
     }
 }
 
-impl Suite {
+impl PlacerSuite {
     /// Places many partitions on a cluster, and checks their distribution.
     pub(super) fn check_balance(
         &self,
-        property: Property,
+        property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
         seed: u64,
         cluster: BalanceCluster,
-    ) -> Result<(), Violation> {
+    ) -> Result<(), Violation<PlacerProperty>> {
         let brokers = cluster.brokers();
         let replication_factor = cluster.replication_factor;
         let (per_broker, tolerance) = match property {
-            Property::GrowthBalance => GROWTH_SAMPLE,
+            PlacerProperty::GrowthBalance => GROWTH_SAMPLE,
             // In Kafka's stripes one broker may lead all partitions of its rack in a round. So leaders vary more than
             // random ones, and need a larger sample.
-            Property::LeaderBalance | Property::FencedLeaderBalance if cluster.racks > 1 => {
+            PlacerProperty::LeaderBalance | PlacerProperty::FencedLeaderBalance
+                if cluster.racks > 1 =>
+            {
                 (SAMPLE.0 * cluster.rack_size, SAMPLE.1)
             }
             _ => SAMPLE,
         };
         let total = per_broker * brokers.len();
         let (calls, partitions) = match property {
-            Property::TopicBalance | Property::GrowthBalance => (total, 1),
+            PlacerProperty::TopicBalance | PlacerProperty::GrowthBalance => (total, 1),
             _ => (1, total as i32),
         };
 
@@ -112,8 +114,8 @@ impl Suite {
         let mut loaded = brokers.clone();
         for _ in 0..calls {
             match property {
-                Property::TopicBalance => topic.name = self.topic_name(rng.next_u64()),
-                Property::GrowthBalance => {
+                PlacerProperty::TopicBalance => topic.name = self.topic_name(rng.next_u64()),
+                PlacerProperty::GrowthBalance => {
                     topic.partitions.extend_from_slice(&placed[topic.partitions.len()..]);
                     spec.start_partition = placed.len() as i32;
                 }
@@ -123,7 +125,7 @@ impl Suite {
             let call =
                 PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &loaded };
             // Errors are checked by another property.
-            let result = call.place(&loaded).map_err(|failure| call.violation(failure))?;
+            let result = call.place(&loaded).map_err(|failure| call.with_case(failure))?;
             let partitions = result.unwrap_or_default();
             add_partition_load(&mut loaded, &partitions);
             placed.extend(partitions);
@@ -137,24 +139,24 @@ impl Suite {
             tolerance,
         );
         checked.map_err(|mut failure| {
-            if property == Property::TopicBalance && !self.topic.contains('*') {
+            if property == PlacerProperty::TopicBalance && !self.topic.contains('*') {
                 failure.details += "; all topics have the same name, unless it contains a *";
             }
             let call =
                 PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &brokers };
-            call.violation(failure)
+            call.with_case(failure)
         })
     }
 
     /// Checks the result of requests for `total` partitions with `factor` replicas.
     fn check_distribution(
         &self,
-        property: Property,
+        property: PlacerProperty,
         brokers: &[UsableBroker],
         placed: &[Vec<NodeId>],
         (total, factor): (usize, i16),
         tolerance: f64,
-    ) -> Result<(), CheckFailure> {
+    ) -> Result<(), Violation<PlacerProperty>> {
         let unfenced = brokers.iter().filter(|broker| !broker.fenced).cloned();
         let brokers: &[UsableBroker] = &unfenced.collect::<Vec<_>>();
         let leaders = placed.iter().filter_map(|replicas| replicas.first());
@@ -173,12 +175,12 @@ impl Suite {
         };
         let replicas: Vec<f64> = held.counts().collect();
         match property {
-            Property::AllRacksUsed => held.check_all_racks_used(&shares),
-            Property::LeaderBalance => check_leaders(&replicas),
-            Property::ReplicaBalance => check_replicas(),
-            Property::FollowerSpread => check_follower_spread(brokers, placed),
+            PlacerProperty::AllRacksUsed => held.check_all_racks_used(&shares),
+            PlacerProperty::LeaderBalance => check_leaders(&replicas),
+            PlacerProperty::ReplicaBalance => check_replicas(),
+            PlacerProperty::FollowerSpread => check_follower_spread(brokers, placed),
             // The expected replicas count, since a broker may also get the replicas of the fenced one.
-            Property::FencedLeaderBalance => check_leaders(&shares),
+            PlacerProperty::FencedLeaderBalance => check_leaders(&shares),
             _ => check_replicas().and_then(|()| check_leaders(&replicas)),
         }
     }

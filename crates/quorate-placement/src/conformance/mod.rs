@@ -1,23 +1,23 @@
 //! A conformance suite for placers.
 //!
 //! [`check`] tests a placer with many small random clusters and with a few large topics, and names the first violated
-//! [`Property`]. [`placer_tests!`](crate::placer_tests) expands to one test for each property. A placer with other
-//! goals than an even distribution describes them with a [`Suite`]. [`check_cluster`] checks replicas that exist, for
+//! [`PlacerProperty`]. [`placer_tests!`](crate::placer_tests) expands to one test for each property. A placer with other
+//! goals than an even distribution describes them with a [`PlacerSuite`]. [`check_cluster`] checks replicas that exist, for
 //! example after [`rebalance`](crate::rebalance::rebalance).
 //!
 //! ```
-//! use quorate_placement::conformance::{self, Property, Suite};
+//! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
 //! use quorate_placement::StripedPlacer;
 //!
 //! conformance::check(&StripedPlacer).unwrap();
 //!
 //! // Broker 0 should have twice as many replicas as others.
-//! let suite = Suite::new().replica_weight(|broker| if broker.id.0 == 0 { 2 } else { 1 });
+//! let suite = PlacerSuite::new().replica_weight(|broker| if broker.id.0 == 0 { 2 } else { 1 });
 //! let violation = suite.check(&StripedPlacer).unwrap_err();
-//! assert_eq!(violation.property, Property::ReplicaBalance);
+//! assert_eq!(violation.property, PlacerProperty::ReplicaBalance);
 //!
 //! // A placer that keeps the replicas of partitions in fixed groups of brokers would need this.
-//! Suite::new().without(Property::FollowerSpread).check(&StripedPlacer).unwrap();
+//! PlacerSuite::new().without(PlacerProperty::FollowerSpread).check(&StripedPlacer).unwrap();
 //! ```
 
 mod balance;
@@ -26,13 +26,13 @@ mod property;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+pub use quorate_types::Violation;
 use quorate_types::{DirectoryId, NodeId, Rng, catch_panic};
 
 use self::balance::BalanceCluster;
 use self::property::check_partition;
-pub use self::property::{CheckFailure, Property, check_cluster};
+pub use self::property::{PlacerProperty, check_cluster};
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
@@ -42,58 +42,17 @@ const MAX_LISTED_BROKERS: usize = 15;
 /// A broker that existing partitions have replicas on, but that is not available for new ones.
 const MISSING_BROKER: NodeId = NodeId(i32::MAX);
 
-/// A placer violates a property in this case.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    /// The violated property.
-    pub property: Property,
-    /// The broker or the partition that is wrong, and why.
-    pub details: String,
-    /// The seed of the random number generator.
-    pub seed: u64,
-    /// The topic, with its existing partitions.
-    pub topic: Box<TopicDescription>,
-    /// The partitions to place.
-    pub spec: PlacementSpec,
-    /// The available brokers.
-    pub brokers: Vec<UsableBroker>,
-}
-
-impl std::error::Error for Violation {}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:?} is violated: {}", self.property, self.details)?;
-        writeln!(f, "seed {}, topic {}, {:?}, on", self.seed, self.topic.name, self.spec)?;
-        for broker in self.brokers.iter().take(MAX_LISTED_BROKERS) {
-            let rack = broker.rack.as_deref().unwrap_or("(none)");
-            let fenced = if broker.fenced { ", fenced" } else { "" };
-            write!(f, "  broker {} in rack {rack}{fenced}", broker.id)?;
-            match broker.replica_count {
-                0 => writeln!(f)?,
-                replicas => {
-                    writeln!(f, ", with {replicas} replicas and {} leaders", broker.leader_count)?
-                }
-            }
-        }
-        match self.brokers.len().saturating_sub(MAX_LISTED_BROKERS) {
-            0 => Ok(()),
-            more => writeln!(f, "  and {more} more"),
-        }
-    }
-}
-
 /// Checks all properties.
 ///
 /// # Errors
 /// The first violation.
-pub fn check(placer: &dyn ReplicaPlacer) -> Result<(), Violation> {
-    Suite::new().check(placer)
+pub fn check(placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
+    PlacerSuite::new().check(placer)
 }
 
 /// The properties to check, the topic, and the expected shares of brokers.
 #[derive(Debug, Clone, Copy)]
-pub struct Suite {
+pub struct PlacerSuite {
     topic: &'static str,
     configs: &'static [(&'static str, &'static str)],
     seed: u64,
@@ -104,16 +63,16 @@ pub struct Suite {
     leader_weight: fn(&UsableBroker) -> u32,
 }
 
-impl Default for Suite {
-    fn default() -> Suite {
-        Suite::new()
+impl Default for PlacerSuite {
+    fn default() -> PlacerSuite {
+        PlacerSuite::new()
     }
 }
 
-impl Suite {
+impl PlacerSuite {
     /// All properties, with equal shares.
-    pub const fn new() -> Suite {
-        Suite {
+    pub const fn new() -> PlacerSuite {
+        PlacerSuite {
             topic: "topic-*",
             configs: &[],
             seed: 1,
@@ -126,14 +85,14 @@ impl Suite {
 
     /// Only the properties that a controller requires.
     #[must_use]
-    pub const fn required_only(mut self) -> Suite {
-        self.skipped_properties |= u32::MAX << (Property::Deterministic as u32 + 1);
+    pub const fn required_only(mut self) -> PlacerSuite {
+        self.skipped_properties |= u32::MAX << (PlacerProperty::Deterministic as u32 + 1);
         self
     }
 
     /// Switches a property off, for a placer that violates it on purpose.
     #[must_use]
-    pub const fn without(mut self, property: Property) -> Suite {
+    pub const fn without(mut self, property: PlacerProperty) -> PlacerSuite {
         self.skipped_properties |= 1 << property as u32;
         self
     }
@@ -147,7 +106,7 @@ impl Suite {
         mut self,
         name: &'static str,
         configs: &'static [(&'static str, &'static str)],
-    ) -> Suite {
+    ) -> PlacerSuite {
         self.topic = name;
         self.configs = configs;
         self
@@ -155,14 +114,14 @@ impl Suite {
 
     /// The seed of the random clusters.
     #[must_use]
-    pub const fn seed(mut self, seed: u64) -> Suite {
+    pub const fn seed(mut self, seed: u64) -> PlacerSuite {
         self.seed = seed;
         self
     }
 
     /// The number of random clusters.
     #[must_use]
-    pub const fn cases(mut self, cases: usize) -> Suite {
+    pub const fn cases(mut self, cases: usize) -> PlacerSuite {
         self.cases = cases;
         self
     }
@@ -170,14 +129,14 @@ impl Suite {
     /// The expected number of replicas of a broker, relative to others in its rack. All racks have the same
     /// share. The clusters have up to 12 brokers with ids from 0 in racks `rack-0` to `rack-3`.
     #[must_use]
-    pub const fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> Suite {
+    pub const fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.replica_weight = weight;
         self
     }
 
     /// How often a broker leads a partition that it has a replica of, relative to other brokers.
     #[must_use]
-    pub const fn leader_weight(mut self, weight: fn(&UsableBroker) -> u32) -> Suite {
+    pub const fn leader_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.leader_weight = weight;
         self
     }
@@ -186,19 +145,21 @@ impl Suite {
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation> {
-        Property::ALL.into_iter().try_for_each(|property| self.check_property(property, placer))
+    pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
+        PlacerProperty::ALL
+            .into_iter()
+            .try_for_each(|property| self.check_property(property, placer))
     }
 
     /// Checks one property, if it belongs to the suite.
     ///
     /// # Errors
-    /// The first violation. A panic is a violation of [`Property::NoPanic`].
+    /// The first violation. A panic is a violation of [`PlacerProperty::NoPanic`].
     pub fn check_property(
         &self,
-        property: Property,
+        property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
-    ) -> Result<(), Violation> {
+    ) -> Result<(), Violation<PlacerProperty>> {
         let clusters = BalanceCluster::for_property(property);
         if !self.has_property(property) {
             return Ok(());
@@ -226,20 +187,20 @@ impl Suite {
     /// Checks one property with one case, if it belongs to the suite. This is for cases from a generator such as
     /// `proptest`.
     ///
-    /// The properties from [`Property::AllRacksUsed`] on need many partitions and racks of the same size. They ignore
-    /// `topic`, `spec` and `brokers`: the seed selects one of the clusters of [`Suite::check`] for them.
+    /// The properties from [`PlacerProperty::AllRacksUsed`] on need many partitions and racks of the same size. They ignore
+    /// `topic`, `spec` and `brokers`: the seed selects one of the clusters of [`PlacerSuite::check`] for them.
     ///
     /// # Errors
     /// The violation.
     pub fn check_case(
         &self,
-        property: Property,
+        property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
         seed: u64,
         topic: &TopicDescription,
         spec: PlacementSpec,
         brokers: &[UsableBroker],
-    ) -> Result<(), Violation> {
+    ) -> Result<(), Violation<PlacerProperty>> {
         if !self.has_property(property) {
             return Ok(());
         }
@@ -251,10 +212,10 @@ impl Suite {
         let call = PlacerCall { placer, seed, topic, spec, brokers };
         let checked =
             call.place(brokers).and_then(|result| call.check_placement(property, &result));
-        checked.map_err(|failure| call.violation(failure))
+        checked.map_err(|failure| call.with_case(failure))
     }
 
-    fn has_property(&self, property: Property) -> bool {
+    fn has_property(&self, property: PlacerProperty) -> bool {
         self.skipped_properties & (1 << property as u32) == 0
     }
 
@@ -273,19 +234,19 @@ impl Suite {
     }
 }
 
-/// Checks one property with one case: [`Suite::check_case`] with equal shares.
+/// Checks one property with one case: [`PlacerSuite::check_case`] with equal shares.
 ///
 /// # Errors
 /// The violation.
 pub fn check_case(
-    property: Property,
+    property: PlacerProperty,
     placer: &dyn ReplicaPlacer,
     seed: u64,
     topic: &TopicDescription,
     spec: PlacementSpec,
     brokers: &[UsableBroker],
-) -> Result<(), Violation> {
-    Suite::new().check_case(property, placer, seed, topic, spec, brokers)
+) -> Result<(), Violation<PlacerProperty>> {
+    PlacerSuite::new().check_case(property, placer, seed, topic, spec, brokers)
 }
 
 /// Clusters with up to `size` brokers in up to four racks, and partitions to place, which may be impossible.
@@ -359,22 +320,26 @@ struct PlacerCall<'a> {
 type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
 
 impl PlacerCall<'_> {
-    fn place(&self, brokers: &[UsableBroker]) -> Result<PlacementResult, CheckFailure> {
+    fn place(
+        &self,
+        brokers: &[UsableBroker],
+    ) -> Result<PlacementResult, Violation<PlacerProperty>> {
         let placed = catch_panic(|| {
             self.placer.place(&mut Rng::new(self.seed), self.topic, self.spec, brokers)
         });
-        placed.map_err(|panic| CheckFailure::new(Property::NoPanic, format!("the placer {panic}")))
+        placed
+            .map_err(|panic| Violation::new(PlacerProperty::NoPanic, format!("the placer {panic}")))
     }
 
     fn check_placement(
         &self,
-        property: Property,
+        property: PlacerProperty,
         result: &PlacementResult,
-    ) -> Result<(), CheckFailure> {
-        let fault = |details: String| Err(CheckFailure::new(property, details));
+    ) -> Result<(), Violation<PlacerProperty>> {
+        let fault = |details: String| Err(Violation::new(property, details));
         let expected = self.spec.validate(self.brokers).err();
         match (property, result) {
-            (Property::Errors, result) if result.as_ref().err() != expected.as_ref() => {
+            (PlacerProperty::Errors, result) if result.as_ref().err() != expected.as_ref() => {
                 let text = |error: Option<&PlacementError>| match error {
                     Some(error) => format!("the error \"{error}\""),
                     None => "no error".to_string(),
@@ -382,7 +347,7 @@ impl PlacerCall<'_> {
                 let (got, expected) = (text(result.as_ref().err()), text(expected.as_ref()));
                 fault(format!("the placer returned {got}; expected was {expected}"))
             }
-            (Property::Deterministic, result) => {
+            (PlacerProperty::Deterministic, result) => {
                 let mut reversed = self.brokers.to_vec();
                 reversed.reverse();
                 for (brokers, what) in [
@@ -396,10 +361,13 @@ impl PlacerCall<'_> {
                 Ok(())
             }
             (_, Ok(placed)) if expected.is_none() => {
-                match self.spec.check_placement(self.brokers, placed).map_err(CheckFailure::from) {
+                match self.spec.check_placement(self.brokers, placed).map_err(Violation::from) {
                     Err(fault) if fault.property == property => Err(fault),
                     Ok(())
-                        if matches!(property, Property::RackSpread | Property::UnfencedFirst) =>
+                        if matches!(
+                            property,
+                            PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst
+                        ) =>
                     {
                         placed.iter().try_for_each(|replicas| {
                             check_partition(property, self.brokers, replicas)
@@ -413,19 +381,40 @@ impl PlacerCall<'_> {
         }
     }
 
-    fn violation(&self, CheckFailure { property, details }: CheckFailure) -> Violation {
-        Violation {
-            property,
-            details,
-            seed: self.seed,
-            topic: Box::new(self.topic.clone()),
-            spec: self.spec,
-            brokers: self.brokers.to_vec(),
+    /// Adds the arguments of this call to a violation.
+    fn with_case(&self, violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
+        let mut case = format!(
+            "seed {}, topic {}, {:?}, on
+",
+            self.seed, self.topic.name, self.spec
+        );
+
+        for broker in self.brokers.iter().take(MAX_LISTED_BROKERS) {
+            let rack = broker.rack.as_deref().unwrap_or("(none)");
+            case += &format!("  broker {} in rack {rack}", broker.id);
+            if broker.fenced {
+                case += ", fenced";
+            }
+            if broker.replica_count > 0 {
+                let (replicas, leaders) = (broker.replica_count, broker.leader_count);
+                case += &format!(", with {replicas} replicas and {leaders} leaders");
+            }
+            case += "
+";
         }
+        if self.brokers.len() > MAX_LISTED_BROKERS {
+            case += &format!(
+                "  and {} more
+",
+                self.brokers.len() - MAX_LISTED_BROKERS
+            );
+        }
+
+        Violation { case, ..violation }
     }
 }
 
-/// Expands to one test for each [`Property`](crate::conformance::Property) of a placer.
+/// Expands to one test for each [`PlacerProperty`](crate::conformance::PlacerProperty) of a placer.
 ///
 /// ```
 /// mod conformance {
@@ -433,11 +422,11 @@ impl PlacerCall<'_> {
 /// }
 /// ```
 ///
-/// A second argument is the [`Suite`](crate::conformance::Suite).
+/// A second argument is the [`PlacerSuite`](crate::conformance::PlacerSuite).
 #[macro_export]
 macro_rules! placer_tests {
     ($placer:expr) => {
-        $crate::placer_tests!($placer, $crate::conformance::Suite::new());
+        $crate::placer_tests!($placer, $crate::conformance::PlacerSuite::new());
     };
     ($placer:expr, $suite:expr) => {
         $crate::placer_tests!(@tests $placer, $suite,
@@ -463,7 +452,7 @@ macro_rules! placer_tests {
         $(
             #[test]
             fn $name() {
-                let property = $crate::conformance::Property::$property;
+                let property = $crate::conformance::PlacerProperty::$property;
                 if let Err(violation) = $suite.check_property(property, &$placer) {
                     panic!("{violation}");
                 }

@@ -1,20 +1,19 @@
 //! The properties, and their checks for given replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Violation};
 
 use crate::placer::{InvalidPlacement, UsableBroker};
 
 /// A property of a placer, or of a balanced cluster.
 ///
-/// A controller requires the properties up to [`Property::Deterministic`] and creates no topic if one is
-/// violated. The others hold for a good general placer, and [`Suite::without`](super::Suite::without) switches
+/// A controller requires the properties up to [`PlacerProperty::Deterministic`] and creates no topic if one is
+/// violated. The others hold for a good general placer, and [`PlacerSuite::without`](super::PlacerSuite::without) switches
 /// each of them off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Property {
+pub enum PlacerProperty {
     /// Required: the placer does not panic.
     NoPanic,
     /// Required: it returns an error if and only if no placement is possible, and the correct one.
@@ -51,63 +50,46 @@ pub enum Property {
     FencedLeaderBalance,
 }
 
-impl Property {
+impl PlacerProperty {
     /// All properties, in the order in which they are checked. The violation of a property often causes that of a
     /// later one.
-    pub const ALL: [Property; 16] = [
-        Property::NoPanic,
-        Property::Errors,
-        Property::Counts,
-        Property::KnownBrokers,
-        Property::DistinctBrokers,
-        Property::UnfencedLeader,
-        Property::Deterministic,
-        Property::RackSpread,
-        Property::UnfencedFirst,
-        Property::AllRacksUsed,
-        Property::LeaderBalance,
-        Property::ReplicaBalance,
-        Property::TopicBalance,
-        Property::FollowerSpread,
-        Property::GrowthBalance,
-        Property::FencedLeaderBalance,
+    pub const ALL: [PlacerProperty; 16] = [
+        PlacerProperty::NoPanic,
+        PlacerProperty::Errors,
+        PlacerProperty::Counts,
+        PlacerProperty::KnownBrokers,
+        PlacerProperty::DistinctBrokers,
+        PlacerProperty::UnfencedLeader,
+        PlacerProperty::Deterministic,
+        PlacerProperty::RackSpread,
+        PlacerProperty::UnfencedFirst,
+        PlacerProperty::AllRacksUsed,
+        PlacerProperty::LeaderBalance,
+        PlacerProperty::ReplicaBalance,
+        PlacerProperty::TopicBalance,
+        PlacerProperty::FollowerSpread,
+        PlacerProperty::GrowthBalance,
+        PlacerProperty::FencedLeaderBalance,
     ];
 }
 
-/// What is wrong with given replicas.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{property:?} is violated: {details}")]
-pub struct CheckFailure {
-    /// The violated property.
-    pub property: Property,
-    /// The broker or the partition that is wrong, and why.
-    pub details: String,
-}
-
-impl CheckFailure {
-    pub(super) fn new(property: Property, details: impl fmt::Display) -> CheckFailure {
-        let details = details.to_string();
-        CheckFailure { property, details }
-    }
-}
-
-impl From<InvalidPlacement> for CheckFailure {
-    fn from(invalid: InvalidPlacement) -> CheckFailure {
+impl From<InvalidPlacement> for Violation<PlacerProperty> {
+    fn from(invalid: InvalidPlacement) -> Violation<PlacerProperty> {
         let property = match invalid {
             InvalidPlacement::Partitions { .. } | InvalidPlacement::Replicas { .. } => {
-                Property::Counts
+                PlacerProperty::Counts
             }
-            InvalidPlacement::Repeated { .. } => Property::DistinctBrokers,
-            InvalidPlacement::Unknown { .. } => Property::KnownBrokers,
-            InvalidPlacement::FencedLeader { .. } => Property::UnfencedLeader,
+            InvalidPlacement::Repeated { .. } => PlacerProperty::DistinctBrokers,
+            InvalidPlacement::Unknown { .. } => PlacerProperty::KnownBrokers,
+            InvalidPlacement::FencedLeader { .. } => PlacerProperty::UnfencedLeader,
         };
-        CheckFailure::new(property, invalid)
+        Violation::new(property, invalid)
     }
 }
 
-/// Checks the replicas of all partitions of a cluster: [`Property::KnownBrokers`],
-/// [`Property::DistinctBrokers`], [`Property::UnfencedLeader`] and [`Property::RackSpread`]. If all racks have the same
-/// number of brokers, also [`Property::LeaderBalance`] and [`Property::ReplicaBalance`], where the numbers of two
+/// Checks the replicas of all partitions of a cluster: [`PlacerProperty::KnownBrokers`],
+/// [`PlacerProperty::DistinctBrokers`], [`PlacerProperty::UnfencedLeader`] and [`PlacerProperty::RackSpread`]. If all racks have the same
+/// number of brokers, also [`PlacerProperty::LeaderBalance`] and [`PlacerProperty::ReplicaBalance`], where the numbers of two
 /// brokers may differ by 1.
 ///
 /// # Errors
@@ -115,7 +97,7 @@ impl From<InvalidPlacement> for CheckFailure {
 pub fn check_cluster(
     brokers: &[UsableBroker],
     partitions: &[Vec<NodeId>],
-) -> Result<(), CheckFailure> {
+) -> Result<(), Violation<PlacerProperty>> {
     let fenced: BTreeMap<NodeId, bool> =
         brokers.iter().map(|broker| (broker.id, broker.fenced)).collect();
     for (partition, replicas) in (0..).zip(partitions) {
@@ -131,7 +113,7 @@ pub fn check_cluster(
             };
             return Err(fault.into());
         }
-        check_partition(Property::RackSpread, brokers, replicas)?;
+        check_partition(PlacerProperty::RackSpread, brokers, replicas)?;
     }
     let mut rack_sizes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for broker in brokers {
@@ -145,16 +127,16 @@ pub fn check_cluster(
         BrokerCounts::from_ids(brokers, partitions.iter().filter_map(|replicas| replicas.first()));
     let equal =
         |counts: &BrokerCounts| vec![counts.total_count() / brokers.len() as f64; brokers.len()];
-    held.check_shares(Property::ReplicaBalance, "has", &equal(&held), 0.0)?;
-    led.check_shares(Property::LeaderBalance, "leads", &equal(&led), 0.0)
+    held.check_shares(PlacerProperty::ReplicaBalance, "has", &equal(&held), 0.0)?;
+    led.check_shares(PlacerProperty::LeaderBalance, "leads", &equal(&led), 0.0)
 }
 
-/// Checks [`Property::RackSpread`] or [`Property::UnfencedFirst`] for one partition.
+/// Checks [`PlacerProperty::RackSpread`] or [`PlacerProperty::UnfencedFirst`] for one partition.
 pub(super) fn check_partition(
-    property: Property,
+    property: PlacerProperty,
     brokers: &[UsableBroker],
     replicas: &[NodeId],
-) -> Result<(), CheckFailure> {
+) -> Result<(), Violation<PlacerProperty>> {
     /// The brokers of a rack, by whether the partition uses them.
     #[derive(Default)]
     struct Rack<'a> {
@@ -170,7 +152,7 @@ pub(super) fn check_partition(
         }
     }
     let ids: Vec<i32> = replicas.iter().map(|id| id.0).collect();
-    if property == Property::UnfencedFirst {
+    if property == PlacerProperty::UnfencedFirst {
         for rack in racks.values() {
             let fenced = rack.used.iter().find(|broker| broker.fenced);
             let unfenced = rack.unused.iter().find(|broker| !broker.fenced);
@@ -179,7 +161,7 @@ pub(super) fn check_partition(
                     "a partition is on {ids:?}, where broker {} is fenced; broker {} in the same rack is not",
                     fenced.id, unfenced.id
                 );
-                return Err(CheckFailure::new(property, details));
+                return Err(Violation::new(property, details));
             }
         }
         return Ok(());
@@ -198,16 +180,16 @@ pub(super) fn check_partition(
             empty.unwrap_or("(none)"),
             least.unused[0].id
         );
-        return Err(CheckFailure::new(property, details));
+        return Err(Violation::new(property, details));
     }
     Ok(())
 }
 
-/// Checks [`Property::FollowerSpread`] for many partitions.
+/// Checks [`PlacerProperty::FollowerSpread`] for many partitions.
 pub(super) fn check_follower_spread(
     brokers: &[UsableBroker],
     partitions: &[Vec<NodeId>],
-) -> Result<(), CheckFailure> {
+) -> Result<(), Violation<PlacerProperty>> {
     /// A smaller share could be missed by chance.
     const SHARE_MIN: f64 = 60.0;
     /// A broker must have this fraction of its share.
@@ -235,7 +217,7 @@ pub(super) fn check_follower_spread(
                     "broker {} follows {} of the partitions that broker {} leads; its share is {share:.0}",
                     brokers[at].id, own.counts[at], leader.id
                 );
-                return Err(CheckFailure::new(Property::FollowerSpread, details));
+                return Err(Violation::new(PlacerProperty::FollowerSpread, details));
             }
         }
     }
@@ -271,11 +253,11 @@ impl<'a> BrokerCounts<'a> {
     /// is this fraction of the share.
     pub(super) fn check_shares(
         &self,
-        property: Property,
+        property: PlacerProperty,
         verb: &str,
         shares: &[f64],
         tolerance: f64,
-    ) -> Result<(), CheckFailure> {
+    ) -> Result<(), Violation<PlacerProperty>> {
         let mut worst: Option<(f64, usize)> = None;
         for (at, (count, share)) in self.counts().zip(shares).enumerate() {
             let difference = (count - share).abs();
@@ -295,11 +277,14 @@ impl<'a> BrokerCounts<'a> {
             self.total_count(),
             shares[wrong]
         );
-        Err(CheckFailure::new(property, details))
+        Err(Violation::new(property, details))
     }
 
     /// Checks that a rack is used if one of its brokers has a share.
-    pub(super) fn check_all_racks_used(&self, shares: &[f64]) -> Result<(), CheckFailure> {
+    pub(super) fn check_all_racks_used(
+        &self,
+        shares: &[f64],
+    ) -> Result<(), Violation<PlacerProperty>> {
         let mut racks: BTreeMap<Option<&str>, (usize, f64, Vec<i32>)> = BTreeMap::new();
         for ((broker, count), share) in self.brokers.iter().zip(&self.counts).zip(shares) {
             let rack = racks.entry(broker.rack.as_deref()).or_default();
@@ -313,7 +298,7 @@ impl<'a> BrokerCounts<'a> {
                 let details = format!(
                     "rack {name} with brokers {ids:?} has no replicas; its share is {share:.0}"
                 );
-                Err(CheckFailure::new(Property::AllRacksUsed, details))
+                Err(Violation::new(PlacerProperty::AllRacksUsed, details))
             }
             None => Ok(()),
         }

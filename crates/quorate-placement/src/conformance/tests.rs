@@ -4,7 +4,7 @@ use proptest::prelude::any;
 use proptest::test_runner::{Config, TestRng, TestRunner};
 use quorate_types::{NodeId, Rng};
 
-use crate::conformance::{self, Property, Suite};
+use crate::conformance::{self, PlacerProperty, PlacerSuite};
 use crate::proptest_strategies::any_request;
 use crate::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
@@ -77,19 +77,19 @@ fn place_on_first_by<K: Ord>(
 }
 
 /// What a placer does wrong, the placer, and the property that it violates.
-const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
+const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
     (
         "panics if there are two partitions",
         FnPlacer(|rng, spec, brokers| {
             assert_ne!(spec.partitions, 2);
             place_striped(rng, spec, brokers)
         }),
-        Property::NoPanic,
+        PlacerProperty::NoPanic,
     ),
     (
         "always returns an error",
         FnPlacer(|_, _, _| Err(PlacementError::AllFenced)),
-        Property::Errors,
+        PlacerProperty::Errors,
     ),
     (
         "omits a partition",
@@ -98,21 +98,21 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
             placed.pop();
             Ok(placed)
         }),
-        Property::Counts,
+        PlacerProperty::Counts,
     ),
     (
         "omits a replica",
         FnPlacer(|rng, spec, brokers| {
             place_modified(rng, spec, brokers, |_, replicas| replicas.truncate(replicas.len() - 1))
         }),
-        Property::Counts,
+        PlacerProperty::Counts,
     ),
     (
         "uses an unknown broker",
         FnPlacer(|rng, spec, brokers| {
             place_modified(rng, spec, brokers, |_, replicas| replicas[0] = NodeId(5000))
         }),
-        Property::KnownBrokers,
+        PlacerProperty::KnownBrokers,
     ),
     (
         "puts all replicas on one broker",
@@ -122,7 +122,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 replicas.fill(leader);
             })
         }),
-        Property::DistinctBrokers,
+        PlacerProperty::DistinctBrokers,
     ),
     (
         "chooses fenced leaders",
@@ -131,12 +131,12 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 replicas.sort_by_key(|id| !find_broker(brokers, *id).fenced);
             })
         }),
-        Property::UnfencedLeader,
+        PlacerProperty::UnfencedLeader,
     ),
     (
         "uses brokers in the given order",
         FnPlacer(|_, spec, brokers| place_on_first_by(spec, brokers, |broker| broker.fenced)),
-        Property::Deterministic,
+        PlacerProperty::Deterministic,
     ),
     (
         "fills one rack after the other",
@@ -145,7 +145,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 (broker.fenced, broker.rack.clone(), broker.id)
             })
         }),
-        Property::RackSpread,
+        PlacerProperty::RackSpread,
     ),
     (
         "prefers fenced followers",
@@ -157,7 +157,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 }
             })
         }),
-        Property::UnfencedFirst,
+        PlacerProperty::UnfencedFirst,
     ),
     (
         "never uses one rack, if there are enough others",
@@ -173,7 +173,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 _ => place_striped(rng, spec, brokers),
             }
         }),
-        Property::AllRacksUsed,
+        PlacerProperty::AllRacksUsed,
     ),
     (
         "lets the last broker lead all that it has",
@@ -185,7 +185,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 }
             })
         }),
-        Property::LeaderBalance,
+        PlacerProperty::LeaderBalance,
     ),
     (
         "always chooses the same leader",
@@ -198,7 +198,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 }
             })
         }),
-        Property::LeaderBalance,
+        PlacerProperty::LeaderBalance,
     ),
     (
         "gives a broker 1.8 times its share",
@@ -209,12 +209,12 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 }
             })
         }),
-        Property::ReplicaBalance,
+        PlacerProperty::ReplicaBalance,
     ),
     (
         "always starts with the same broker",
         FnPlacer(|_, spec, brokers| place_striped(&mut Rng::new(0), spec, brokers)),
-        Property::TopicBalance,
+        PlacerProperty::TopicBalance,
     ),
     (
         "puts small topics on one broker",
@@ -222,7 +222,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
             0..=3 => place_striped(&mut Rng::new(5), spec, brokers),
             _ => place_striped(rng, spec, brokers),
         }),
-        Property::TopicBalance,
+        PlacerProperty::TopicBalance,
     ),
     (
         "always lets the next brokers follow",
@@ -237,7 +237,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 }
             })
         }),
-        Property::FollowerSpread,
+        PlacerProperty::FollowerSpread,
     ),
     (
         "repeats its first round",
@@ -248,7 +248,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
             let round = if is_one_rack { unfenced } else { placed.len() };
             Ok((0..placed.len()).map(|index| placed[index % round].clone()).collect())
         }),
-        Property::FollowerSpread,
+        PlacerProperty::FollowerSpread,
     ),
     (
         "grows all topics on the same brokers",
@@ -256,7 +256,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
             0 => place_striped(rng, spec, brokers),
             _ => place_striped(&mut Rng::new(5), spec, brokers),
         }),
-        Property::GrowthBalance,
+        PlacerProperty::GrowthBalance,
     ),
     (
         "gives the partitions of a fenced broker to the next one",
@@ -270,7 +270,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
             }
             Ok(placed)
         }),
-        Property::FencedLeaderBalance,
+        PlacerProperty::FencedLeaderBalance,
     ),
     (
         "lets the last broker lead all that it has while a broker is fenced",
@@ -281,7 +281,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, Property); 21] = [
                 replicas.swap(0, last.filter(|_| has_fenced).unwrap_or(0));
             })
         }),
-        Property::FencedLeaderBalance,
+        PlacerProperty::FencedLeaderBalance,
     ),
 ];
 
@@ -309,10 +309,11 @@ fn a_violation_message_names_the_broker_and_the_input() {
 
 #[test]
 fn required_properties_can_be_checked_alone() {
-    let suite = Suite::new().required_only();
+    let suite = PlacerSuite::new().required_only();
     for (fault, placer, property) in FAULTY_PLACERS {
         let violated = suite.check(&placer).map_err(|violation| violation.property);
-        let expected = if property <= Property::Deterministic { Err(property) } else { Ok(()) };
+        let expected =
+            if property <= PlacerProperty::Deterministic { Err(property) } else { Ok(()) };
         assert_eq!(violated, expected, "{fault}");
     }
 }
@@ -320,10 +321,10 @@ fn required_properties_can_be_checked_alone() {
 #[test]
 fn a_property_can_be_switched_off_by_name() {
     for (fault, placer, property) in &FAULTY_PLACERS[16..] {
-        let checked = Suite::new().without(*property).check(placer);
+        let checked = PlacerSuite::new().without(*property).check(placer);
         assert_eq!(checked, Ok(()), "{fault}");
-        let others = Property::ALL.into_iter().filter(|other| other != property);
-        let only = others.fold(Suite::new(), Suite::without);
+        let others = PlacerProperty::ALL.into_iter().filter(|other| other != property);
+        let only = others.fold(PlacerSuite::new(), PlacerSuite::without);
         assert_eq!(only.check(placer).unwrap_err().property, *property, "{fault}");
     }
 }
@@ -382,17 +383,17 @@ impl ReplicaPlacer for RendezvousPlacer {
 fn rendezvous_hashing_conforms() {
     let placer = RendezvousPlacer { ignores_start_partition: false };
     conformance::check(&placer).unwrap();
-    Suite::new().seed(2).topic("orders.*", &[]).check(&placer).unwrap();
+    PlacerSuite::new().seed(2).topic("orders.*", &[]).check(&placer).unwrap();
 
-    let one_name = Suite::new().topic("orders", &[]);
-    let violation = one_name.check_property(Property::TopicBalance, &placer).unwrap_err();
+    let one_name = PlacerSuite::new().topic("orders", &[]);
+    let violation = one_name.check_property(PlacerProperty::TopicBalance, &placer).unwrap_err();
     assert!(violation.details.ends_with("unless it contains a *"), "{violation}");
 }
 
 #[test]
 fn hashing_without_the_index_of_a_new_partition_does_not_conform() {
     let violation = conformance::check(&RendezvousPlacer { ignores_start_partition: true });
-    assert_eq!(violation.unwrap_err().property, Property::GrowthBalance);
+    assert_eq!(violation.unwrap_err().property, PlacerProperty::GrowthBalance);
 }
 
 /// Broker 0 has twice the capacity of others.
@@ -433,11 +434,11 @@ fn place_by_capacity(
 fn expected_shares_can_be_weighted() {
     let placer = FnPlacer(place_by_capacity);
     let violation = conformance::check(&placer).unwrap_err();
-    assert_eq!(violation.property, Property::ReplicaBalance);
-    let weighted = Suite::new().replica_weight(capacity);
+    assert_eq!(violation.property, PlacerProperty::ReplicaBalance);
+    let weighted = PlacerSuite::new().replica_weight(capacity);
     weighted.check(&placer).unwrap();
     let violation = weighted.check(&StripedPlacer).unwrap_err();
-    assert_eq!(violation.property, Property::ReplicaBalance);
+    assert_eq!(violation.property, PlacerProperty::ReplicaBalance);
 }
 
 /// Panics unless the topic is `changes`, which is compacted.
@@ -463,7 +464,7 @@ impl ReplicaPlacer for SingleTopicPlacer {
 #[test]
 fn a_suite_can_set_the_topic_name_and_configs() {
     let violation = conformance::check(&SingleTopicPlacer).unwrap_err();
-    assert_eq!(violation.property, Property::NoPanic);
-    let suite = Suite::new().topic("changes", &[("cleanup.policy", "compact")]);
+    assert_eq!(violation.property, PlacerProperty::NoPanic);
+    let suite = PlacerSuite::new().topic("changes", &[("cleanup.policy", "compact")]);
     suite.check(&SingleTopicPlacer).unwrap();
 }

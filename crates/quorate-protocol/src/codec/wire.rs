@@ -134,7 +134,7 @@ fixed_size! {
     u32: 4, u32::to_be_bytes, u32::from_be_bytes;
     i64: 8, i64::to_be_bytes, i64::from_be_bytes;
     f64: 8, f64::to_be_bytes, f64::from_be_bytes;
-    Uuid: 16, |id| id.0, Uuid;
+    Uuid: 16, |id: Uuid| *id.as_bytes(), Uuid::from_bytes;
     // Like in Kafka, any byte except 0 is true.
     bool: 1, |value| [u8::from(value)], |[byte]| byte != 0;
     // Unknown codes are preserved.

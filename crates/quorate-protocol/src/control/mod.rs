@@ -216,7 +216,7 @@ mod tests {
         let endpoint =
             Endpoint { name: "CONTROLLER".into(), host: "localhost".into(), port: 65_535 };
         let dynamic = Voter {
-            directory: Some(DirectoryId(Uuid([7; 16]))),
+            directory: Some(DirectoryId(Uuid::from_bytes([7; 16]))),
             endpoints: vec![endpoint],
             kraft_versions: VersionRange { min: 0, max: 1 },
         };

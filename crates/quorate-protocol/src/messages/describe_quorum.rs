@@ -49,7 +49,7 @@ pub struct DescribeQuorumResponse {
     pub topics: Vec<ResponseTopicData>,
     /// The voters' endpoints.
     #[field(since = 2)]
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<QuorumNode>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -112,7 +112,7 @@ pub struct ReplicaState {
 
 /// A voter and its listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Fields)]
-pub struct Node {
+pub struct QuorumNode {
     /// The node's id.
     #[field(since = 2)]
     pub node_id: i32,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_raft::{AppendError, Config, OutboundId, ReadId, RequestId, Role, RpcError, rpc};
+use quorate_raft::{Config, OutboundId, RaftAppendError, ReadId, RequestId, Role, RpcError, rpc};
 use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, Rng};
 
 use crate::disk::{CompletedJobs, Disk, DiskHealth, Files};
@@ -250,11 +250,11 @@ impl Cluster {
     }
 
     /// Appends `count` records to the log of a leader, as its state machine does.
-    pub fn append(&mut self, id: NodeId, count: i64) -> Result<Offset, AppendError> {
+    pub fn append(&mut self, id: NodeId, count: i64) -> Result<Offset, RaftAppendError> {
         let tag = self.next_id();
         let node = self.nodes.get_mut(&id).expect("a known node");
         let Some(raft) = node.raft.as_mut() else {
-            return Err(AppendError::NotLeader);
+            return Err(RaftAppendError::NotLeader);
         };
         let (epoch, base) = (raft.epoch(), raft.log_end());
         let batch = Batch::data(base, count, epoch, Payload::Tag(tag));

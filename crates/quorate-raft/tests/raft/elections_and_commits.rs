@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_raft::{AppendError, DiskSeq, ElectionState, RecoveryError, Role, rpc};
+use quorate_raft::{DiskSeq, ElectionState, RaftAppendError, RecoveryError, Role, rpc};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng};
 
 use crate::cluster::{Cluster, NetworkConditions};
@@ -71,7 +71,7 @@ fn a_restarted_leader_never_leads_its_epoch_again() {
     assert_eq!(node.role(), Role::Resigned);
     let batches = vec![batch(3, 1, 5)];
     let refused = node.raft.append(node.now, Epoch(5), Offset(3), batches);
-    assert_eq!(refused, Err(AppendError::NotLeader));
+    assert_eq!(refused, Err(RaftAppendError::NotLeader));
     assert!(
         !node.request_vote(5, 2, OffsetAndEpoch::new(9, 4)),
         "it votes for no other node in its epoch"

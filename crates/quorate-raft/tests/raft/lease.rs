@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_raft::{Destination, Output, Role, RpcError, rpc};
+use quorate_raft::{Destination, RaftOutput, Role, RpcError, rpc};
 use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
 use crate::elections_and_commits::election_state;
@@ -135,7 +135,7 @@ fn a_fetch_from_the_leader_through_a_bootstrap_server_ends_the_backoff_of_the_le
     let mut node = TestNode::with_state(config, empty_disk(three_voters()));
     let destination = |node: &TestNode| {
         node.outputs.iter().find_map(|output| match output {
-            Output::SendRequest { to, .. } => Some(to.clone()),
+            RaftOutput::SendRequest { to, .. } => Some(to.clone()),
             _ => None,
         })
     };

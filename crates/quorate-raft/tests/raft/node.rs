@@ -12,9 +12,9 @@ use quorate_types::{
 use crate::disk::{Disk, Files, Snapshot};
 
 pub type Raft = quorate_raft::Raft<Payload>;
-pub type Batch = quorate_raft::Batch<Payload>;
-pub type Input = quorate_raft::Input<Payload>;
-pub type Output = quorate_raft::Output<Payload>;
+pub type Batch = quorate_raft::RaftBatch<Payload>;
+pub type Input = quorate_raft::RaftInput<Payload>;
+pub type Output = quorate_raft::RaftOutput<Payload>;
 pub type DiskOp = quorate_raft::DiskOp<Payload>;
 
 /// The payload of batches and snapshot chunks.
@@ -119,7 +119,7 @@ pub fn directory(id: i32, n: u8) -> DirectoryId {
     let mut bytes = [0x40; 16];
     bytes[0] = n;
     bytes[12..].copy_from_slice(&id.to_be_bytes());
-    DirectoryId(Uuid(bytes))
+    DirectoryId(Uuid::from_bytes(bytes))
 }
 
 pub fn replica_key(id: i32) -> ReplicaKey {

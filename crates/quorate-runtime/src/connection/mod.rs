@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
-use quorate_node::io::{ConnId, Input};
+use quorate_node::io::{ConnId, NodeInput};
 use quorate_types::MonoTime;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
@@ -157,7 +157,7 @@ impl ConnectionContext {
         &self,
         id: ConnId,
         stream: ConnectionStream,
-        opened: Input,
+        opened: NodeInput,
         accepted: Option<(ConnectionOrigin, Arc<FlowControl>)>,
     ) {
         let (read, write): (Box<dyn AsyncRead + Unpin + Send>, _) = match stream {
@@ -235,7 +235,7 @@ impl Connection {
             result = self.read_frames(read) => CloseReason::ReaderEnded(result),
         };
         self.report_connection_end(&end);
-        self.context.inbox.send_input(Input::Closed { conn: self.id });
+        self.context.inbox.send_input(NodeInput::Closed { conn: self.id });
         if let (CloseReason::Closed, Some(flow)) = (&end, &self.flow) {
             // A request may have been passed to the node after it had closed the connection.
             flow.clear_unanswered_requests();
@@ -274,7 +274,7 @@ impl Connection {
                     flow.admit_request(&frame).await;
                 }
                 let conn = self.id;
-                let input = Input::Frame { conn, frame };
+                let input = NodeInput::Frame { conn, frame };
                 self.context.inbox.send_input(input);
             }
             buffer.reserve(bytes_to_reserve(&buffer));
@@ -388,7 +388,7 @@ mod tests {
         context.open_connection(
             conn,
             ConnectionStream::Plain(peer.unwrap()),
-            Input::Connected { conn },
+            NodeInput::Connected { conn },
             None,
         );
         let next = || messages.recv_timeout(CLOSE_TIMEOUT).unwrap();
@@ -397,7 +397,7 @@ mod tests {
         };
         drop(sender);
         assert!(
-            matches!(next(), EventLoopMessage::Input(Input::Closed { conn: closed }) if closed == conn)
+            matches!(next(), EventLoopMessage::Input(NodeInput::Closed { conn: closed }) if closed == conn)
         );
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::io::{AcceptedPeer, ConnId, Input};
+use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
 use quorate_protocol::messages::{ApiKey, ApiRequest, Request, RequestHeader, Response};
 use quorate_sim::violation::CheckResult;
 use quorate_types::{MonoTime, NodeId};
@@ -13,8 +13,8 @@ use super::linearizability::response_json;
 use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
 use crate::client_request::{Attempt, ClientRequest, RequestAttempts};
-use crate::completed_requests::RequestId;
-use crate::state_machine::StateMachine;
+use crate::completed_requests::ServiceRequestId;
+use crate::state_machine::ReplicatedState;
 
 /// The connections of clients, which the network does not know, have larger numbers.
 const FIRST_CLIENT_CONN_ID: u64 = 1 << 40;
@@ -23,7 +23,7 @@ const FIRST_CLIENT_CONN_ID: u64 = 1 << 40;
 #[derive(Debug)]
 pub(super) struct Operation<State> {
     client: usize,
-    pub(super) id: RequestId,
+    pub(super) id: ServiceRequestId,
     /// The request as JSON; empty for a read.
     pub(super) request: String,
     /// The request in the encoding of the service.
@@ -50,7 +50,7 @@ pub(super) enum Outcome<State> {
 
 impl<State> Operation<State> {
     /// The request of an operation that is not a read.
-    pub(super) fn decode_request<S: StateMachine>(&self) -> S::Request {
+    pub(super) fn decode_request<S: ReplicatedState>(&self) -> S::Request {
         S::decode(&self.encoded_request).expect("a replica has decoded it")
     }
 }
@@ -89,7 +89,7 @@ pub(super) enum ClientEvent {
     Timeout { operation: usize, attempt: u64 },
 }
 
-impl<S: StateMachine> World<'_, S> {
+impl<S: ReplicatedState> World<'_, S> {
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -127,7 +127,7 @@ impl<S: StateMachine> World<'_, S> {
         let rng = &mut self.simulation.rng;
         let request = (!rng.one_in(4)).then(|| (self.new_request)(rng, &state));
 
-        let id = RequestId(u128::from(self.next_id()));
+        let id = ServiceRequestId(u128::from(self.next_id()));
         let (request, encoded_request, client_request) = match request {
             None => (String::new(), Bytes::new(), ClientRequest::Read),
             Some(request) => {
@@ -175,8 +175,8 @@ impl<S: StateMachine> World<'_, S> {
             AcceptedPeer { listener_index: 1, ..AcceptedPeer::with_address(vec![127, 0, 0, 1]) };
         let simulation = &mut self.simulation;
         let pid = simulation.machines[&id].pid;
-        simulation.send_input(id, pid, Input::Accepted { conn, peer })?;
-        simulation.send_input(id, pid, Input::Frame { conn, frame })
+        simulation.send_input(id, pid, NodeInput::Accepted { conn, peer })?;
+        simulation.send_input(id, pid, NodeInput::Frame { conn, frame })
     }
 
     /// Handles the responses of the replicas, and completes the reads whose replica has applied enough.

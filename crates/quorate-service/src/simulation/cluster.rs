@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::startup;
-use quorate_sim::cluster::{Cluster, Process};
+use quorate_sim::cluster::{Process, SimulatedCluster};
 use quorate_sim::machine::DIRECTORY;
 use quorate_sim::simulation::Simulation;
 use quorate_sim::violation::CheckResult;
@@ -25,14 +26,14 @@ use crate::first_start::{ReplicaNode, StartMode};
 use crate::peers::Peers;
 use crate::running_replica::NodeConfig;
 use crate::service::{CommittedState, event_text, quorum_config};
-use crate::state_machine::{HandlerCall, StateMachine};
+use crate::state_machine::{HandlerCall, ReplicatedState};
 
 /// A replica writes a snapshot after this many bytes of records: several in a run, so that replicas also start
 /// from snapshots.
 const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 1000;
 
 /// What the replicas share, and what they have reported.
-pub(super) struct ServiceCluster<'a, S: StateMachine> {
+pub(super) struct ServiceCluster<'a, S: ReplicatedState> {
     pub(super) new_service: &'a NewService<S>,
     pub(super) peers: Peers,
     pub(super) directory_ids: BTreeMap<NodeId, DirectoryId>,
@@ -44,7 +45,7 @@ pub(super) struct ServiceCluster<'a, S: StateMachine> {
     history: Option<Vec<(MonoTime, String)>>,
 }
 
-impl<'a, S: StateMachine> ServiceCluster<'a, S> {
+impl<'a, S: ReplicatedState> ServiceCluster<'a, S> {
     pub(super) fn new(
         new_service: &'a NewService<S>,
         peers: Peers,
@@ -63,7 +64,7 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
 
     /// The requests and ticks that leaders have handled.
     pub(super) fn handler_calls(&self) -> Vec<HandlerCall> {
-        self.handled_requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.handled_requests.lock().clone()
     }
 
     pub(super) fn note(&mut self, now: MonoTime, text: impl FnOnce() -> String) {
@@ -84,7 +85,7 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
     }
 }
 
-impl<S: StateMachine> Process for ReplicaNode<S> {
+impl<S: ReplicatedState> Process for ReplicaNode<S> {
     fn quorum(&self) -> Option<&Quorum> {
         match self {
             ReplicaNode::Starting(_) => None,
@@ -93,7 +94,7 @@ impl<S: StateMachine> Process for ReplicaNode<S> {
     }
 }
 
-impl<S: StateMachine> Cluster for ServiceCluster<'_, S> {
+impl<S: ReplicatedState> SimulatedCluster for ServiceCluster<'_, S> {
     type Process = ReplicaNode<S>;
 
     fn fetch_timeout(&self) -> Duration {
@@ -117,7 +118,7 @@ impl<S: StateMachine> Cluster for ServiceCluster<'_, S> {
         self.committed_states.insert(id, committed);
         let handled = Arc::clone(&self.handled_requests);
         let on_handled = move |request| {
-            let mut handled = handled.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut handled = handled.lock();
             handled.push(request);
         };
         let config = NodeConfig {

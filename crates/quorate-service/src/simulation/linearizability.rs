@@ -7,17 +7,17 @@ use super::clients::{Operation, Outcome};
 use super::history::FailedStep;
 use super::model::Model;
 use super::world::World;
-use crate::state_machine::{HandlerCall, Propose, StateMachine, Transaction, reload_record};
+use crate::state_machine::{Changes, HandlerCall, Propose, ReplicatedState, reload_record};
 
 /// The model of a transaction.
-struct ModelProposal<S: StateMachine> {
+struct ModelProposal<S: ReplicatedState> {
     state: S::State,
     pushed_count: i64,
     offset: i64,
     now_ms: i64,
 }
 
-impl<S: StateMachine> Propose<S> for ModelProposal<S> {
+impl<S: ReplicatedState> Propose<S> for ModelProposal<S> {
     fn state(&self) -> &S::State {
         &self.state
     }
@@ -38,7 +38,7 @@ impl<S: StateMachine> Propose<S> for ModelProposal<S> {
 }
 
 /// An encoded response as JSON, which can be compared.
-pub(super) fn response_json<S: StateMachine>(response: &[u8]) -> String {
+pub(super) fn response_json<S: ReplicatedState>(response: &[u8]) -> String {
     let response = S::decode::<S::Response>(response).map_err(|error| error.to_string());
     response
         .and_then(|response| serde_json::to_string(&response).map_err(|error| error.to_string()))
@@ -46,7 +46,7 @@ pub(super) fn response_json<S: StateMachine>(response: &[u8]) -> String {
 }
 
 /// Checks the outcomes of all operations. Returns the failure that happened first.
-pub(super) fn check_operations<S: StateMachine<State: PartialEq>>(
+pub(super) fn check_operations<S: ReplicatedState<State: PartialEq>>(
     world: &World<'_, S>,
     model: &Model<S>,
 ) -> Result<(), FailedStep> {
@@ -67,7 +67,10 @@ pub(super) fn check_operations<S: StateMachine<State: PartialEq>>(
 }
 
 /// The offset of the state that an operation has returned or led to.
-fn operation_end_offset<S: StateMachine>(model: &Model<S>, operation: &Operation<S::State>) -> i64 {
+fn operation_end_offset<S: ReplicatedState>(
+    model: &Model<S>,
+    operation: &Operation<S::State>,
+) -> i64 {
     match (&operation.outcome, model.completed_requests.get(&operation.id)) {
         (Some(Outcome::Read { end, .. }), _) | (_, Some((_, end))) => *end,
         // Of several attempts without an effect, it is not known which one was acknowledged.
@@ -77,7 +80,7 @@ fn operation_end_offset<S: StateMachine>(model: &Model<S>, operation: &Operation
 
 /// An operation is explained if its response is that of the model at an offset that is not before the
 /// operations that were acknowledged earlier.
-fn check_outcome<S: StateMachine<State: PartialEq>>(
+fn check_outcome<S: ReplicatedState<State: PartialEq>>(
     world: &World<'_, S>,
     model: &Model<S>,
     operation: &Operation<S::State>,
@@ -108,7 +111,7 @@ fn check_outcome<S: StateMachine<State: PartialEq>>(
 }
 
 /// Whether the request has this response at the offset of the call, and the log has its records there.
-fn explains_response<S: StateMachine>(
+fn explains_response<S: ReplicatedState>(
     world: &World<'_, S>,
     model: &Model<S>,
     operation: &Operation<S::State>,
@@ -124,7 +127,7 @@ fn explains_response<S: StateMachine>(
     let (service, request) =
         ((world.simulation.cluster.new_service)(), operation.decode_request::<S>());
     let expected =
-        catch_panic(|| service.handle(&mut Transaction { proposal: &mut proposal }, &request));
+        catch_panic(|| service.handle(&mut Changes { proposal: &mut proposal }, &request));
     let Ok(Ok(expected)) = expected else {
         return false;
     };

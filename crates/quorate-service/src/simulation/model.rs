@@ -7,23 +7,23 @@ use quorate_types::{Epoch, catch_panic};
 
 use super::linearizability::response_json;
 use super::world::World;
-use crate::completed_requests::{Completion, RequestId};
+use crate::completed_requests::{Completion, ServiceRequestId};
 use crate::encoding::decode_records;
-use crate::state_machine::{HandlerCall, LogRecord, StateMachine};
+use crate::state_machine::{HandlerCall, LogRecord, ReplicatedState};
 
 /// The states at all offsets of the committed log, and the requests and ticks that led to them.
-pub(super) struct Model<S: StateMachine> {
+pub(super) struct Model<S: ReplicatedState> {
     /// The state before each offset at which it changes. Between them it stays the same.
     states: BTreeMap<i64, S::State>,
     /// The response of each request that the log has, and the offset after its last record.
-    pub(super) completed_requests: BTreeMap<RequestId, (String, i64)>,
+    pub(super) completed_requests: BTreeMap<ServiceRequestId, (String, i64)>,
     /// All calls of `handle` and `tick`, also those whose records were lost.
     pub(super) calls: Vec<HandlerCall>,
     /// The calls whose resulting state was committed, in the order of the log.
     pub(super) committed_calls: Vec<HandlerCall>,
 }
 
-impl<S: StateMachine> Model<S> {
+impl<S: ReplicatedState> Model<S> {
     pub(super) fn replay(world: &World<'_, S>) -> Result<Model<S>, String> {
         let mut model = Model {
             states: BTreeMap::new(),
@@ -75,7 +75,7 @@ impl<S: StateMachine> Model<S> {
     }
 
     /// The calls of `handle` for a request.
-    pub(super) fn calls_of(&self, request: RequestId) -> impl Iterator<Item = &HandlerCall> {
+    pub(super) fn calls_of(&self, request: ServiceRequestId) -> impl Iterator<Item = &HandlerCall> {
         self.calls.iter().filter(move |call| call.request_id == Some(request))
     }
 }

@@ -12,7 +12,7 @@ use quorate_sim::faults::CrashKind;
 use quorate_sim::history::RunHistory;
 use quorate_sim::machine::{DIRECTORY, MachineRole, host_name};
 use quorate_sim::simulation::{Simulation, Timing};
-use quorate_sim::violation::Violation;
+use quorate_sim::violation::InvariantViolation;
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng};
 
@@ -21,7 +21,7 @@ use super::cluster::ServiceCluster;
 use super::{Fault, FaultKind, NewRequest, NewService, Summary};
 use crate::directory::empty_format;
 use crate::peers::Peers;
-use crate::state_machine::StateMachine;
+use crate::state_machine::ReplicatedState;
 
 const REPLICA_IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const CLIENT_COUNT: usize = 3;
@@ -42,7 +42,7 @@ const FOUNDING_TIME: Duration = Duration::from_millis(150);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of a run.
-pub(super) struct World<'a, S: StateMachine> {
+pub(super) struct World<'a, S: ReplicatedState> {
     pub(super) new_request: &'a NewRequest<S>,
     pub(super) simulation: Simulation<ServiceCluster<'a, S>>,
     pub(super) client_events: BTreeMap<(MonoTime, u64), ClientEvent>,
@@ -53,7 +53,7 @@ pub(super) struct World<'a, S: StateMachine> {
     has_emptied_disk: bool,
 }
 
-impl<'a, S: StateMachine> World<'a, S> {
+impl<'a, S: ReplicatedState> World<'a, S> {
     pub(super) fn new(
         new_service: &'a NewService<S>,
         new_request: &'a NewRequest<S>,
@@ -107,7 +107,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.run_for(Duration::from_secs(5))
     }
 
-    fn start(&mut self) -> Result<(), Violation> {
+    fn start(&mut self) -> Result<(), InvariantViolation> {
         for id in REPLICA_IDS {
             let spec = self.new_empty_directory(id);
             self.simulation.add_replica(MachineRole::Controller, &spec)?;
@@ -139,7 +139,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         })
     }
 
-    fn empty_disk(&mut self, id: NodeId) -> Result<(), Violation> {
+    fn empty_disk(&mut self, id: NodeId) -> Result<(), InvariantViolation> {
         // Three replicas survive the loss of one disk at a time.
         if self.has_emptied_disk && !self.are_all_voters() {
             self.note(|| "it is only killed: another lost disk is not replaced yet".to_owned());
@@ -149,8 +149,9 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.has_emptied_disk = true;
         let spec = self.new_empty_directory(id);
         self.simulation.replace_disk(id);
-        format(self.simulation.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec)
-            .map_err(|error| Violation::new("a directory can be formatted", error.to_string()))
+        format(self.simulation.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec).map_err(
+            |error| InvariantViolation::new("a directory can be formatted", error.to_string()),
+        )
     }
 
     fn is_done(&self) -> bool {
@@ -162,7 +163,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.simulation.cluster.note(self.simulation.now, text);
     }
 
-    fn inject_fault(&mut self, fault: Fault) -> Result<(), Violation> {
+    fn inject_fault(&mut self, fault: Fault) -> Result<(), InvariantViolation> {
         let id = NodeId(fault.replica);
         self.note(|| format!("fault: {:?} at replica {id}", fault.kind));
         let simulation = &mut self.simulation;
@@ -185,7 +186,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         Ok(())
     }
 
-    fn end_fault(&mut self, fault: Fault) -> Result<(), Violation> {
+    fn end_fault(&mut self, fault: Fault) -> Result<(), InvariantViolation> {
         self.note(|| format!("the fault ends: {:?}", fault.kind));
         let id = NodeId(fault.replica);
         let simulation = &mut self.simulation;

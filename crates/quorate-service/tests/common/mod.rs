@@ -42,15 +42,15 @@ impl StateMachine for Words {
 
     fn handle(
         &self,
-        transaction: &mut Transaction<'_, Self>,
+        changes: &mut Changes<'_, Self>,
         word: &String,
     ) -> Result<Response, EarlyReturn> {
         assert_ne!(word, "panic", "as requested");
         if word.is_empty() {
             return Ok(Response::Rejected);
         }
-        transaction.push(word.clone())?;
-        let count = transaction.state().len();
+        changes.push(word.clone())?;
+        let count = changes.state().len();
         Ok(Response::Added { count })
     }
 }

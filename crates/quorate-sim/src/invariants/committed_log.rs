@@ -10,7 +10,7 @@ use quorate_types::{Epoch, NodeId, Offset};
 
 use super::node_logs::NodeLogs;
 use crate::reference_log::ReferenceLog;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The committed log.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl CommittedLog {
         let difference = self.log.describe_first_difference(log);
         let detail =
             format!("{id} leads epoch {epoch} without all committed records: {difference}");
-        Err(Violation::new("every leader has all committed records", detail))
+        Err(InvariantViolation::new("every leader has all committed records", detail))
     }
 
     /// The high watermark of a node is `high`. One of these voter sets was in force when it was
@@ -81,7 +81,10 @@ impl CommittedLog {
         self.check_equal(id, known, log)?;
         let Some(prefix_hash) = log.prefix_hash_at(high) else {
             let detail = format!("the high watermark of {id} is {high}, where no batch ends");
-            return Err(Violation::new("high watermarks are at the end of a batch", detail));
+            return Err(InvariantViolation::new(
+                "high watermarks are at the end of a batch",
+                detail,
+            ));
         };
         let has_majority =
             |voters: &&[NodeId]| logs.holder_count(voters, high, prefix_hash) > voters.len() / 2;
@@ -90,7 +93,10 @@ impl CommittedLog {
             let detail = format!(
                 "the high watermark of {id} is {high}, but {holders} voters have these records on disk"
             );
-            return Err(Violation::new("committed records are on the disks of a majority", detail));
+            return Err(InvariantViolation::new(
+                "committed records are on the disks of a majority",
+                detail,
+            ));
         }
         for entry in log.batches_between(known, high) {
             self.log.push_reference_batch(entry.clone());
@@ -108,7 +114,7 @@ impl CommittedLog {
         }
         let difference = self.log.describe_first_difference(log);
         let detail = format!("the log of {id} up to {end} differs: {difference}");
-        Err(Violation::new("committed records are never lost or changed", detail))
+        Err(InvariantViolation::new("committed records are never lost or changed", detail))
     }
 }
 
@@ -129,7 +135,7 @@ pub(super) fn check_own_epoch(
     }
     let last = last.map_or_else(|| "no batch".to_owned(), |last| format!("epoch {last}"));
     let detail = format!("{id} leads epoch {epoch} and commits up to {high}, where {last} ends");
-    Err(Violation::new("leaders commit with a batch of their own epoch", detail))
+    Err(InvariantViolation::new("leaders commit with a batch of their own epoch", detail))
 }
 
 /// A node truncates its log. `truncated` is the part below the highest high watermark that any of its
@@ -149,7 +155,7 @@ pub(super) fn check_truncation(
             let (base, end) = (entry.base, entry.end);
             let detail =
                 format!("{id} truncates its log to {} and loses {base} to {end}", truncated.start);
-            Err(Violation::new("committed batches are not truncated", detail))
+            Err(InvariantViolation::new("committed batches are not truncated", detail))
         }
     }
 }

@@ -4,7 +4,7 @@
 use quorate_raft::ElectionState;
 use quorate_types::{Epoch, NodeId};
 
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The largest epoch that a node has reached, or can reach because of a forged request.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl EpochGrowth {
         let (highest, epoch) = (self.highest, state.epoch);
         if epoch > highest.next() {
             let detail = format!("{id} is in epoch {epoch}, but the highest epoch was {highest}");
-            return Err(Violation::new("only elections increase the epoch", detail));
+            return Err(InvariantViolation::new("only elections increase the epoch", detail));
         }
         self.highest = highest.max(epoch);
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Offset};
 
-use crate::violation::Violation;
+use crate::violation::InvariantViolation;
 
 /// The last high watermark of each running node.
 #[derive(Debug, Default)]
@@ -31,13 +31,13 @@ impl HighWatermarks {
     }
 
     /// The current high watermark of a node; returns whether it has increased.
-    pub(super) fn update(&mut self, id: NodeId, high: Offset) -> Result<bool, Violation> {
+    pub(super) fn update(&mut self, id: NodeId, high: Offset) -> Result<bool, InvariantViolation> {
         let highest = self.highest.entry(id).or_default();
         *highest = high.max(*highest);
         match self.current.insert(id, high) {
             Some(before) if before > high => {
                 let detail = format!("the one of {id} was {before} and is {high}");
-                Err(Violation::new("the high watermark never decreases", detail))
+                Err(InvariantViolation::new("the high watermark never decreases", detail))
             }
             Some(before) => Ok(before < high),
             None => Ok(true),

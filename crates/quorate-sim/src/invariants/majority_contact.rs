@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_raft::{Raft, Role};
 use quorate_types::{Epoch, MonoTime, NodeId};
 
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// When controllers last received frames from each other.
 #[derive(Debug)]
@@ -71,6 +71,6 @@ impl MajorityContact {
         let detail = format!(
             "{id} leads epoch {epoch} and received frames from {connected} of {voters} voters"
         );
-        Err(Violation::new("a leader without a majority resigns", detail))
+        Err(InvariantViolation::new("a leader without a majority resigns", detail))
     }
 }

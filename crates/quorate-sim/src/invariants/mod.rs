@@ -38,7 +38,7 @@ use self::voter_changes::VoterChanges;
 use crate::machine::StateOnDisk;
 use crate::net::ConnectionId;
 use crate::reference_log::{ReferenceBatch, ReferenceLog};
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// All invariants of a run.
 #[derive(Debug)]
@@ -184,7 +184,7 @@ impl Invariants {
         id: NodeId,
         quorum: &Quorum,
         now: MonoTime,
-    ) -> Result<&[ReferenceBatch], Violation> {
+    ) -> Result<&[ReferenceBatch], InvariantViolation> {
         let before = self.committed.end();
         self.check_node(id, quorum, now)?;
         Ok(self.committed.log().batches_between(before, self.committed.end()))

@@ -11,7 +11,7 @@ use quorate_types::{NodeId, Offset};
 use super::committed_log::CommittedLog;
 use crate::machine::StateOnDisk;
 use crate::reference_log::ReferenceLog;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// One node's log.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl NodeLogs {
         found: &StateOnDisk,
         committed: &CommittedLog,
     ) -> CheckResult {
-        let lost = |detail| Err(Violation::new("synced data survives crashes", detail));
+        let lost = |detail| Err(InvariantViolation::new("synced data survives crashes", detail));
         let start = found.recovered.log_start;
         let Some(before) = committed.prefix_hash_at(start) else {
             return lost(format!(
@@ -61,7 +61,7 @@ impl NodeLogs {
         let mut log = ReferenceLog::starting_at(start, before);
         for batch in &found.batches {
             log.push(batch).map_err(|problem| {
-                Violation::new("logs are contiguous", format!("{id}: {problem}"))
+                InvariantViolation::new("logs are contiguous", format!("{id}: {problem}"))
             })?;
         }
         let node = self.nodes.entry(id).or_default();
@@ -93,7 +93,7 @@ impl NodeLogs {
             DiskWrite::Append { batches } => {
                 for batch in batches {
                     node.log.push(batch).map_err(|problem| {
-                        Violation::new("logs are contiguous", format!("{id}: {problem}"))
+                        InvariantViolation::new("logs are contiguous", format!("{id}: {problem}"))
                     })?;
                 }
                 node.pending.push_back((*seq, node.log.end()));

@@ -13,7 +13,7 @@ use quorate_protocol::batch::BatchView;
 use quorate_types::{EpochStart, NodeId, Offset};
 
 use crate::machine::StateOnDisk;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The end of a path in the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -101,7 +101,7 @@ impl OneHistory {
 
     fn append(&mut self, id: NodeId, bytes: &Bytes) -> CheckResult {
         let spliced = |problem: String| {
-            Violation::new("no log mixes two histories", format!("{id}: {problem}"))
+            InvariantViolation::new("no log mixes two histories", format!("{id}: {problem}"))
         };
         let batch = BatchView::new(bytes.clone()).map_err(|error| spliced(error.to_string()))?;
         let (base, previous) = (batch.base_offset(), self.path(id).log_end);
@@ -138,7 +138,7 @@ impl OneHistory {
         if !self.contains(log_end, committed_end) {
             let (end, known) = (log_end.end, committed_end.end);
             let detail = format!("{id} {action} {end}, and loses committed records before {known}");
-            return Err(Violation::new("a node with evidence of a loss stops", detail));
+            return Err(InvariantViolation::new("a node with evidence of a loss stops", detail));
         }
         self.nodes.entry(id).or_default().log_end = log_end;
         Ok(())

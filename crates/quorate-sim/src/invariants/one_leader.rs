@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Epoch, NodeId};
 
-use crate::violation::Violation;
+use crate::violation::InvariantViolation;
 
 /// The leader of each epoch.
 #[derive(Debug)]
@@ -20,7 +20,11 @@ impl OneLeader {
     }
 
     /// A node leads an epoch; returns whether that is new.
-    pub(super) fn record_leader(&mut self, epoch: Epoch, id: NodeId) -> Result<bool, Violation> {
+    pub(super) fn record_leader(
+        &mut self,
+        epoch: Epoch,
+        id: NodeId,
+    ) -> Result<bool, InvariantViolation> {
         match self.epochs.insert(epoch, id) {
             None => Ok(true),
             Some(known) if known == id => Ok(false),
@@ -29,7 +33,7 @@ impl OneLeader {
                     "{known} and {id} are both {what} of epoch {epoch}",
                     what = self.role_name
                 );
-                Err(Violation::new("an epoch has one leader", detail))
+                Err(InvariantViolation::new("an epoch has one leader", detail))
             }
         }
     }

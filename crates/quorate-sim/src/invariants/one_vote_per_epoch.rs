@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_raft::{DiskSeq, ElectionState};
 use quorate_types::{Epoch, NodeId};
 
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The durable votes.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ impl OneVote {
             && before > state.epoch
         {
             let detail = format!("{id} goes from epoch {before} back to {}", state.epoch);
-            return Err(Violation::new(invariant, detail));
+            return Err(InvariantViolation::new(invariant, detail));
         }
         // With static voters the file contains no directory id, so only the node id is compared.
         let Some(vote) = state.voted.map(|key| key.id) else {
@@ -67,7 +67,7 @@ impl OneVote {
         match self.votes.insert((id, state.epoch), vote) {
             Some(before) if before != vote => {
                 let detail = format!("{id} votes for {before} and {vote} in {}", state.epoch);
-                Err(Violation::new(invariant, detail))
+                Err(InvariantViolation::new(invariant, detail))
             }
             _ => Ok(()),
         }

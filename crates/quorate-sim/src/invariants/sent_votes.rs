@@ -11,7 +11,7 @@ use quorate_types::{Epoch, NodeId};
 
 use super::one_vote_per_epoch::OneVote;
 use crate::net::ConnectionId;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// A request for a vote.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl SentVotes {
         let PendingVote { epoch, candidate, .. } = pending;
         if granted && votes.vote_of(id, epoch) != Some(candidate) {
             let detail = format!("{id} grants its vote in epoch {epoch} to {candidate}");
-            return Err(Violation::new("a vote is durable before it is sent", detail));
+            return Err(InvariantViolation::new("a vote is durable before it is sent", detail));
         }
         Ok(())
     }

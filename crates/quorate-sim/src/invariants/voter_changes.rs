@@ -7,7 +7,7 @@ use quorate_raft::Raft;
 use quorate_types::{Epoch, NodeId, VoterSet};
 
 use crate::reference_log::ReferenceLog;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The last voter set of each leader.
 #[derive(Debug, Default)]
@@ -44,14 +44,14 @@ impl VoterChanges {
             let detail =
                 format!("{id} changes voters in epoch {epoch}, with the high watermark {high}");
             let invariant = "leaders commit a record of their epoch before they change voters";
-            return Err(Violation::new(invariant, detail));
+            return Err(InvariantViolation::new(invariant, detail));
         }
         let (_, before) = raft.version_and_voters_before(high);
         if voter_difference(before, voters) > 1 {
             let ids = |set: &VoterSet| set.ids().map(|id| id.0).collect::<Vec<_>>();
             let detail =
                 format!("{id}: {:?} are committed, {:?} in force", ids(before), ids(voters));
-            return Err(Violation::new("one voter changes at a time", detail));
+            return Err(InvariantViolation::new("one voter changes at a time", detail));
         }
         Ok(())
     }

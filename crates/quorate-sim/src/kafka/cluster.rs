@@ -13,7 +13,7 @@ use quorate_kafka_node::controller::{
 };
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::{bootstrap_records, take_previous_broker_epoch};
-use quorate_metadata::{Listener as BrokerListener, MetadataVersion, SecurityProtocol};
+use quorate_metadata::{MetadataVersion, RegisteredListener as BrokerListener, SecurityProtocol};
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
@@ -28,12 +28,12 @@ use super::invariants::KafkaInvariants;
 use super::mistakes::Mistakes;
 use super::process::KafkaProcess;
 use super::spec::{BROKER_LISTENER, CONTROLLER_LISTENER, ClusterSpec, PORT};
-use crate::cluster::Cluster;
+use crate::cluster::SimulatedCluster;
 use crate::history::RunHistory;
 use crate::machine::{DIRECTORY, MachineRole, host_name};
 use crate::reference_log::ReferenceBatch;
 use crate::simulation::Simulation;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// A simulated Kafka cluster.
 #[derive(Debug)]
@@ -106,8 +106,9 @@ impl Simulation<KafkaCluster> {
         initial_voters: Option<VoterSet>,
     ) -> CheckResult {
         let spec = self.format_spec(id, directory, initial_voters);
-        format(self.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec)
-            .map_err(|error| Violation::new("a directory can be formatted", error.to_string()))?;
+        format(self.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec).map_err(|error| {
+            InvariantViolation::new("a directory can be formatted", error.to_string())
+        })?;
         Ok(())
     }
 
@@ -152,7 +153,7 @@ impl Simulation<KafkaCluster> {
     }
 }
 
-impl Cluster for KafkaCluster {
+impl SimulatedCluster for KafkaCluster {
     type Process = KafkaProcess;
 
     fn log_config(&self) -> LogConfig {

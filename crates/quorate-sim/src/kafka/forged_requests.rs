@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::io::{AcceptedPeer, ConnId, Input};
+use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
 use quorate_protocol::control::VoterEndpoint;
 use quorate_protocol::messages::{
     ApiRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, Request, RequestHeader,
@@ -21,7 +21,7 @@ use crate::machine::{MachineRole, host_name};
 use crate::net::{ConnectionSide, Socket};
 use crate::queue::NetworkEvent;
 use crate::simulation::Simulation;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The attacker's machine, which does not belong to the cluster.
 const ATTACKER: NodeId = NodeId(666);
@@ -65,7 +65,7 @@ impl Simulation<KafkaCluster> {
             }
         }
         let detail = format!("not within {} s", within.as_secs());
-        Err(Violation::new("all controllers follow one leader after the faults", detail))
+        Err(InvariantViolation::new("all controllers follow one leader after the faults", detail))
     }
 
     /// The active controller and its epoch, if all controllers follow it and get responses.
@@ -100,7 +100,7 @@ impl Simulation<KafkaCluster> {
             return Ok(());
         }
         let detail = format!("active controller and epochs were {before:?}, and are {after:?}");
-        Err(Violation::new("forged vote requests do not depose the leader", detail))
+        Err(InvariantViolation::new("forged vote requests do not depose the leader", detail))
     }
 
     /// The active controller, and the epochs of all controllers.
@@ -129,7 +129,7 @@ impl Simulation<KafkaCluster> {
         };
         let (connection, conn) = self.net.connect(initiator, to, pid);
         let peer = AcceptedPeer::with_address(ATTACKER.0.to_be_bytes().to_vec());
-        self.send_input(to, pid, Input::Accepted { conn, peer })?;
+        self.send_input(to, pid, NodeInput::Accepted { conn, peer })?;
         for correlation in 0..1 + self.rng.below(3) as i32 {
             let frame = self.forged_frame((to, directory), correlation, only_votes)?;
             self.invariants.on_frame_sent(ATTACKER, connection, true, &frame)?;
@@ -146,7 +146,7 @@ impl Simulation<KafkaCluster> {
         (to, directory): (NodeId, DirectoryId),
         correlation: i32,
         only_votes: bool,
-    ) -> Result<Bytes, Violation> {
+    ) -> Result<Bytes, InvariantViolation> {
         let controllers = &self.cluster.spec.controllers;
         let name = controllers.get(self.rng.index(controllers.len() + 1));
         let unknown = (NodeId(controllers.len() as i32 + 1), directory);
@@ -174,9 +174,9 @@ impl Simulation<KafkaCluster> {
             client_id: Some("raft-client-1".into()),
             ..Default::default()
         };
-        request
-            .to_frame(&header)
-            .map_err(|error| Violation::new("a forged request can be encoded", error.to_string()))
+        request.to_frame(&header).map_err(|error| {
+            InvariantViolation::new("a forged request can be encoded", error.to_string())
+        })
     }
 }
 

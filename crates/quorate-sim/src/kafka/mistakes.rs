@@ -28,7 +28,7 @@ use super::process::KafkaProcess;
 use crate::cluster::Process;
 use crate::machine::MachineRole;
 use crate::simulation::Simulation;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The paths and contents of all files of a disk.
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -136,8 +136,9 @@ impl Simulation<KafkaCluster> {
         self.replace_disk(id);
         self.exceed_raft_if_controller(id);
 
-        write_files(self.machines[&id].disk.vfs(), &files)
-            .map_err(|error| Violation::new("a directory can be copied", error.to_string()))?;
+        write_files(self.machines[&id].disk.vfs(), &files).map_err(|error| {
+            InvariantViolation::new("a directory can be copied", error.to_string())
+        })?;
         self.start(id)
     }
 
@@ -163,7 +164,7 @@ impl Simulation<KafkaCluster> {
 
     /// Kills a voter and lets the clients add and remove voters meanwhile. Returns whether the quorum has
     /// enough voters to survive that.
-    pub(super) fn change_voters_while_one_is_dead(&mut self) -> Result<bool, Violation> {
+    pub(super) fn change_voters_while_one_is_dead(&mut self) -> Result<bool, InvariantViolation> {
         let Some(quorum) = self.active_controller().and_then(|id| self.quorum_of(id)) else {
             return Ok(false);
         };
@@ -207,7 +208,10 @@ impl Simulation<KafkaCluster> {
                 && !self.invariants.has_committed_records_of(leader, id)
             {
                 let detail = format!("{id} follows {leader}, which lacks its committed records");
-                return Err(Violation::new("a node with evidence of a loss stops", detail));
+                return Err(InvariantViolation::new(
+                    "a node with evidence of a loss stops",
+                    detail,
+                ));
             }
         }
         Ok(())

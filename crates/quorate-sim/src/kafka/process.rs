@@ -4,7 +4,7 @@ use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::controller::ControllerNode;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
-use quorate_node::io::{Input, Node, Now, Output};
+use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
 use quorate_node::quorum::Quorum;
 use quorate_types::MonoTime;
 
@@ -69,7 +69,7 @@ impl Node for KafkaProcess {
     type Event = KafkaEvent;
     type Metrics = KafkaMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         self.node().handle(now, input);
     }
 
@@ -81,7 +81,7 @@ impl Node for KafkaProcess {
         self.node().poll_event()
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.node().poll()
     }
 

@@ -14,7 +14,7 @@ use crate::history::RunHistory;
 use crate::interruption::Interruption;
 use crate::machine::MachineRole;
 use crate::simulation::Simulation;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// How long the cluster may take to start before the first fault.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,7 +64,7 @@ pub struct RunReport {
     /// The seed.
     pub seed: u64,
     /// The violated invariant, if any.
-    pub violation: Option<Violation>,
+    pub violation: Option<InvariantViolation>,
     /// The hash of the history.
     pub history_hash: u64,
     /// The virtual time that passed.
@@ -101,7 +101,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
         catch_panic(|| inject_faults_and_recover(&mut simulation, options, &mut recovered_after));
     let violation = match result {
         Ok(verdict) => verdict.err(),
-        Err(panic) => Some(Violation::new("nothing panics", panic.to_string())),
+        Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
     };
     RunReport {
         seed,
@@ -207,7 +207,7 @@ fn check_voter_changes_keep_the_quorum(simulation: &mut Simulation<KafkaCluster>
         }
     }
     let detail = "no create is acknowledged while one voter is dead".to_owned();
-    Err(Violation::new("a voter change does not cost the quorum", detail))
+    Err(InvariantViolation::new("a voter change does not cost the quorum", detail))
 }
 
 /// Kills a broker, which must be fenced after its session timeout.
@@ -225,14 +225,14 @@ fn check_fencing(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
         }
     }
     let detail = format!("{id} was killed and is still unfenced");
-    Err(Violation::new("a crashed broker is fenced", detail))
+    Err(InvariantViolation::new("a crashed broker is fenced", detail))
 }
 
 /// Runs until the cluster works and all nodes have its metadata; returns how long that took.
 fn wait_until_recovered(
     simulation: &mut Simulation<KafkaCluster>,
     within: Duration,
-) -> Result<Duration, Violation> {
+) -> Result<Duration, InvariantViolation> {
     let start = simulation.now;
     let creates = simulation.cluster.invariants.acknowledged_create_count();
     let mut target = None;
@@ -243,7 +243,7 @@ fn wait_until_recovered(
         };
         if simulation.now.since(start) >= within {
             let detail = format!("after {} s: {missing}", within.as_secs());
-            return Err(Violation::new(RECOVERS, detail));
+            return Err(InvariantViolation::new(RECOVERS, detail));
         }
         simulation.run_for(POLL_INTERVAL)?;
         restart_stopped(simulation)?;

@@ -6,13 +6,13 @@ use quorate_types::{ErrorCode, NodeId, VersionRange};
 use super::SHORT_TIMER_MAX;
 use super::fingerprint::{NodeRenaming, REQUESTS_PER_CALLER, mix_hash};
 use super::invariants::Coverage;
-use super::node::{Node, add_voter_request, remove_voter_request};
+use super::node::{ModelNode, add_voter_request, remove_voter_request};
 use super::scope::{EventBudget, SearchScope};
 use super::state::{CRASHED_CALLER, CallPhase, ClusterState, NO_CALLER, OpenCall};
 use super::transitions::{
-    FAILED_RESPONSE, Message, MessageId, NodeEvent, NodeInput, NodeStateId, NodeView, Transitions,
+    FAILED_RESPONSE, Message, MessageId, ModelEvent, ModelInput, NodeStateId, NodeView, Transitions,
 };
-use crate::violation::Violation;
+use crate::violation::InvariantViolation;
 
 /// A step of the cluster. Node ids start at 1, indexes of calls at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Action {
     /// A request is duplicated.
     Duplicate(u8),
     /// An event of a node that is not a message.
-    Event(u8, NodeEvent),
+    Event(u8, ModelEvent),
     /// The first node, a leader, gets a request to add the second one as a voter, or to remove it.
     ChangeVoter(u8, u8),
 }
@@ -42,11 +42,11 @@ pub struct ClusterModel {
 }
 
 /// The state after an action, or `None` if the action is impossible.
-type ActionResult = Result<Option<ClusterState>, Violation>;
+type ActionResult = Result<Option<ClusterState>, InvariantViolation>;
 
 impl ClusterModel {
     /// A cluster and its first state.
-    pub fn new(scope: SearchScope) -> Result<(ClusterModel, ClusterState), Violation> {
+    pub fn new(scope: SearchScope) -> Result<(ClusterModel, ClusterState), InvariantViolation> {
         let mut transitions = Transitions::new(scope.voters);
         let versions = rpc::ApiVersionsResponse {
             error: ErrorCode::None,
@@ -62,7 +62,7 @@ impl ClusterModel {
         let voter_changes = voter_changes.collect();
         let mut state = ClusterState::default();
         for (from, setup) in (1..).zip(scope.setups()) {
-            let (node, sent) = Node::new(setup)?;
+            let (node, sent) = ModelNode::new(setup)?;
             state.set_node(from, transitions.intern_node(node));
             for (to, request) in sent.calls {
                 let id = transitions.intern_message(Message::Request(request));
@@ -171,20 +171,20 @@ impl ClusterModel {
             let has_short_timer =
                 view.time_until_timeout.is_some_and(|wait| wait < SHORT_TIMER_MAX);
             for (is_possible, event) in [
-                (view.has_unsynced_ops, NodeEvent::Sync),
-                (has_short_timer, NodeEvent::NextTimeout),
-                (view.time_until_timeout.is_some(), NodeEvent::Timeout),
-                (true, NodeEvent::Crash),
-                (view.leads, NodeEvent::Append),
-                (view.leads, NodeEvent::Resign),
-                (true, NodeEvent::Snapshot),
+                (view.has_unsynced_ops, ModelEvent::Sync),
+                (has_short_timer, ModelEvent::NextTimeout),
+                (view.time_until_timeout.is_some(), ModelEvent::Timeout),
+                (true, ModelEvent::Crash),
+                (view.leads, ModelEvent::Append),
+                (view.leads, ModelEvent::Resign),
+                (true, ModelEvent::Snapshot),
             ] {
                 if is_possible && event.budget().is_none_or(&may) {
                     into.push(Action::Event(node, event));
                 }
             }
             if may(EventBudget::PeerDowns) {
-                into.extend(others.map(|other| Action::Event(node, NodeEvent::PeerDown(other))));
+                into.extend(others.map(|other| Action::Event(node, ModelEvent::PeerDown(other))));
             }
             if view.leads && may(EventBudget::VoterChanges) {
                 into.extend(self.node_ids().map(|other| Action::ChangeVoter(node, other)));
@@ -208,10 +208,10 @@ impl ClusterModel {
                 if let Some(budget) = event.budget() {
                     next.spend(budget);
                 }
-                if event == NodeEvent::Crash {
+                if event == ModelEvent::Crash {
                     close_connections(&mut next, node);
                 }
-                self.handle_input(next, node, NodeInput::Event(event))
+                self.handle_input(next, node, ModelInput::Event(event))
             }
             Action::ChangeVoter(leader, node) => {
                 next.spend(EventBudget::VoterChanges);
@@ -219,7 +219,7 @@ impl ClusterModel {
                 let requests = self.voter_change_requests[usize::from(node) - 1];
                 let request = requests[usize::from(removes)];
                 let caller = NO_CALLER;
-                self.handle_input(next, leader, NodeInput::Request { caller, request })
+                self.handle_input(next, leader, ModelInput::Request { caller, request })
             }
         }
     }
@@ -248,7 +248,7 @@ impl ClusterModel {
             return self.end_call(next, at, self.api_versions_response);
         }
         let caller = if from == CRASHED_CALLER { NO_CALLER } else { from };
-        let cause = NodeInput::Request { caller, request };
+        let cause = ModelInput::Request { caller, request };
         if caller == NO_CALLER {
             next.calls.remove(at);
             return self.handle_input(next, to, cause);
@@ -272,7 +272,7 @@ impl ClusterModel {
         next.spend(EventBudget::Losses);
         let OpenCall { to, phase, .. } = next.calls[at];
         if let CallPhase::Pending(id) = phase {
-            self.run_transition(&mut next, to, NodeInput::RequestCancelled(id))?;
+            self.run_transition(&mut next, to, ModelInput::RequestCancelled(id))?;
         }
         self.end_call(next, at, FAILED_RESPONSE)
     }
@@ -282,11 +282,16 @@ impl ClusterModel {
         let caller = next.calls[at].from;
         let call = next.calls.index_at_caller(at);
         next.calls.remove(at);
-        self.handle_input(next, caller, NodeInput::Response { call, response })
+        self.handle_input(next, caller, ModelInput::Response { call, response })
     }
 
     /// Lets a node handle an event, and then ends the calls whose result has no effect any more.
-    fn handle_input(&mut self, mut next: ClusterState, node: u8, cause: NodeInput) -> ActionResult {
+    fn handle_input(
+        &mut self,
+        mut next: ClusterState,
+        node: u8,
+        cause: ModelInput,
+    ) -> ActionResult {
         if !self.run_transition(&mut next, node, cause)? {
             return Ok(None);
         }
@@ -311,7 +316,7 @@ impl ClusterModel {
                 if let Some(response) = response
                     && let Some(ended) = self
                         .transitions
-                        .get_or_compute(caller, NodeInput::Response { call, response })?
+                        .get_or_compute(caller, ModelInput::Response { call, response })?
                     && ended.has_no_effect
                 {
                     next.set_node(from, ended.next);
@@ -330,8 +335,8 @@ impl ClusterModel {
         &mut self,
         state: &mut ClusterState,
         node: u8,
-        cause: NodeInput,
-    ) -> Result<bool, Violation> {
+        cause: ModelInput,
+    ) -> Result<bool, InvariantViolation> {
         let before = state.node(node);
         let Some(transition) = self.transitions.get_or_compute(before, cause)? else {
             return Ok(false);

@@ -11,16 +11,16 @@ pub const SNAPSHOT_BYTES: u64 = 2;
 /// The payload of batches, which is empty, and of snapshot chunks, which each contain the whole
 /// snapshot.
 #[derive(Debug, Clone, Default)]
-pub struct Payload(pub Vec<Batch>);
+pub struct Payload(pub Vec<ModelBatch>);
 
-pub type Batch = quorate_raft::Batch<Payload>;
+pub type ModelBatch = quorate_raft::RaftBatch<Payload>;
 
 /// The files of one node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFiles {
     pub election: Option<ElectionState>,
     /// All batches since offset 0. Those before `start` are only in the snapshot.
-    pub log: Vec<Batch>,
+    pub log: Vec<ModelBatch>,
     pub start: Offset,
     pub snapshot: Option<OffsetAndEpoch>,
     /// The voters of the `0-0` checkpoint of a dynamic quorum.
@@ -31,10 +31,10 @@ pub struct NodeFiles {
 #[derive(Debug, Clone)]
 pub enum FileChange {
     SaveElection(ElectionState),
-    Append(Vec<Batch>),
+    Append(Vec<ModelBatch>),
     Truncate(Offset),
     /// Replaces the log by a snapshot of these batches.
-    Install(OffsetAndEpoch, Vec<Batch>),
+    Install(OffsetAndEpoch, Vec<ModelBatch>),
     /// Changes a partial snapshot file, which is ignored after a restart.
     Other,
 }
@@ -90,7 +90,7 @@ impl NodeFiles {
         let mut control = vec![(at, ControlRecord::KRaftVersion(version))];
         control.extend(voters.map(|voters| (at, ControlRecord::Voters(voters))));
         let kept = self.log.iter().filter(|batch| batch.base >= self.start);
-        let log = LogSummary::of_batches(&kept.cloned().collect::<Vec<Batch>>());
+        let log = LogSummary::of_batches(&kept.cloned().collect::<Vec<ModelBatch>>());
         control.extend(log.control_records);
         let snapshots = self.snapshot.map(|id| (id, SNAPSHOT_BYTES));
         PersistentState {

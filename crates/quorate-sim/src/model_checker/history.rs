@@ -9,8 +9,8 @@ use super::cluster_model::{Action, ClusterModel};
 use super::disk::Payload;
 use super::scope::{ScopeError, SearchScope};
 use super::state::{CRASHED_CALLER, CallPhase, ClusterState, OpenCall};
-use super::transitions::{Message, MessageId, NodeEvent, NodeStateId};
-use crate::violation::Violation;
+use super::transitions::{Message, MessageId, ModelEvent, NodeStateId};
+use crate::violation::InvariantViolation;
 
 /// A scope, one line for each step, and the violated invariant.
 ///
@@ -21,7 +21,7 @@ pub struct ActionHistory {
     /// The text.
     pub text: String,
     /// The violated invariant.
-    pub violation: Option<Violation>,
+    pub violation: Option<InvariantViolation>,
 }
 
 /// Why a history cannot be replayed.
@@ -76,7 +76,10 @@ pub fn replay(history: &str) -> Result<ActionHistory, ReplayError> {
 
 impl ActionHistory {
     /// The history of a cluster that violated an invariant at its start.
-    pub(super) fn of_failed_start(scope: &SearchScope, violation: Violation) -> ActionHistory {
+    pub(super) fn of_failed_start(
+        scope: &SearchScope,
+        violation: InvariantViolation,
+    ) -> ActionHistory {
         let mut writer = HistoryWriter::new(scope);
         writer.fail(violation);
         writer.0
@@ -88,7 +91,7 @@ impl ActionHistory {
         cluster: &mut ClusterModel,
         first: &ClusterState,
         actions: &[Action],
-        violation: Violation,
+        violation: InvariantViolation,
     ) -> ActionHistory {
         let mut writer = HistoryWriter::new(&cluster.scope);
         let mut state = *first;
@@ -123,7 +126,7 @@ impl HistoryWriter {
         writeln!(self.0.text, "{line}").expect("writing to a string succeeds");
     }
 
-    fn fail(&mut self, violation: Violation) {
+    fn fail(&mut self, violation: InvariantViolation) {
         self.write_line(format_args!("# VIOLATED {violation}"));
         self.0.violation = Some(violation);
     }
@@ -198,14 +201,14 @@ fn format_action(state: &ClusterState, action: Action) -> String {
         Action::Lose(at) => of_call("lose", at),
         Action::Duplicate(at) => of_call("duplicate", at),
         Action::Event(node, event) => match event {
-            NodeEvent::Sync => format!("sync {node}"),
-            NodeEvent::NextTimeout => format!("next-timeout {node}"),
-            NodeEvent::Timeout => format!("timeout {node}"),
-            NodeEvent::Crash => format!("crash {node}"),
-            NodeEvent::Append => format!("append {node}"),
-            NodeEvent::Resign => format!("resign {node}"),
-            NodeEvent::Snapshot => format!("snapshot {node}"),
-            NodeEvent::PeerDown(other) => format!("peer-down {node} {other}"),
+            ModelEvent::Sync => format!("sync {node}"),
+            ModelEvent::NextTimeout => format!("next-timeout {node}"),
+            ModelEvent::Timeout => format!("timeout {node}"),
+            ModelEvent::Crash => format!("crash {node}"),
+            ModelEvent::Append => format!("append {node}"),
+            ModelEvent::Resign => format!("resign {node}"),
+            ModelEvent::Snapshot => format!("snapshot {node}"),
+            ModelEvent::PeerDown(other) => format!("peer-down {node} {other}"),
         },
         Action::ChangeVoter(leader, node) => format!("change-voter {leader} {node}"),
     }

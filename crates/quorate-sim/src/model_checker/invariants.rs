@@ -3,8 +3,8 @@
 
 use super::cluster_model::ClusterModel;
 use super::state::ClusterState;
-use super::transitions::{NodeEvent, NodeInput, NodeStateId, NodeView};
-use crate::violation::{CheckResult, Violation};
+use super::transitions::{ModelEvent, ModelInput, NodeStateId, NodeView};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// What happened during a search. A scope in which nothing happens proves nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -29,21 +29,21 @@ impl ClusterModel {
         state: &mut ClusterState,
         node: u8,
         before: NodeStateId,
-        cause: NodeInput,
+        cause: ModelInput,
     ) -> CheckResult {
         let (old, new) = (*self.view(before), *self.view(state.node(node)));
         let coverage = &mut self.coverage;
-        let restarts = cause == NodeInput::Event(NodeEvent::Crash);
+        let restarts = cause == ModelInput::Event(ModelEvent::Crash);
         coverage.voter_changes += u64::from(new.voters != old.voters);
         coverage.truncations += u64::from(!restarts && !new.log.starts_with(old.log));
-        let compacts = cause == NodeInput::Event(NodeEvent::Snapshot);
+        let compacts = cause == ModelInput::Event(ModelEvent::Snapshot);
         coverage.loaded_snapshots += u64::from(!compacts && new.start > old.start);
 
         if new.leads && state.leader(new.epoch) != node {
             let known = state.leader(new.epoch);
             if known != 0 {
                 let detail = format!("{known} and {node} led epoch {}", new.epoch);
-                return Err(Violation::new("an epoch has one leader", detail));
+                return Err(InvariantViolation::new("an epoch has one leader", detail));
             }
             state.leaders |= u64::from(node) << (4 * new.epoch);
             self.coverage.elections += 1;
@@ -52,7 +52,10 @@ impl ClusterModel {
             let is_latest = new.epoch > state.committed.last_epoch();
             if is_latest && !new.log.starts_with(state.committed) {
                 let detail = format!("{node} leads with {}, not {}", new.log, state.committed);
-                return Err(Violation::new("every leader has all committed records", detail));
+                return Err(InvariantViolation::new(
+                    "every leader has all committed records",
+                    detail,
+                ));
             }
         }
         let (led, leads) = ((old.leads, old.epoch), (new.leads, new.epoch));
@@ -63,14 +66,17 @@ impl ClusterModel {
             let mut others = self.node_ids().map(|other| self.view(state.node(other)).log);
             if let Some(other) = others.find(|other| !new.log.matches(*other)) {
                 let detail = format!("{node} has {}, another {other}", new.log);
-                return Err(Violation::new("logs match", detail));
+                return Err(InvariantViolation::new("logs match", detail));
             }
         }
         let committed = new.log.prefix(new.high_watermark);
         let known = state.committed.prefix(new.high_watermark);
         if committed.len() < new.high_watermark || !committed.starts_with(known) {
             let detail = format!("{node} has committed {committed}, not {}", state.committed);
-            return Err(Violation::new("committed records are never lost or changed", detail));
+            return Err(InvariantViolation::new(
+                "committed records are never lost or changed",
+                detail,
+            ));
         }
         if committed.len() > state.committed.len() {
             state.committed = committed;
@@ -85,7 +91,7 @@ impl ClusterModel {
                     "{node} has committed {committed}, which {holders} of {voters} have on disk"
                 );
                 let invariant = "committed records are on the disks of a majority";
-                return Err(Violation::new(invariant, detail));
+                return Err(InvariantViolation::new(invariant, detail));
             }
         }
         Ok(())
@@ -99,11 +105,11 @@ fn check_voter_change(node: u8, view: &NodeView) -> CheckResult {
     if committed.last_epoch() != view.epoch {
         let detail = format!("{node} in epoch {}, with {committed} committed", view.epoch);
         let invariant = "leaders commit a record of their epoch before they change voters";
-        return Err(Violation::new(invariant, detail));
+        return Err(InvariantViolation::new(invariant, detail));
     }
     if (view.voters ^ view.committed_voters).count_ones() > 1 {
         let detail = format!("{node} has changed two voters without a commit");
-        return Err(Violation::new("one voter changes at a time", detail));
+        return Err(InvariantViolation::new("one voter changes at a time", detail));
     }
     Ok(())
 }

@@ -12,8 +12,8 @@ use super::cluster_model::{Action, ClusterModel};
 use super::log::EpochLog;
 use super::scope::EventBudget;
 use super::state::{ClusterState, MAX_NODES};
-use super::transitions::{KeyHashing, NodeEvent, NodeView};
-use crate::violation::{CheckResult, Violation};
+use super::transitions::{KeyHashing, ModelEvent, NodeView};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// Many more steps than an election and a commit take.
 const MAX_STEPS: usize = 2000;
@@ -64,7 +64,7 @@ impl ClusterModel {
             if self.has_reached_limits(&state, passed.len()) {
                 let invariant = "a quiet network elects a leader and commits";
                 let detail = format!("no record was committed in {} steps", passed.len());
-                return Err(Violation::new(invariant, detail));
+                return Err(InvariantViolation::new(invariant, detail));
             }
             passed.push(name);
             (_, state) = self.quiet_step(&state, &mut quiet)?;
@@ -99,7 +99,7 @@ impl ClusterModel {
     }
 
     /// The state after a leader has committed a record and no message is in flight.
-    pub fn settle(&mut self, first: &ClusterState) -> Result<ClusterState, Violation> {
+    pub fn settle(&mut self, first: &ClusterState) -> Result<ClusterState, InvariantViolation> {
         let (mut state, mut quiet) = (*first, QuietNetwork::default());
         let is_idle = |state: &ClusterState| state.calls.iter().all(|call| call.is_pending());
         while !quiet.has_committed(&state) || !is_idle(&state) {
@@ -113,11 +113,11 @@ impl ClusterModel {
         &mut self,
         state: &ClusterState,
         quiet: &mut QuietNetwork,
-    ) -> Result<(Action, ClusterState), Violation> {
+    ) -> Result<(Action, ClusterState), InvariantViolation> {
         let action = self.quiet_action(state, quiet);
         let next = self.apply(state, action)?;
         let next = next.expect("the steps of a quiet network are possible");
-        if let Action::Event(node, NodeEvent::Append) = action {
+        if let Action::Event(node, ModelEvent::Append) = action {
             quiet.expected = Some(self.view(next.node(node)).log);
         }
         Ok((action, next))
@@ -133,13 +133,13 @@ impl ClusterModel {
         let views = self.node_ids().map(|node| (node, *self.view(state.node(node))));
         let views: Vec<(u8, NodeView)> = views.collect();
         if let Some((node, _)) = views.iter().find(|(_, view)| view.has_unsynced_ops) {
-            return Action::Event(*node, NodeEvent::Sync);
+            return Action::Event(*node, ModelEvent::Sync);
         }
         let leaders = views.iter().filter(|(_, view)| view.leads);
         if let Some((leader, view)) = leaders.max_by_key(|(_, view)| view.epoch)
             && !quiet.expected.is_some_and(|expected| view.log.starts_with(expected))
         {
-            return Action::Event(*leader, NodeEvent::Append);
+            return Action::Event(*leader, ModelEvent::Append);
         }
         let next = |clocks: &[Duration], wait: &dyn Fn(&NodeView) -> Option<Duration>| {
             let due = views.iter().filter_map(|(node, view)| {
@@ -155,7 +155,7 @@ impl ClusterModel {
             |view: &NodeView| view.time_until_timeout.filter(|wait| *wait < SHORT_TIMER_MAX);
         if is_new && let Some((at, node)) = next(&quiet.last_timeouts[0], &short) {
             quiet.last_timeouts[0][usize::from(node) - 1] = at;
-            return Action::Event(node, NodeEvent::NextTimeout);
+            return Action::Event(node, ModelEvent::NextTimeout);
         }
         quiet.seen.clear();
         // The timeout of a leader without its followers is longer than that of followers without a
@@ -165,6 +165,6 @@ impl ClusterModel {
         };
         let (at, node) = next(&quiet.last_timeouts[1], &long).expect("some node has a timer");
         quiet.last_timeouts[1][usize::from(node) - 1] = at;
-        Action::Event(node, NodeEvent::Timeout)
+        Action::Event(node, ModelEvent::Timeout)
     }
 }

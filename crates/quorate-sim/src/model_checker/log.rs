@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::disk::Batch;
+use super::disk::ModelBatch;
 
 /// The maximum number of records.
 const MAX_RECORDS: u8 = 16;
@@ -50,8 +50,8 @@ impl EpochLog {
     }
 }
 
-impl<'a> FromIterator<&'a Batch> for EpochLog {
-    fn from_iter<I: IntoIterator<Item = &'a Batch>>(batches: I) -> EpochLog {
+impl<'a> FromIterator<&'a ModelBatch> for EpochLog {
+    fn from_iter<I: IntoIterator<Item = &'a ModelBatch>>(batches: I) -> EpochLog {
         let mut log = 0;
         for batch in batches {
             let fits = batch.end.0 <= MAX_RECORDS.into() && (1..16).contains(&batch.epoch.0);

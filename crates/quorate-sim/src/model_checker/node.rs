@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_raft::{
-    Config, Destination, DiskOp, DiskSeq, ElectionState, Input, OutboundId, Output, Raft,
+    Config, Destination, DiskOp, DiskSeq, ElectionState, OutboundId, Raft, RaftInput, RaftOutput,
     RequestId, Role, RpcError, rpc,
 };
 use quorate_types::{
@@ -15,12 +15,12 @@ use quorate_types::{
 };
 
 use super::SHORT_TIMER_MAX;
-use super::disk::{Batch, FileChange, NodeDisk, NodeFiles, Payload, SNAPSHOT_BYTES};
+use super::disk::{FileChange, ModelBatch, NodeDisk, NodeFiles, Payload, SNAPSHOT_BYTES};
 use super::fingerprint::{
     FingerprintContext, NodeRenaming, REQUESTS_PER_CALLER, fingerprint, mix_hash,
 };
-use super::transitions::NodeEvent;
-use crate::violation::Violation;
+use super::transitions::ModelEvent;
+use crate::violation::InvariantViolation;
 
 /// The result of a call: a response, or the reason why there is none.
 pub type CallResult = std::result::Result<rpc::PeerResponse<Payload>, RpcError>;
@@ -45,7 +45,7 @@ pub struct NodeSetup {
 }
 
 #[derive(Debug, Clone)]
-pub struct Node {
+pub struct ModelNode {
     setup: Arc<NodeSetup>,
     pub raft: Raft<Payload>,
     pub disk: NodeDisk,
@@ -59,15 +59,15 @@ pub struct Node {
     partial_snapshot: Payload,
 }
 
-type Result<T> = std::result::Result<T, Violation>;
+type Result<T> = std::result::Result<T, InvariantViolation>;
 
-impl Node {
-    pub fn new(setup: Arc<NodeSetup>) -> Result<(Node, SentMessages)> {
+impl ModelNode {
+    pub fn new(setup: Arc<NodeSetup>) -> Result<(ModelNode, SentMessages)> {
         let files =
             NodeFiles { formatted_voters: setup.formatted_voters.clone(), ..NodeFiles::default() };
         let disk = NodeDisk { synced: files, ..NodeDisk::default() };
         let now = MonoTime(1 << 40);
-        let mut node = Node {
+        let mut node = ModelNode {
             raft: start_raft(&setup, &disk.synced, now)?,
             setup,
             disk,
@@ -102,7 +102,7 @@ impl Node {
         format!("{parts:?} ")
     }
 
-    /// The hash of [`Node::text`] after renaming the voters.
+    /// The hash of [`ModelNode::text`] after renaming the voters.
     pub fn fingerprint(&self, text: &str, renaming: &NodeRenaming, with_calls: bool) -> u64 {
         let context = FingerprintContext {
             now: self.now,
@@ -124,48 +124,48 @@ impl Node {
             _ => None,
         };
         self.pending_requests.insert(from, vote);
-        let sent = self.handle_input(Input::Request { from, body })?;
+        let sent = self.handle_input(RaftInput::Request { from, body })?;
         Ok(SentMessages { received_request_id: Some(from), ..sent })
     }
 
     /// Ends a call. Calls are numbered from the oldest one.
     pub fn end_call(&mut self, call: u8, result: CallResult) -> Result<SentMessages> {
         let (call, _) = self.calls.remove(call.into());
-        self.handle_input(Input::Response { call, result })
+        self.handle_input(RaftInput::Response { call, result })
     }
 
     /// The connection of a request is closed.
     pub fn cancel_request(&mut self, from: RequestId) -> Result<SentMessages> {
         self.pending_requests.remove(&from);
-        self.handle_input(Input::RequestCancelled { from })
+        self.handle_input(RaftInput::RequestCancelled { from })
     }
 
-    fn handle_input(&mut self, input: Input<Payload>) -> Result<SentMessages> {
+    fn handle_input(&mut self, input: RaftInput<Payload>) -> Result<SentMessages> {
         self.raft.handle(self.now, input);
         self.execute_outputs()
     }
 
     /// Handles an event that is not a message; `None` if it is impossible in this state.
-    pub fn handle_event(&mut self, event: NodeEvent) -> Result<Option<SentMessages>> {
+    pub fn handle_event(&mut self, event: ModelEvent) -> Result<Option<SentMessages>> {
         let input = match event {
-            NodeEvent::Sync => {
+            ModelEvent::Sync => {
                 if self.disk.queue.is_empty() {
                     return Ok(None);
                 }
                 self.sync_oldest();
                 return self.execute_outputs().map(Some);
             }
-            NodeEvent::NextTimeout | NodeEvent::Timeout => {
+            ModelEvent::NextTimeout | ModelEvent::Timeout => {
                 let Some(next) = self.raft.deadline() else {
                     return Ok(None);
                 };
                 self.now = match event {
-                    NodeEvent::NextTimeout => next,
+                    ModelEvent::NextTimeout => next,
                     _ => self.now + SHORT_TIMER_MAX * 1000,
                 };
-                Input::Tick
+                RaftInput::Tick
             }
-            NodeEvent::Crash => {
+            ModelEvent::Crash => {
                 self.disk.queue.clear();
                 self.calls.clear();
                 self.pending_requests.clear();
@@ -174,25 +174,25 @@ impl Node {
                 self.raft = start_raft(&self.setup, &self.disk.synced, self.now)?;
                 return self.execute_outputs().map(Some);
             }
-            NodeEvent::Append => {
+            ModelEvent::Append => {
                 let (epoch, base) = (self.raft.epoch(), self.raft.log_end());
-                let batches = vec![Batch::data(base, 1, epoch, Payload::default())];
+                let batches = vec![ModelBatch::data(base, 1, epoch, Payload::default())];
                 if self.raft.append(self.now, epoch, base, batches).is_err() {
                     return Ok(None);
                 }
                 return self.execute_outputs().map(Some);
             }
-            NodeEvent::Resign if self.raft.role() != Role::Leader => return Ok(None),
-            NodeEvent::Resign => Input::Resign { epoch: self.raft.epoch() },
-            NodeEvent::PeerDown(node) => Input::PeerDown { node: NodeId(node.into()) },
-            NodeEvent::Snapshot => {
+            ModelEvent::Resign if self.raft.role() != Role::Leader => return Ok(None),
+            ModelEvent::Resign => RaftInput::Resign { epoch: self.raft.epoch() },
+            ModelEvent::PeerDown(node) => RaftInput::PeerDown { node: NodeId(node.into()) },
+            ModelEvent::Snapshot => {
                 let Some(id) = self.next_snapshot_id() else {
                     return Ok(None);
                 };
                 self.disk.synced.compact(id);
                 let size = SNAPSHOT_BYTES;
-                self.raft.handle(self.now, Input::SnapshotAdded { id, size });
-                Input::LogStartMoved { log_start: id.offset, earliest: id }
+                self.raft.handle(self.now, RaftInput::SnapshotAdded { id, size });
+                RaftInput::LogStartMoved { log_start: id.offset, earliest: id }
             }
         };
         self.handle_input(input).map(Some)
@@ -216,10 +216,11 @@ impl Node {
         self.last_durable_seq = seq;
         if let FileChange::Install(id, _) = job {
             let (voters, version) = self.disk.synced.voters_and_version_before(id.offset);
-            let installed = Input::SnapshotInstalled { id, size: SNAPSHOT_BYTES, voters, version };
+            let installed =
+                RaftInput::SnapshotInstalled { id, size: SNAPSHOT_BYTES, voters, version };
             self.raft.handle(self.now, installed);
         }
-        self.raft.handle(self.now, Input::Durable { upto: seq });
+        self.raft.handle(self.now, RaftInput::Durable { upto: seq });
     }
 
     /// Executes all outputs, and their immediate consequences.
@@ -232,7 +233,7 @@ impl Node {
             }
             if let Some(call) = failed.pop() {
                 let result = Err(RpcError::Disconnected);
-                self.raft.handle(self.now, Input::Response { call, result });
+                self.raft.handle(self.now, RaftInput::Response { call, result });
             } else if !self.setup.slow_disk && !self.disk.queue.is_empty() {
                 self.sync_oldest();
             } else {
@@ -245,19 +246,19 @@ impl Node {
 
     fn execute(
         &mut self,
-        output: Output<Payload>,
+        output: RaftOutput<Payload>,
         sent: &mut SentMessages,
         failed: &mut Vec<OutboundId>,
     ) -> Result<()> {
         match output {
-            Output::Disk { seq, op } => {
+            RaftOutput::Disk { seq, op } => {
                 if let DiskOp::SaveElection(state) = op {
                     self.check_election(state)?;
                 }
                 let job = self.file_change(op);
                 self.disk.queue.push_back((seq, job));
             }
-            Output::SendRequest { call, to, body, .. } => match to {
+            RaftOutput::SendRequest { call, to, body, .. } => match to {
                 Destination::Node { id, .. } => {
                     self.check_call(&body)?;
                     self.calls.push((call, id.0 as u8));
@@ -266,14 +267,14 @@ impl Node {
                 // No bootstrap server is running.
                 Destination::Bootstrap(_) => failed.push(call),
             },
-            Output::SendResponse { to, body } => {
+            RaftOutput::SendResponse { to, body } => {
                 if let Some(vote) = self.pending_requests.remove(&to) {
                     let response = self.to_peer_response(body);
                     self.check_response(&response, vote)?;
                     sent.responses.push((to, response));
                 }
             }
-            Output::HighWatermark(end) => {
+            RaftOutput::HighWatermark(end) => {
                 if self.high_watermark >= Some(end) {
                     return self.violation("high watermarks never decrease", format!("to {end}"));
                 }
@@ -284,14 +285,14 @@ impl Node {
                 }
                 self.high_watermark = Some(end);
             }
-            Output::Fatal { reason } => {
+            RaftOutput::Fatal { reason } => {
                 return self.violation("no node fails without a disk failure", reason.to_string());
             }
-            Output::Leader { .. }
-            | Output::ReadConfirmed { .. }
-            | Output::LoadSnapshot { .. }
-            | Output::VotersChanged { .. }
-            | Output::Stopped => {}
+            RaftOutput::Leader { .. }
+            | RaftOutput::ReadConfirmed { .. }
+            | RaftOutput::LoadSnapshot { .. }
+            | RaftOutput::VotersChanged { .. }
+            | RaftOutput::Stopped => {}
         }
         Ok(())
     }
@@ -308,7 +309,12 @@ impl Node {
                     voters.clear();
                     granting.clear();
                 }
-                FileChange::Append(vec![Batch::control(base, epoch, records, Payload::default())])
+                FileChange::Append(vec![ModelBatch::control(
+                    base,
+                    epoch,
+                    records,
+                    Payload::default(),
+                )])
             }
             DiskOp::Truncate { end } => FileChange::Truncate(end),
             DiskOp::SnapshotChunk { payload, .. } => {
@@ -331,7 +337,7 @@ impl Node {
         };
         let read_snapshot = |response: &rpc::FetchSnapshotResponse| {
             let files = &self.disk.synced;
-            let covered = |batch: &&Batch| batch.end <= response.id.offset;
+            let covered = |batch: &&ModelBatch| batch.end <= response.id.offset;
             let batches = files.log.iter().filter(covered).cloned().collect();
             (1, Payload(batches))
         };
@@ -421,19 +427,20 @@ impl Node {
     }
 
     fn violation<T>(&self, invariant: &'static str, detail: String) -> Result<T> {
-        Err(Violation::new(invariant, format!("node {}: {detail}", self.id())))
+        Err(InvariantViolation::new(invariant, format!("node {}: {detail}", self.id())))
     }
 }
 
 fn start_raft(setup: &NodeSetup, files: &NodeFiles, now: MonoTime) -> Result<Raft<Payload>> {
     let state = files.persistent_state(setup.static_voters.clone());
-    Raft::new(setup.config.clone(), state, Rng::new(1), now)
-        .map_err(|error| Violation::new("nodes restart after any crash", error.to_string()))
+    Raft::new(setup.config.clone(), state, Rng::new(1), now).map_err(|error| {
+        InvariantViolation::new("nodes restart after any crash", error.to_string())
+    })
 }
 
 /// The key of a replica. All have the same directory id, so that voters differ only in their ids.
 pub fn replica_key(id: NodeId, dynamic: bool) -> ReplicaKey {
-    let directory = dynamic.then(|| Uuid([0x40; 16]).into());
+    let directory = dynamic.then(|| Uuid::from_bytes([0x40; 16]).into());
     ReplicaKey::new(id, directory)
 }
 

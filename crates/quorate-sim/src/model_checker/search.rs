@@ -12,7 +12,7 @@ use super::liveness::RecoveringStates;
 use super::scope::{EventBudget, SearchScope};
 use super::state::ClusterState;
 use super::transitions::KeyHashing;
-use crate::violation::Violation;
+use crate::violation::InvariantViolation;
 
 /// The result of a search.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl Search {
         first: &ClusterState,
         max_states: usize,
         report: &mut SearchReport,
-    ) -> Result<(), (u32, Violation)> {
+    ) -> Result<(), (u32, InvariantViolation)> {
         self.insert_if_new(cluster, first);
         self.predecessors.push((0, None));
         let mut frontier = vec![(0, *first)];

@@ -13,12 +13,12 @@ use std::time::Duration;
 use quorate_raft::{RequestId, Role, RpcError, rpc};
 use quorate_types::VoterSet;
 
-use super::disk::Batch;
+use super::disk::ModelBatch;
 use super::fingerprint::{FingerprintContext, NodeRenaming, fingerprint};
 use super::log::EpochLog;
-use super::node::{CallResult, Node};
+use super::node::{CallResult, ModelNode};
 use super::scope::EventBudget;
-use crate::violation::Violation;
+use crate::violation::InvariantViolation;
 
 /// Identifies a state of a node.
 pub type NodeStateId = u32;
@@ -37,7 +37,7 @@ pub enum Message {
 
 /// An event of a node that is not a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeEvent {
+pub enum ModelEvent {
     /// The oldest disk operation is synced.
     Sync,
     /// Time passes until the next timer expires.
@@ -54,24 +54,24 @@ pub enum NodeEvent {
     PeerDown(u8),
 }
 
-impl NodeEvent {
+impl ModelEvent {
     /// The budget that limits the event, if one does.
     pub fn budget(self) -> Option<EventBudget> {
         match self {
-            NodeEvent::Sync | NodeEvent::NextTimeout => None,
-            NodeEvent::Timeout => Some(EventBudget::Timeouts),
-            NodeEvent::Crash => Some(EventBudget::Crashes),
-            NodeEvent::Append => Some(EventBudget::Appends),
-            NodeEvent::Resign => Some(EventBudget::Resignations),
-            NodeEvent::Snapshot => Some(EventBudget::Snapshots),
-            NodeEvent::PeerDown(_) => Some(EventBudget::PeerDowns),
+            ModelEvent::Sync | ModelEvent::NextTimeout => None,
+            ModelEvent::Timeout => Some(EventBudget::Timeouts),
+            ModelEvent::Crash => Some(EventBudget::Crashes),
+            ModelEvent::Append => Some(EventBudget::Appends),
+            ModelEvent::Resign => Some(EventBudget::Resignations),
+            ModelEvent::Snapshot => Some(EventBudget::Snapshots),
+            ModelEvent::PeerDown(_) => Some(EventBudget::PeerDowns),
         }
     }
 }
 
 /// What a node handles in one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeInput {
+pub enum ModelInput {
     Request {
         caller: u8,
         request: MessageId,
@@ -83,7 +83,7 @@ pub enum NodeInput {
     },
     /// The connection of a request is closed.
     RequestCancelled(u8),
-    Event(NodeEvent),
+    Event(ModelEvent),
 }
 
 /// The result of an event.
@@ -120,7 +120,7 @@ pub struct NodeView {
 
 #[derive(Debug)]
 pub struct ComputedNode {
-    pub node: Node,
+    pub node: ModelNode,
     pub view: NodeView,
     /// One for each renaming of the voters.
     pub hashes: Box<[u64]>,
@@ -173,8 +173,8 @@ impl Transitions {
     pub fn get_or_compute(
         &mut self,
         node: NodeStateId,
-        cause: NodeInput,
-    ) -> Result<Option<&Transition>, Violation> {
+        cause: ModelInput,
+    ) -> Result<Option<&Transition>, InvariantViolation> {
         let key = u64::from(node) << 32 | u64::from(input_code(cause));
         let name = match self.transition_indexes.get(&key) {
             Some(name) => *name,
@@ -196,17 +196,17 @@ impl Transitions {
     fn compute(
         &mut self,
         node: NodeStateId,
-        cause: NodeInput,
-    ) -> Result<Option<Transition>, Violation> {
+        cause: ModelInput,
+    ) -> Result<Option<Transition>, InvariantViolation> {
         let mut next = self.nodes[node as usize].node.clone();
         let result = catch_unwind(AssertUnwindSafe(|| match cause {
-            NodeInput::Event(event) => next.handle_event(event),
-            NodeInput::RequestCancelled(id) => next.cancel_request(RequestId(id.into())).map(Some),
-            NodeInput::Request { caller, request } => match self.message(request) {
+            ModelInput::Event(event) => next.handle_event(event),
+            ModelInput::RequestCancelled(id) => next.cancel_request(RequestId(id.into())).map(Some),
+            ModelInput::Request { caller, request } => match self.message(request) {
                 Message::Request(body) => next.handle_request(caller, body.clone()).map(Some),
                 Message::Response(_) => unreachable!("not a request"),
             },
-            NodeInput::Response { call, response } => match self.message(response) {
+            ModelInput::Response { call, response } => match self.message(response) {
                 Message::Response(result) => next.end_call(call, result.clone()).map(Some),
                 Message::Request(_) => unreachable!("not a response"),
             },
@@ -214,7 +214,7 @@ impl Transitions {
         let sent = result.unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<String>().cloned();
             let detail = message.unwrap_or_else(|| "a panic without a message".into());
-            Err(Violation::new("no node panics", detail))
+            Err(InvariantViolation::new("no node panics", detail))
         })?;
         let Some(sent) = sent else { return Ok(None) };
         let mut calls = Vec::new();
@@ -238,7 +238,11 @@ impl Transitions {
     }
 
     /// Whether the role that made a call has ended, so that its failure would have no effect.
-    pub fn is_abandoned(&mut self, node: NodeStateId, call: u8) -> Result<bool, Violation> {
+    pub fn is_abandoned(
+        &mut self,
+        node: NodeStateId,
+        call: u8,
+    ) -> Result<bool, InvariantViolation> {
         let known = &self.nodes[node as usize];
         let calls = match known.abandoned_calls {
             Some(calls) => calls,
@@ -247,7 +251,7 @@ impl Transitions {
                 for call in 0..known.node.open_call_count() as u8 {
                     let response = FAILED_RESPONSE;
                     let failed =
-                        self.get_or_compute(node, NodeInput::Response { call, response })?;
+                        self.get_or_compute(node, ModelInput::Response { call, response })?;
                     calls |= u16::from(failed.is_some_and(|failed| failed.has_no_effect)) << call;
                 }
                 self.nodes[node as usize].abandoned_calls = Some(calls);
@@ -262,7 +266,7 @@ impl Transitions {
     }
 
     /// The number of a node state.
-    pub fn intern_node(&mut self, node: Node) -> NodeStateId {
+    pub fn intern_node(&mut self, node: ModelNode) -> NodeStateId {
         let text = node.text();
         let hash =
             |renaming: &NodeRenaming, with_calls| node.fingerprint(&text, renaming, with_calls);
@@ -302,9 +306,9 @@ impl Transitions {
     }
 }
 
-fn node_view(node: &Node) -> NodeView {
+fn node_view(node: &ModelNode) -> NodeView {
     let raft = &node.raft;
-    let log = |batches: &[Batch]| batches.iter().collect();
+    let log = |batches: &[ModelBatch]| batches.iter().collect();
     let bits = |voters: &VoterSet| voters.ids().fold(0, |set, id| set | 1 << id.0);
     let high_watermark = raft.high_watermark().unwrap_or_default();
     NodeView {
@@ -321,20 +325,20 @@ fn node_view(node: &Node) -> NodeView {
     }
 }
 
-fn input_code(cause: NodeInput) -> u32 {
+fn input_code(cause: ModelInput) -> u32 {
     let (kind, of, message) = match cause {
-        NodeInput::Request { caller, request } => (0, caller, request),
-        NodeInput::Response { call, response } => (1, call, response),
-        NodeInput::RequestCancelled(request) => (2, request, 0),
-        NodeInput::Event(event) => match event {
-            NodeEvent::Sync => (3, 0, 0),
-            NodeEvent::NextTimeout => (4, 0, 0),
-            NodeEvent::Timeout => (5, 0, 0),
-            NodeEvent::Crash => (6, 0, 0),
-            NodeEvent::Append => (7, 0, 0),
-            NodeEvent::Resign => (8, 0, 0),
-            NodeEvent::Snapshot => (9, 0, 0),
-            NodeEvent::PeerDown(node) => (10, node, 0),
+        ModelInput::Request { caller, request } => (0, caller, request),
+        ModelInput::Response { call, response } => (1, call, response),
+        ModelInput::RequestCancelled(request) => (2, request, 0),
+        ModelInput::Event(event) => match event {
+            ModelEvent::Sync => (3, 0, 0),
+            ModelEvent::NextTimeout => (4, 0, 0),
+            ModelEvent::Timeout => (5, 0, 0),
+            ModelEvent::Crash => (6, 0, 0),
+            ModelEvent::Append => (7, 0, 0),
+            ModelEvent::Resign => (8, 0, 0),
+            ModelEvent::Snapshot => (9, 0, 0),
+            ModelEvent::PeerDown(node) => (10, node, 0),
         },
     };
     kind << 24 | u32::from(of) << 16 | u32::from(message)

@@ -1,8 +1,9 @@
 //! The state that the log's writer shares with its readers and its cleaner.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quorate_types::{Offset, OffsetAndEpoch};
 
 use super::sparse_index::SparseIndex;
@@ -84,10 +85,10 @@ impl SharedLogState {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, LogState> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, LogState> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }

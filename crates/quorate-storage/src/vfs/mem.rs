@@ -3,8 +3,9 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::Rng;
 
 use super::simulated_disk::{FileId, SimulatedDisk};
@@ -94,7 +95,7 @@ impl MemVfs {
 
     /// The disk stays usable after a panic in a thread that had locked it.
     fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 }
 

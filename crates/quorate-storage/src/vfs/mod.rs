@@ -5,7 +5,7 @@
 //! after [`Vfs::sync_dir`]. After a failed sync, the state of all data written since the last successful one
 //! is unknown.
 
-#[cfg(feature = "write")]
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod mem;
 mod os;

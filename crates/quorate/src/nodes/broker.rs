@@ -10,7 +10,7 @@ use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate_controller::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::startup::take_previous_broker_epoch;
-use quorate_metadata::{Listener, SecurityProtocol};
+use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
@@ -97,7 +97,7 @@ impl BrokerSpec {
         let raft = Config { is_controller: false, ..Config::new(local) };
         let listener = ListenerSocket::plaintext(&self.endpoint.name, listener);
         let lifecycle = LifecycleConfig {
-            listeners: vec![Listener {
+            listeners: vec![RegisteredListener {
                 name: self.endpoint.name,
                 host: self.endpoint.host,
                 port: self.endpoint.port,

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::disk::DiskWorker;
@@ -20,12 +21,12 @@ pub struct LatestMetadata(Arc<RwLock<Option<PublishedMetadata>>>);
 impl LatestMetadata {
     /// The newest metadata, or `None` if the node has not published any yet.
     pub fn get(&self) -> Option<PublishedMetadata> {
-        let newest = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.0.read();
         newest.clone()
     }
 
     fn set(&self, metadata: PublishedMetadata) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(metadata);
+        *self.0.write() = Some(metadata);
     }
 }
 

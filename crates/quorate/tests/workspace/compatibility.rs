@@ -11,7 +11,7 @@ use quorate::kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate::kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
-use quorate::node::io::{AcceptedPeer, ConnId, Input, Node, Now, Output};
+use quorate::node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate::node::quorum::QuorumConfig;
 use quorate::node::snapshots::SnapshotConfig;
 use quorate::node::startup::initial_raft_state;
@@ -37,7 +37,7 @@ type SupportedApis = BTreeMap<i16, VersionRange>;
 const NOW: Now = Now { mono: MonoTime::ZERO, wall: WallTime(1_700_000_000_000) };
 
 fn id(number: u8) -> Uuid {
-    Uuid([number; 16])
+    Uuid::from_bytes([number; 16])
 }
 
 fn initial_state() -> PersistentState {
@@ -101,12 +101,12 @@ fn supported_apis(mut node: impl Node) -> SupportedApis {
     let conn = ConnId::Accepted(1);
     node.handle(
         NOW,
-        Input::Accepted { conn, peer: AcceptedPeer::with_address(vec![127, 0, 0, 1]) },
+        NodeInput::Accepted { conn, peer: AcceptedPeer::with_address(vec![127, 0, 0, 1]) },
     );
-    node.handle(NOW, Input::Frame { conn, frame });
+    node.handle(NOW, NodeInput::Frame { conn, frame });
     node.drive(NOW);
     while let Some(output) = node.poll() {
-        if let Output::Send { conn: ConnId::Accepted(1), frame } = output {
+        if let NodeOutput::Send { conn: ConnId::Accepted(1), frame } = output {
             let response = decode_response::<ApiVersionsResponse>(4, &frame);
             let (_, response) = response.expect("the response can be decoded");
             let range = |min, max| VersionRange { min, max };

@@ -19,9 +19,9 @@ impl StateMachine for Counter {
         std::iter::once(count)
     }
 
-    fn handle(&self, tx: &mut Transaction<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
-        tx.push(*change)?;
-        Ok(*tx.state())
+    fn handle(&self, changes: &mut Changes<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
+        changes.push(*change)?;
+        Ok(*changes.state())
     }
 }
 

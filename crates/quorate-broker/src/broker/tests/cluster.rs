@@ -8,7 +8,7 @@ use quorate_controller::{
     RequestContext, features::supported_features,
 };
 use quorate_engine::SingleNode;
-use quorate_metadata::{Listener, SecurityProtocol};
+use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::{CreateTopicsRequest, UnregisterBrokerRequest};
 use quorate_types::{BrokerEpoch, IncarnationId, Rng, Uuid};
@@ -20,11 +20,11 @@ use crate::testing::broker_directory;
 pub(super) const BROKER_IDS: [i32; 3] = [1, 2, 3];
 
 fn broker_config(id: i32, incarnation: u8) -> LifecycleConfig {
-    let incarnation = IncarnationId(Uuid([incarnation; 16]));
+    let incarnation = IncarnationId(Uuid::from_bytes([incarnation; 16]));
     let mut config = LifecycleConfig::new(NodeId(id), "cluster", incarnation);
     config.directories = vec![broker_directory(id)];
     config.features = supported_features();
-    config.listeners = vec![Listener {
+    config.listeners = vec![RegisteredListener {
         name: "PLAINTEXT".to_owned(),
         host: "localhost".to_owned(),
         port: 9000,
@@ -142,7 +142,7 @@ impl Cluster {
             match output {
                 BrokerOutput::Send {
                     id: request_id,
-                    to: Destination::Broker(leader),
+                    to: RequestTarget::Broker(leader),
                     request: Request::Fetch(request),
                 } => self.lose_or_send(Message::Fetch(process, request_id, leader, request)),
                 BrokerOutput::Send { id: request_id, request, .. } => {

@@ -8,22 +8,22 @@ use quorate_types::{
 };
 
 use super::*;
-use crate::outbound_requests::OutboundId;
+use crate::outbound_requests::RequestNumber;
 
-const INCARNATION: IncarnationId = IncarnationId(Uuid([7; 16]));
+const INCARNATION: IncarnationId = IncarnationId(Uuid::from_bytes([7; 16]));
 
 fn at(millis: u64) -> MonoTime {
     MonoTime(millis * 1000)
 }
 
 fn directory(n: u8) -> DirectoryId {
-    DirectoryId(Uuid([n; 16]))
+    DirectoryId(Uuid::from_bytes([n; 16]))
 }
 
 /// A broker with its pending request and its events.
 struct TestBroker {
     broker: BrokerLifecycleManager,
-    pending_request: Option<(OutboundId, Request)>,
+    pending_request: Option<(RequestNumber, Request)>,
     events: Vec<LifecycleOutput>,
 }
 

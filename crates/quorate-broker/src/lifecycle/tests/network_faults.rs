@@ -8,7 +8,7 @@ use super::{
     registration_response,
 };
 use crate::lifecycle::*;
-use crate::outbound_requests::OutboundId;
+use crate::outbound_requests::RequestNumber;
 
 /// What happens to a response.
 #[derive(Debug, Clone, Copy)]
@@ -41,8 +41,8 @@ struct Simulation {
     registered_epoch: Option<BrokerEpoch>,
     end: i64,
     /// The pending request, and when it was sent.
-    pending_request: Option<(OutboundId, MonoTime)>,
-    late_responses: Vec<(MonoTime, OutboundId, Option<Response>)>,
+    pending_request: Option<(RequestNumber, MonoTime)>,
+    late_responses: Vec<(MonoTime, RequestNumber, Option<Response>)>,
     shutdown_reason: Option<ShutdownReason>,
 }
 
@@ -95,7 +95,7 @@ impl Simulation {
         }
     }
 
-    fn deliver_response(&mut self, id: OutboundId, request: &Request, fault: ResponseFault) {
+    fn deliver_response(&mut self, id: RequestNumber, request: &Request, fault: ResponseFault) {
         let response = self.handle_request(request);
         let response = match (fault, request) {
             (ResponseFault::Disconnected, _) => None,

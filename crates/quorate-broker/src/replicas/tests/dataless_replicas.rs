@@ -5,7 +5,7 @@ use quorate_protocol::messages::FetchRequest;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId};
 
 use super::{LOCAL_BROKER, TestReplicas};
-use crate::outbound_requests::OutboundId;
+use crate::outbound_requests::RequestNumber;
 use crate::replicas::follower_fetch::{fetch_request, fetch_response, fetching_follower};
 use crate::replicas::{DatalessReplicas, ReplicaStorage};
 use crate::testing::{broker_directory, partition_id};
@@ -44,7 +44,7 @@ impl Follower {
     }
 
     /// The request that was sent to the leader, if there is one.
-    fn poll_fetch(&mut self) -> Option<(OutboundId, FetchRequest)> {
+    fn poll_fetch(&mut self) -> Option<(RequestNumber, FetchRequest)> {
         let fetch = self.storage.poll()?;
         assert_eq!(fetch.leader, NodeId(2));
         Some((fetch.id, fetch.request))
@@ -54,7 +54,7 @@ impl Follower {
     fn respond(
         &mut self,
         millis: u64,
-        (id, request): &(OutboundId, FetchRequest),
+        (id, request): &(RequestNumber, FetchRequest),
         result: Result<(), ErrorCode>,
     ) {
         let response = fetch_response(request, |_, _| result);

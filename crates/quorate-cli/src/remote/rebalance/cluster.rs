@@ -16,7 +16,7 @@ use quorate::protocol::messages::{
 };
 use quorate::types::ErrorCode;
 
-use super::super::{ClientArgs, RequestError, error_text, reject_retriable_error};
+use super::super::{ClientArgs, RemoteError, error_text, reject_retriable_error};
 use super::throttle::{
     BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
 };
@@ -407,7 +407,7 @@ pub fn send_to_controller<R: ApiRequest>(
 ) -> anyhow::Result<R::Response> {
     client.repeat_until_success(|client| {
         let controller = client.metadata()?.controller;
-        let unknown = || RequestError::Retriable(anyhow!("there is no active controller"));
+        let unknown = || RemoteError::Retriable(anyhow!("there is no active controller"));
         let response = client.send_to(controller.ok_or_else(unknown)?, request)?;
         reject_retriable_error(error(&response))?;
         Ok(response)

@@ -2,11 +2,11 @@
 
 use std::num::NonZero;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use parking_lot::Mutex;
 use quorate_sim::interruption::{Interruption, InterruptionKind};
 use quorate_sim::kafka::{RunOptions, RunReport, run as run_seed};
 use serde_json::json;
@@ -86,13 +86,13 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
     let totals = Mutex::new(SeedTotals::default());
     let work = || {
         while until.is_none_or(|until| Instant::now() < until) {
-            let next = runs.lock().unwrap_or_else(PoisonError::into_inner).next();
+            let next = runs.lock().next();
             let Some((seed, options)) = next else {
                 break;
             };
             let report = run_seed(seed, options);
             // Locked while a report is printed, so that its lines stay together.
-            let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut totals = totals.lock();
             totals.histories += 1;
             totals.violations += u64::from(report.violation.is_some());
             totals.events += report.counts.events;
@@ -112,7 +112,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             scope.spawn(work);
         }
     });
-    let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let totals = totals.into_inner();
     let seconds = start.elapsed().as_secs_f64();
     print_summary(&totals, seconds, cpu_seconds(), args.json);
     ExitCode::from(u8::from(totals.violations > 0))

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
-use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent, RequestError};
-use quorate_node::io::{Address, Input, Node, Now, Output};
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
+use quorate_node::io::{Address, Node, NodeInput, NodeOutput, Now};
 use quorate_protocol::messages::Response;
 use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
 
@@ -108,7 +108,7 @@ pub struct Client {
     /// The request timeout.
     timeout: Duration,
     events: Vec<ClientEvent>,
-    out: VecDeque<Output>,
+    out: VecDeque<NodeOutput>,
 }
 
 impl Client {
@@ -266,7 +266,7 @@ impl Client {
         &mut self,
         now: Now,
         side_request: SideRequest,
-        result: &Result<Response, RequestError>,
+        result: &Result<Response, OutboundError>,
     ) {
         if let (SideRequest::Metadata(broker), Ok(Response::Metadata(response))) =
             (side_request, result)
@@ -287,7 +287,7 @@ impl Client {
         self.schedule_next_request(now);
     }
 
-    fn on_response(&mut self, now: Now, result: Result<Response, RequestError>) {
+    fn on_response(&mut self, now: Now, result: Result<Response, OutboundError>) {
         if let Some(side_request) = self.side_request.take() {
             return self.on_side_response(now, side_request, &result);
         }
@@ -355,7 +355,7 @@ impl Node for Client {
     type Event = KafkaEvent;
     type Metrics = KafkaMetrics;
 
-    fn handle(&mut self, now: Now, input: Input) {
+    fn handle(&mut self, now: Now, input: NodeInput) {
         // A client has no listener and no disk, resolves no names, and is never stopped.
         self.connections.handle(now.mono, input);
     }
@@ -385,7 +385,7 @@ impl Node for Client {
         self.connections.drain_outputs(&mut self.out);
     }
 
-    fn poll(&mut self) -> Option<Output> {
+    fn poll(&mut self) -> Option<NodeOutput> {
         self.out.pop_front()
     }
 

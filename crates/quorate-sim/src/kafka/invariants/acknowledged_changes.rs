@@ -10,7 +10,7 @@ use quorate_metadata::MetadataImage;
 use quorate_types::{ErrorCode, TopicId};
 
 use crate::kafka::client::{CONFIG, ChangeOutcome, TopicChange};
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The possible states of one topic.
 #[derive(Debug, Default)]
@@ -58,21 +58,21 @@ impl AcknowledgedChanges {
         expected.on_outcome(op, outcome);
         expected.check(op.topic(), image).map_err(|problem| {
             let detail = format!("{op}: {outcome}, but {problem}");
-            Violation::new("acknowledged changes are committed", detail)
+            InvariantViolation::new("acknowledged changes are committed", detail)
         })
     }
 
     /// Checks that every topic has a possible state, and that there are no others.
     pub(super) fn check_all(&self, image: &MetadataImage) -> CheckResult {
         for (topic, expected) in &self.topics {
-            expected
-                .check(topic, image)
-                .map_err(|problem| Violation::new("acknowledged changes are committed", problem))?;
+            expected.check(topic, image).map_err(|problem| {
+                InvariantViolation::new("acknowledged changes are committed", problem)
+            })?;
         }
         for topic in image.topics().iter() {
             if !self.topics.contains_key(&**topic.name()) {
                 let detail = format!("topic {} exists without a request", topic.name());
-                return Err(Violation::new("no change without a request", detail));
+                return Err(InvariantViolation::new("no change without a request", detail));
             }
         }
         Ok(())
@@ -208,7 +208,7 @@ impl ExpectedTopic {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::StateMachine;
+    use quorate_engine::ReplicatedState;
     use quorate_metadata::{MetadataStateMachine, MetadataVersion};
     use quorate_protocol::records::TopicRecord;
     use quorate_types::{Offset, Uuid};
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
     use crate::kafka::client::ClientEvent;
 
-    const ID: Uuid = Uuid([7; 16]);
+    const ID: Uuid = Uuid::from_bytes([7; 16]);
 
     fn image() -> MetadataImage {
         let mut image = MetadataImage::default();
@@ -263,7 +263,7 @@ mod tests {
         assert!(check_events(&events, &MetadataImage::default()).is_err());
         let other = [
             ClientEvent::ChangeSent(create()),
-            ClientEvent::ChangeCompleted(create(), done(Some(Uuid([8; 16])))),
+            ClientEvent::ChangeCompleted(create(), done(Some(Uuid::from_bytes([8; 16])))),
         ];
         assert!(check_events(&other, &image()).is_err());
     }

@@ -9,7 +9,7 @@ use quorate_protocol::batch::BatchView;
 use quorate_types::{ControlRecord, Offset, VoterSet};
 
 use crate::reference_log::ReferenceBatch;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The metadata at each committed offset.
 pub(super) struct CommittedMetadata {
@@ -62,7 +62,7 @@ impl CommittedMetadata {
     pub(super) fn apply_batch(&mut self, committed: &ReferenceBatch) -> CheckResult {
         let failed = |problem: String| {
             let detail = format!("the batch at {}: {problem}", committed.base);
-            Violation::new("committed records can be applied", detail)
+            InvariantViolation::new("committed records can be applied", detail)
         };
         let view =
             BatchView::new(committed.bytes.clone()).map_err(|error| failed(error.to_string()))?;

@@ -7,7 +7,7 @@ use quorate_types::{NodeId, Offset};
 
 use super::committed_metadata::CommittedMetadata;
 use crate::kafka::client::MetadataView;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The pending Metadata requests, by client: the broker, and the end of its metadata at the time of
 /// the request.
@@ -50,7 +50,7 @@ impl MetadataFreshness {
         let detail = format!(
             "{broker} responds with {view:?}, which was not current at any time since {since}"
         );
-        Err(Violation::new("brokers respond with current metadata", detail))
+        Err(InvariantViolation::new("brokers respond with current metadata", detail))
     }
 }
 

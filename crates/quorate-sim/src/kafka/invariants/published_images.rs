@@ -9,7 +9,7 @@ use quorate_metadata::MetadataImage;
 use quorate_types::{NodeId, Offset};
 
 use super::committed_metadata::CommittedMetadata;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The published images.
 #[derive(Debug, Default)]
@@ -37,19 +37,22 @@ impl PublishedImages {
             && before.end > end
         {
             let detail = format!("{id} published {} and then {end}", before.end);
-            return Err(Violation::new("published offsets never decrease", detail));
+            return Err(InvariantViolation::new("published offsets never decrease", detail));
         }
         let Some(expected) = committed.image_at(end) else {
             let detail = format!(
                 "{id} publishes {end}, which is no stable offset; the committed end is {}",
                 committed.end()
             );
-            return Err(Violation::new("only committed and stable images are published", detail));
+            return Err(InvariantViolation::new(
+                "only committed and stable images are published",
+                detail,
+            ));
         };
         if *expected != published.image {
             let difference = describe_first_difference(expected, &published.image);
             let detail = format!("{id} at {end}: {difference}");
-            return Err(Violation::new("equal offsets have equal images", detail));
+            return Err(InvariantViolation::new("equal offsets have equal images", detail));
         }
         let has_new_topics = self
             .newest
@@ -60,7 +63,7 @@ impl PublishedImages {
             && let Some(index) = published.image.topics().find_index_error()
         {
             let detail = format!("{index} at {end} on {id}");
-            return Err(Violation::new("derived indexes equal rebuilt ones", detail));
+            return Err(InvariantViolation::new("derived indexes equal rebuilt ones", detail));
         }
         self.newest.insert(id, published);
         Ok(())

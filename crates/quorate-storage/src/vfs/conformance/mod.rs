@@ -1,21 +1,21 @@
 //! A conformance suite for file systems: everything that the metadata log relies on.
 //!
-//! A [`Suite`] uses the file system as the log does. Its `check` names the first violated [`Property`], and
+//! A [`VfsSuite`] uses the file system as the log does. Its `check` names the first violated [`VfsProperty`], and
 //! [`vfs_tests!`](crate::vfs_tests) expands to one test for each. With a simulated power failure
-//! ([`Suite::power_failure`]) it also checks which data survives.
+//! ([`VfsSuite::power_failure`]) it also checks which data survives.
 //!
 //! ```
-//! use quorate_storage::vfs::conformance::{Property, Suite};
+//! use quorate_storage::vfs::conformance::{VfsProperty, VfsSuite};
 //! use quorate_storage::vfs::{Crash, MemVfs};
 //!
 //! let disk = MemVfs::new();
-//! let suite = Suite::new(disk.clone(), "/data")
+//! let suite = VfsSuite::new(disk.clone(), "/data")
 //!     .power_failure(move || disk.crash(Crash::LoseUnsynced));
 //! suite.check().unwrap();
 //!
 //! // A power failure that loses nothing would hide a missing sync.
-//! let violation = Suite::new(MemVfs::new(), "/data").power_failure(|| {}).check().unwrap_err();
-//! assert_eq!(violation.property, Property::LosesUnsyncedContent);
+//! let violation = VfsSuite::new(MemVfs::new(), "/data").power_failure(|| {}).check().unwrap_err();
+//! assert_eq!(violation.property, VfsProperty::LosesUnsyncedContent);
 //! ```
 
 mod basic;
@@ -27,6 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use quorate_types::Violation;
 use quorate_types::catch_panic;
 
 use super::{OpenMode, Vfs, VfsFile};
@@ -37,7 +38,7 @@ const VALUE_CHARS_MAX: usize = 400;
 /// A property of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Property {
+pub enum VfsProperty {
     /// No call panics.
     NoPanic,
     /// [`Vfs::create_dir_all`] creates a directory and its parents, and succeeds if it exists.
@@ -85,44 +86,34 @@ pub enum Property {
     LosesUnsyncedNames,
 }
 
-impl Property {
+impl VfsProperty {
     /// All properties, in the order in which they are checked. The violation of one often causes that of a later one.
-    pub const ALL: [Property; 20] = [
-        Property::NoPanic,
-        Property::Directories,
-        Property::OpenModes,
-        Property::Writes,
-        Property::ReadsAtEnd,
-        Property::Truncate,
-        Property::MissingFiles,
-        Property::Rename,
-        Property::Remove,
-        Property::List,
-        Property::Exists,
-        Property::ReadOnly,
-        Property::Lock,
-        Property::MetadataLog,
-        Property::SyncedNames,
-        Property::SyncedContent,
-        Property::AtomicReplacement,
-        Property::SyncedRecords,
-        Property::LosesUnsyncedContent,
-        Property::LosesUnsyncedNames,
+    pub const ALL: [VfsProperty; 20] = [
+        VfsProperty::NoPanic,
+        VfsProperty::Directories,
+        VfsProperty::OpenModes,
+        VfsProperty::Writes,
+        VfsProperty::ReadsAtEnd,
+        VfsProperty::Truncate,
+        VfsProperty::MissingFiles,
+        VfsProperty::Rename,
+        VfsProperty::Remove,
+        VfsProperty::List,
+        VfsProperty::Exists,
+        VfsProperty::ReadOnly,
+        VfsProperty::Lock,
+        VfsProperty::MetadataLog,
+        VfsProperty::SyncedNames,
+        VfsProperty::SyncedContent,
+        VfsProperty::AtomicReplacement,
+        VfsProperty::SyncedRecords,
+        VfsProperty::LosesUnsyncedContent,
+        VfsProperty::LosesUnsyncedNames,
     ];
 }
 
-/// A file system violates a property.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{property:?} is violated: {details}")]
-pub struct Violation {
-    /// The property.
-    pub property: Property,
-    /// The call with a wrong result, the result, and the expected one.
-    pub details: String,
-}
-
 /// The file system to check, and a directory on it.
-pub struct Suite {
+pub struct VfsSuite {
     vfs: Arc<dyn Vfs>,
     dir: Box<dyn AsRef<Path>>,
     power_failure: Option<Box<dyn Fn()>>,
@@ -130,7 +121,7 @@ pub struct Suite {
     used_dirs: Cell<usize>,
 }
 
-impl fmt::Debug for Suite {
+impl fmt::Debug for VfsSuite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Suite")
             .field("vfs", &self.vfs)
@@ -140,11 +131,11 @@ impl fmt::Debug for Suite {
     }
 }
 
-impl Suite {
+impl VfsSuite {
     /// A suite that creates its files below `dir`, which must be empty or missing. The suite keeps `dir`, which can be
     /// a temporary directory that is removed when it is dropped.
-    pub fn new(vfs: impl Vfs, dir: impl AsRef<Path> + 'static) -> Suite {
-        Suite {
+    pub fn new(vfs: impl Vfs, dir: impl AsRef<Path> + 'static) -> VfsSuite {
+        VfsSuite {
             vfs: Arc::new(vfs),
             dir: Box::new(dir),
             power_failure: None,
@@ -155,7 +146,7 @@ impl Suite {
     /// Also checks which data survives a power failure. `fail` simulates one, and then makes the disk usable again. It
     /// may keep a part of the data that is not synced.
     #[must_use]
-    pub fn power_failure(mut self, fail: impl Fn() + 'static) -> Suite {
+    pub fn power_failure(mut self, fail: impl Fn() + 'static) -> VfsSuite {
         self.power_failure = Some(Box::new(fail));
         self
     }
@@ -164,18 +155,18 @@ impl Suite {
     ///
     /// # Errors
     /// The first violation.
-    pub fn check(&self) -> Result<(), Violation> {
-        Property::ALL.into_iter().try_for_each(|property| self.check_property(property))
+    pub fn check(&self) -> Result<(), Violation<VfsProperty>> {
+        VfsProperty::ALL.into_iter().try_for_each(|property| self.check_property(property))
     }
 
     /// Checks one property.
     ///
     /// # Errors
-    /// The violation. A panic is a violation of [`Property::NoPanic`].
-    pub fn check_property(&self, property: Property) -> Result<(), Violation> {
+    /// The violation. A panic is a violation of [`VfsProperty::NoPanic`].
+    pub fn check_property(&self, property: VfsProperty) -> Result<(), Violation<VfsProperty>> {
         let checked = catch_panic(|| match property {
-            Property::NoPanic => {
-                for other in &Property::ALL[1..] {
+            VfsProperty::NoPanic => {
+                for other in &VfsProperty::ALL[1..] {
                     // Other violations belong to their own properties.
                     let _ = self.run_check(*other);
                 }
@@ -187,12 +178,12 @@ impl Suite {
         let (property, details) = match checked {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(details)) => (property, details),
-            Err(panic) => (Property::NoPanic, format!("the file system {panic}")),
+            Err(panic) => (VfsProperty::NoPanic, format!("the file system {panic}")),
         };
-        Err(Violation { property, details })
+        Err(Violation::new(property, details))
     }
 
-    fn run_check(&self, property: Property) -> CheckResult {
+    fn run_check(&self, property: VfsProperty) -> CheckResult {
         self.used_dirs.set(self.used_dirs.get() + 1);
         let dir = (*self.dir).as_ref().join(self.used_dirs.get().to_string());
         self.vfs
@@ -201,31 +192,35 @@ impl Suite {
         let files = TestFiles { vfs: &self.vfs, dir };
 
         match (property, &self.power_failure) {
-            (Property::NoPanic, _) => Ok(()),
-            (Property::Directories, _) => basic::check_directories(&files),
-            (Property::OpenModes, _) => basic::check_open_modes(&files),
-            (Property::Writes, _) => basic::check_writes(&files),
-            (Property::ReadsAtEnd, _) => basic::check_reads_at_end(&files),
-            (Property::Truncate, _) => basic::check_truncate(&files),
-            (Property::MissingFiles, _) => basic::check_missing_files(&files),
-            (Property::Rename, _) => basic::check_rename(&files),
-            (Property::Remove, _) => basic::check_remove(&files),
-            (Property::List, _) => basic::check_list(&files),
-            (Property::Exists, _) => basic::check_exists(&files),
-            (Property::ReadOnly, _) => basic::check_read_only(&files),
-            (Property::Lock, _) => basic::check_lock(&files),
-            (Property::MetadataLog, _) => durability::check_metadata_log(&files),
+            (VfsProperty::NoPanic, _) => Ok(()),
+            (VfsProperty::Directories, _) => basic::check_directories(&files),
+            (VfsProperty::OpenModes, _) => basic::check_open_modes(&files),
+            (VfsProperty::Writes, _) => basic::check_writes(&files),
+            (VfsProperty::ReadsAtEnd, _) => basic::check_reads_at_end(&files),
+            (VfsProperty::Truncate, _) => basic::check_truncate(&files),
+            (VfsProperty::MissingFiles, _) => basic::check_missing_files(&files),
+            (VfsProperty::Rename, _) => basic::check_rename(&files),
+            (VfsProperty::Remove, _) => basic::check_remove(&files),
+            (VfsProperty::List, _) => basic::check_list(&files),
+            (VfsProperty::Exists, _) => basic::check_exists(&files),
+            (VfsProperty::ReadOnly, _) => basic::check_read_only(&files),
+            (VfsProperty::Lock, _) => basic::check_lock(&files),
+            (VfsProperty::MetadataLog, _) => durability::check_metadata_log(&files),
             (_, None) => Ok(()),
-            (Property::SyncedContent, Some(fail)) => durability::check_synced_content(&files, fail),
-            (Property::SyncedNames, Some(fail)) => durability::check_synced_names(&files, fail),
-            (Property::AtomicReplacement, Some(fail)) => {
+            (VfsProperty::SyncedContent, Some(fail)) => {
+                durability::check_synced_content(&files, fail)
+            }
+            (VfsProperty::SyncedNames, Some(fail)) => durability::check_synced_names(&files, fail),
+            (VfsProperty::AtomicReplacement, Some(fail)) => {
                 durability::check_replacement(&files, fail)
             }
-            (Property::SyncedRecords, Some(fail)) => durability::check_synced_records(&files, fail),
-            (Property::LosesUnsyncedContent, Some(fail)) => {
+            (VfsProperty::SyncedRecords, Some(fail)) => {
+                durability::check_synced_records(&files, fail)
+            }
+            (VfsProperty::LosesUnsyncedContent, Some(fail)) => {
                 durability::check_loses_content(&files, fail)
             }
-            (Property::LosesUnsyncedNames, Some(fail)) => {
+            (VfsProperty::LosesUnsyncedNames, Some(fail)) => {
                 durability::check_loses_names(&files, fail)
             }
         }
@@ -322,15 +317,15 @@ fn expect_equal<T: PartialEq + Debug>(call: &str, found: T, expected: T) -> Chec
     Err(format!("{call} returned {found} instead of {expected}"))
 }
 
-/// Expands to one test for each [`Property`](crate::vfs::conformance::Property) of a file system. The argument is a
-/// [`Suite`](crate::vfs::conformance::Suite).
+/// Expands to one test for each [`VfsProperty`](crate::vfs::conformance::VfsProperty) of a file system. The argument is a
+/// [`VfsSuite`](crate::vfs::conformance::VfsSuite).
 ///
 /// ```
 /// # #[cfg(test)]
 /// mod simulated_disk {
-///     use quorate_storage::vfs::{MemVfs, conformance::Suite};
+///     use quorate_storage::vfs::{MemVfs, conformance::VfsSuite};
 ///
-///     quorate_storage::vfs_tests!(Suite::new(MemVfs::new(), "/data"));
+///     quorate_storage::vfs_tests!(VfsSuite::new(MemVfs::new(), "/data"));
 /// }
 /// ```
 #[macro_export]
@@ -363,7 +358,7 @@ macro_rules! vfs_tests {
         $(
             #[test]
             fn $name() {
-                let property = $crate::vfs::conformance::Property::$property;
+                let property = $crate::vfs::conformance::VfsProperty::$property;
                 if let Err(violation) = $suite.check_property(property) {
                     panic!("{violation}");
                 }
