@@ -231,12 +231,12 @@ impl<S: ReplicatedState> Client<S> {
         let connection = self.connections.connection(replica);
         let send = async {
             let connection = connection.open().await?;
-            let (attempt, request) = lock(attempts).next_attempt();
+            let (attempt, request) = attempts.lock().next_attempt();
             let response = connection.send(&request).await.ok()?;
-            lock(attempts).on_response(attempt, response).transpose()
+            attempts.lock().on_response(attempt, response).transpose()
         };
 
-        let time_limit = lock(attempts).attempt_timeout();
+        let time_limit = attempts.lock().attempt_timeout();
         let began = Instant::now();
         match timeout(time_limit, send).await {
             Ok(Some(response)) => {
@@ -245,7 +245,7 @@ impl<S: ReplicatedState> Client<S> {
             }
             Ok(None) if began.elapsed() < forward_timeout(time_limit) => {}
             // The time of this client is over, or that of the replica which has forwarded the attempt.
-            Ok(None) | Err(_) => lock(attempts).on_attempt_timeout(),
+            Ok(None) | Err(_) => attempts.lock().on_attempt_timeout(),
         }
         drop(connection);
         sleep(RETRY_BACKOFF).await;

@@ -28,7 +28,7 @@ enum Request {
     RespondOrAppend(usize),
 }
 
-impl StateMachine for Text {
+impl ReplicatedState for Text {
     type State = std::sync::Arc<String>;
     type Record = String;
     type Request = Request;

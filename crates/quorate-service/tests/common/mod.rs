@@ -17,7 +17,7 @@ pub enum Response {
     Rejected,
 }
 
-impl StateMachine for Words {
+impl ReplicatedState for Words {
     type State = OrdMap<usize, String>;
     type Record = String;
     type Request = String;
