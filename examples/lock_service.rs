@@ -46,7 +46,7 @@ enum Response {
 
 struct Locks;
 
-impl ReplicatedState for Locks {
+impl StateMachine for Locks {
     type State = OrdMap<String, Lease>;
     type Record = Change;
     type Request = Request;

@@ -210,6 +210,13 @@ class Controller:
         self.server.wait_for(self.starts, 90)
         return self
 
+    def wait_until_ready_for_tools(self):
+        """A stock controller accepts connections before it has loaded the metadata, which needs a majority. Until
+        then it responds with UNSUPPORTED_VERSION, and tools do not retry that."""
+        self.wait_until_started()
+        if self.kind == "jvm":
+            self.server.wait_for("initializing KRaftMetadataCachePublisher", 90)
+
 
 class Controllers(Quorum):
     """Three controllers with dynamic voters, or with static ones (kraft.version 0)."""
@@ -258,7 +265,7 @@ class Controllers(Quorum):
         for node in started:
             node.server.start()
         for node in started:
-            node.wait_until_started()
+            node.wait_until_ready_for_tools()
         return self
 
     def servers(self):

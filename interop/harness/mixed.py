@@ -39,7 +39,7 @@ class MixedQuorum(Quorum):
             self.members[node_id].format("--no-initial-controllers")
             self.members[node_id].server.start()
         for node_id in STOCK:
-            self.members[node_id].wait_until_started()
+            self.members[node_id].wait_until_ready_for_tools()
 
     @property
     def reachable_controllers(self):

@@ -30,7 +30,7 @@ class SurvivorAndOthers(Controllers):
         for node_id in OTHERS:
             self.nodes[node_id].server.start()
         for node_id in OTHERS:
-            self.nodes[node_id].wait_until_started()
+            self.nodes[node_id].wait_until_ready_for_tools()
 
     def survivors_segment(self):
         return self.nodes[SURVIVOR].metadata_dir / "00000000000000000000.log"

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_engine::{
-    self as engine, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
-    EngineError, Priority, ReplicatedState,
+    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineError,
+    EngineOutput, Priority, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::messages::Response;
@@ -99,7 +99,7 @@ pub enum ReplicaEvent<C: CommandHandler> {
         /// The response.
         response: Box<Response>,
     },
-    /// The response to a command; see [`engine::EngineOutput::Response`].
+    /// The response to a command; see [`EngineOutput::Response`].
     CommandResponse {
         /// The command.
         id: CommandId,
@@ -358,11 +358,11 @@ impl<C: Codec> Replica<C> {
         while let Some(output) = self.engine.poll() {
             any = true;
             let event = match output {
-                engine::EngineOutput::Stable { .. } => {
+                EngineOutput::Stable { .. } => {
                     self.publish_state(now);
                     continue;
                 }
-                engine::EngineOutput::Response { id, result } => {
+                EngineOutput::Response { id, result } => {
                     let stable_end = self.engine.stable_end();
                     let begin_read = || self.quorum.begin_linearizable_read(now);
                     match self.unconfirmed_responses.on_result(id, result, stable_end, begin_read) {
@@ -370,9 +370,9 @@ impl<C: Codec> Replica<C> {
                         None => continue,
                     }
                 }
-                engine::EngineOutput::Active { epoch } => ReplicaEvent::Active { epoch },
-                engine::EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
-                engine::EngineOutput::Error(error) => ReplicaEvent::EngineError(error),
+                EngineOutput::Active { epoch } => ReplicaEvent::Active { epoch },
+                EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
+                EngineOutput::Error(error) => ReplicaEvent::EngineError(error),
             };
             self.events.push_back(event);
         }

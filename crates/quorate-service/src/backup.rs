@@ -22,7 +22,7 @@ use quorate_types::{DirectoryId, KRaftVersion, NodeId, Offset, OffsetAndEpoch};
 use crate::client::RequestError;
 use crate::directory::{is_of_service, restored_cluster_id};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
-use crate::state_machine::{FullState, LogRecord, ReplicatedState};
+use crate::state_machine::{FullState, LogRecord, StateMachine};
 
 /// Combines the CRCs of batches so that their order matters: the 64-bit prime of FNV.
 const CHECKSUM_MULTIPLIER: u64 = 0x0100_0000_01b3;
@@ -79,7 +79,7 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
 }
 
 /// Writes a state into a file, which becomes visible when it is complete.
-pub(crate) fn write_backup<S: ReplicatedState>(
+pub(crate) fn write_backup<S: StateMachine>(
     full: FullState<S>,
     end: OffsetAndEpoch,
     path: &Path,
@@ -128,7 +128,7 @@ fn sync_parent(path: &Path) -> Result<(), BackupError> {
 ///
 /// # Errors
 /// If the directory is in use, damaged or belongs to another service, or the backup cannot be written.
-pub fn backup_from_directory<S: ReplicatedState>(
+pub fn backup_from_directory<S: StateMachine>(
     directory: impl AsRef<Path>,
     path: impl AsRef<Path>,
 ) -> Result<OffsetAndEpoch, BackupError> {
@@ -158,7 +158,7 @@ pub fn backup_from_directory<S: ReplicatedState>(
 }
 
 /// Loads the last snapshot of a log, and the records after it.
-fn load_state<S: ReplicatedState>(
+fn load_state<S: StateMachine>(
     directory: &Path,
     recovered: &RecoveredState,
 ) -> Result<FullState<S>, BackupError> {
@@ -190,7 +190,7 @@ fn load_state<S: ReplicatedState>(
     Ok(full)
 }
 
-fn apply_records<S: ReplicatedState>(
+fn apply_records<S: StateMachine>(
     full: &mut FullState<S>,
     records: impl Iterator<Item = Result<LogRecord<S::Record>, String>>,
 ) -> Result<(), BackupError> {
@@ -212,7 +212,7 @@ fn apply_records<S: ReplicatedState>(
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.
-pub fn restore<S: ReplicatedState>(
+pub fn restore<S: StateMachine>(
     backup: impl AsRef<Path>,
     id: i32,
     directory: impl AsRef<Path>,
@@ -236,7 +236,7 @@ pub fn restore<S: ReplicatedState>(
     restored
 }
 
-fn create_replica_directory<S: ReplicatedState>(
+fn create_replica_directory<S: StateMachine>(
     backup: &Path,
     end: OffsetAndEpoch,
     checksum: u64,
@@ -269,7 +269,7 @@ fn create_replica_directory<S: ReplicatedState>(
 }
 
 /// Reads a whole backup. Returns the end of the log that it replaces, and a checksum that tells it from other backups.
-fn verify_backup<S: ReplicatedState>(path: &Path) -> Result<(OffsetAndEpoch, u64), BackupError> {
+fn verify_backup<S: StateMachine>(path: &Path) -> Result<(OffsetAndEpoch, u64), BackupError> {
     let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
     let (mut end, mut checksum) = (None, 0u64);
     let file = SnapshotFile::open(&OsVfs, path.to_owned(), OffsetAndEpoch::default())?;

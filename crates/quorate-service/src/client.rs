@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client_connections::ClientConnections;
 use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout};
 use crate::completed_requests::ServiceRequestId;
-use crate::state_machine::{EncodingError, ReplicatedState};
+use crate::state_machine::{EncodingError, StateMachine};
 
 /// How long a request is repeated by default, and at most.
 pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -101,7 +101,7 @@ impl<S> Clone for Client<S> {
     }
 }
 
-impl<S: ReplicatedState> Client<S> {
+impl<S: StateMachine> Client<S> {
     /// A client of the replicas at these addresses, separated by commas. It connects when it is first used.
     pub fn new(addresses: &str) -> Client<S> {
         let addresses = addresses.split(',').map(|it| it.trim().to_owned());

@@ -11,7 +11,7 @@
 //! /// The three best results.
 //! struct Best;
 //!
-//! impl ReplicatedState for Best {
+//! impl StateMachine for Best {
 //!     type State = Vec<u64>;
 //!     type Record = u64;
 //!     type Request = u64;
@@ -44,13 +44,13 @@ pub use quorate_engine::conformance::state_machine::{StateProperty, StateSuite};
 pub use quorate_engine::state_machine_tests;
 use quorate_types::{Offset, Rng};
 
-use crate::state_machine::{ReplicatedState, reload_record};
+use crate::state_machine::{StateMachine, reload_record};
 
 /// The records of a service, as a state machine of the engine.
 #[derive(Debug)]
 pub struct RecordStateMachine<S>(PhantomData<S>);
 
-impl<S: ReplicatedState> quorate_engine::ReplicatedState for RecordStateMachine<S> {
+impl<S: StateMachine> quorate_engine::ReplicatedState for RecordStateMachine<S> {
     type State = S::State;
     type Record = S::Record;
     type Error = Infallible;
@@ -64,7 +64,7 @@ impl<S: ReplicatedState> quorate_engine::ReplicatedState for RecordStateMachine<
 /// A suite for the service. `new_records` creates random records, which must be valid in this order.
 ///
 /// `check` returns the first violation. `state_machine_tests!(suite)` expands to one test for each property.
-pub fn suite<S: ReplicatedState>(
+pub fn suite<S: StateMachine>(
     new_records: impl Fn(&mut Rng) -> Vec<S::Record> + 'static,
 ) -> StateSuite<RecordStateMachine<S>> {
     StateSuite::new(new_records).with_snapshots(|state| Ok(reload_snapshot::<S>(state)))
@@ -74,7 +74,7 @@ pub fn suite<S: ReplicatedState>(
 ///
 /// # Panics
 /// If a record cannot be encoded and decoded.
-pub(crate) fn reload_snapshot<S: ReplicatedState>(state: &S::State) -> S::State {
+pub(crate) fn reload_snapshot<S: StateMachine>(state: &S::State) -> S::State {
     let mut loaded = S::State::default();
     for record in S::snapshot(state.clone()) {
         S::apply(&mut loaded, &reload_record::<S>(&record));

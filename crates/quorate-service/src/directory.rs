@@ -22,7 +22,7 @@ use quorate_types::{DirectoryId, NodeId, Rng, WallTime};
 
 use crate::first_start::StartMode;
 use crate::peers::Peers;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 const EMPTY_SUFFIX: &str = "empty";
 
@@ -115,7 +115,7 @@ impl From<DirectoryError> for StartError {
 ///
 /// # Errors
 /// If `peer` is not one replica, or the directory belongs to a deployment already or cannot be written.
-pub fn found_alone<S: ReplicatedState>(
+pub fn found_alone<S: StateMachine>(
     peer: &Peers,
     directory: impl AsRef<Path>,
 ) -> Result<(), StartError> {
@@ -134,17 +134,17 @@ pub fn found_alone<S: ReplicatedState>(
 }
 
 /// A random id for a deployment.
-pub(crate) fn new_cluster_id<S: ReplicatedState>(rng: &mut Rng) -> String {
+pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng) -> String {
     format!("{}.{}", S::name(), rng.uuid())
 }
 
 /// The `cluster.id` of a directory that is restored from the backup with this checksum.
-pub(crate) fn restored_cluster_id<S: ReplicatedState>(checksum: u64) -> String {
+pub(crate) fn restored_cluster_id<S: StateMachine>(checksum: u64) -> String {
     format!("{}.{RESTORED_PREFIX}{checksum:016x}", S::name())
 }
 
 /// Whether a `cluster.id` is one of this service, of any version.
-pub(crate) fn is_of_service<S: ReplicatedState>(cluster_id: &str) -> bool {
+pub(crate) fn is_of_service<S: StateMachine>(cluster_id: &str) -> bool {
     cluster_id == S::name() || split_cluster_id(cluster_id).0 == S::name()
 }
 
@@ -154,11 +154,7 @@ fn split_cluster_id(cluster_id: &str) -> (&str, &str) {
 }
 
 /// How an empty directory is formatted.
-pub(crate) fn empty_format<S: ReplicatedState>(
-    id: NodeId,
-    rng: &mut Rng,
-    at: WallTime,
-) -> FormatSpec {
+pub(crate) fn empty_format<S: StateMachine>(id: NodeId, rng: &mut Rng, at: WallTime) -> FormatSpec {
     FormatSpec {
         cluster_id: format!("{}.{EMPTY_SUFFIX}", S::name()),
         node: id,
@@ -172,7 +168,7 @@ pub(crate) fn empty_format<S: ReplicatedState>(
 
 /// Refuses a restored directory that could only wait. It founds a deployment together with other replicas, or through
 /// [`found_alone`].
-pub(crate) fn check_restored<S: ReplicatedState>(
+pub(crate) fn check_restored<S: StateMachine>(
     directory: &Path,
     mode: StartMode,
     has_others: bool,
@@ -196,7 +192,7 @@ pub(crate) fn check_restored<S: ReplicatedState>(
 
 /// Opens and locks the directory of replica `id`, which is one of `peers`. If it `can_be_empty`, it is created if
 /// necessary.
-pub(crate) fn open<S: ReplicatedState>(
+pub(crate) fn open<S: StateMachine>(
     directory: &Path,
     id: NodeId,
     peers: &Peers,
@@ -230,7 +226,7 @@ pub(crate) fn open<S: ReplicatedState>(
 }
 
 /// Reads the status of replica `id` from its directory, whose log is open.
-pub(crate) fn read_status<S: ReplicatedState>(
+pub(crate) fn read_status<S: StateMachine>(
     vfs: &dyn Vfs,
     directory: &Path,
     id: NodeId,
@@ -266,7 +262,7 @@ pub(crate) fn read_status<S: ReplicatedState>(
 }
 
 /// Checks that a `cluster.id` is one of this service and this version. Returns the part after the name.
-fn check_service<'a, S: ReplicatedState>(
+fn check_service<'a, S: StateMachine>(
     directory: &Path,
     cluster_id: &'a str,
 ) -> Result<&'a str, DirectoryError> {

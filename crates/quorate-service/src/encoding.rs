@@ -16,14 +16,12 @@ use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, 
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
 use crate::completed_requests::{Completion, ServiceRequestId};
-use crate::state_machine::{
-    EncodingError, FullState, LogRecord, ReplicatedState, ServiceController,
-};
+use crate::state_machine::{EncodingError, FullState, LogRecord, ServiceController, StateMachine};
 
 /// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
-impl<S: ReplicatedState> Codec for ServiceController<S> {
+impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
@@ -107,7 +105,7 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-fn encode_log_record<S: ReplicatedState>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
+fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
     match record {
         LogRecord::Change(change) => {
@@ -134,7 +132,7 @@ fn encode_log_record<S: ReplicatedState>(record: &LogRecord<S::Record>) -> Resul
     Ok(bytes.into())
 }
 
-fn decode_log_record<S: ReplicatedState>(
+fn decode_log_record<S: StateMachine>(
     mut value: &[u8],
 ) -> Result<LogRecord<S::Record>, EncodingError> {
     match value.try_get_u8()? {
@@ -158,7 +156,7 @@ fn decode_log_record<S: ReplicatedState>(
     }
 }
 
-fn decode_value<S: ReplicatedState>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
+fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
     decode_log_record::<S>(value).map_err(|error| {
         let text = &value[..value.len().min(200)];
         let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
@@ -188,7 +186,7 @@ pub(crate) struct RecordDecoder {
 
 impl RecordDecoder {
     /// The records that end in this batch.
-    pub(crate) fn decode<S: ReplicatedState>(
+    pub(crate) fn decode<S: StateMachine>(
         &mut self,
         batch: &BatchView,
     ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
@@ -198,7 +196,7 @@ impl RecordDecoder {
         })
     }
 
-    fn decode_next<S: ReplicatedState>(
+    fn decode_next<S: StateMachine>(
         &mut self,
         value: &[u8],
     ) -> Result<Option<LogRecord<S::Record>>, String> {
@@ -228,20 +226,20 @@ impl RecordDecoder {
 }
 
 /// The records of a data batch of the log.
-pub(crate) fn log_records<S: ReplicatedState>(
+pub(crate) fn log_records<S: StateMachine>(
     batch: &BatchView,
 ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
     batch.record_values().map(|value| decode_value::<S>(&value.map_err(|error| error.to_string())?))
 }
 
-pub(crate) fn decode_records<S: ReplicatedState>(
+pub(crate) fn decode_records<S: StateMachine>(
     batch: &BatchView,
 ) -> Result<Vec<LogRecord<S::Record>>, String> {
     log_records::<S>(batch).collect()
 }
 
 /// A snapshot that is being loaded.
-pub(crate) struct SnapshotDecoder<S: ReplicatedState> {
+pub(crate) struct SnapshotDecoder<S: StateMachine> {
     id: OffsetAndEpoch,
     reader: SnapshotReader,
     records: RecordDecoder,
@@ -268,7 +266,7 @@ impl fmt::Debug for SnapshotEncoder {
 
 impl SnapshotEncoder {
     /// A snapshot of the state. `first_record` comes before the records of the state.
-    pub(crate) fn new<S: ReplicatedState>(
+    pub(crate) fn new<S: StateMachine>(
         first_record: Option<LogRecord<S::Record>>,
         full: FullState<S>,
         header: &SnapshotHeader,

@@ -26,13 +26,13 @@ use crate::directory::new_cluster_id;
 use crate::running_replica::{
     NodeConfig, REPLICA_LISTENER_INDEX, RunningReplica, api_versions_response,
 };
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 /// After this time a peer counts as silent for one round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica that runs, or that does not know its deployment yet.
-pub(crate) enum ReplicaNode<S: ReplicatedState> {
+pub(crate) enum ReplicaNode<S: StateMachine> {
     Starting(Box<StartingReplica<S>>),
     Running(Box<RunningReplica<S>>),
 }
@@ -45,7 +45,7 @@ pub(crate) enum StartMode {
 }
 
 /// A replica that founds or finds its deployment.
-pub(crate) struct StartingReplica<S: ReplicatedState> {
+pub(crate) struct StartingReplica<S: StateMachine> {
     /// Taken when the replica starts.
     parts: Option<(NodeConfig<S>, PersistentState)>,
     discovery: Discovery,
@@ -56,7 +56,7 @@ pub(crate) struct StartingReplica<S: ReplicatedState> {
     outputs: VecDeque<NodeOutput>,
 }
 
-impl<S: ReplicatedState> ReplicaNode<S> {
+impl<S: StateMachine> ReplicaNode<S> {
     pub(crate) fn new(
         mut config: NodeConfig<S>,
         state: PersistentState,
@@ -87,7 +87,7 @@ impl<S: ReplicatedState> ReplicaNode<S> {
 }
 
 /// Starts Raft in the deployment with this founding.
-fn start_member<S: ReplicatedState>(
+fn start_member<S: StateMachine>(
     mut config: NodeConfig<S>,
     founding: &Founding,
     mut state: PersistentState,
@@ -100,7 +100,7 @@ fn start_member<S: ReplicatedState>(
     RunningReplica::new(config, state, connections, conn_ids, now)
 }
 
-impl<S: ReplicatedState> StartingReplica<S> {
+impl<S: StateMachine> StartingReplica<S> {
     fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
@@ -215,7 +215,7 @@ impl<S: ReplicatedState> StartingReplica<S> {
     }
 }
 
-impl<S: ReplicatedState> Node for ReplicaNode<S> {
+impl<S: StateMachine> Node for ReplicaNode<S> {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
 

@@ -100,7 +100,7 @@ pub use quorate_engine::EarlyReturn;
 pub use quorate_runtime::{NodeError, StartError};
 pub use quorate_types::OffsetAndEpoch;
 pub use service::{Service, Watch};
-pub use state_machine::{Changes, EncodingError, ReplicatedState};
+pub use state_machine::{Changes, EncodingError, StateMachine};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsError};
 
@@ -116,7 +116,7 @@ pub mod prelude {
     pub use serde::{Deserialize, Serialize};
 
     pub use crate::{
-        Changes, Client, EarlyReturn, OrdMap, Peers, ReplicatedState, RequestError, Service, Watch,
+        Changes, Client, EarlyReturn, OrdMap, Peers, RequestError, Service, StateMachine, Watch,
     };
 }
 

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::service::CommittedState;
-use crate::state_machine::{Command, OnHandled, ReplicatedState, ServiceController};
+use crate::state_machine::{Command, OnHandled, ServiceController, StateMachine};
 
 /// The APIs of a replica. All but the last two are only for its peers and for tools.
 const APIS: [ApiKey; 11] = [
@@ -54,7 +54,7 @@ const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A replica of a service.
-pub(crate) struct RunningReplica<S: ReplicatedState> {
+pub(crate) struct RunningReplica<S: StateMachine> {
     replica: Replica<ServiceController<S>>,
     connections: AcceptedConnections,
     /// The connection to the leader.
@@ -75,7 +75,7 @@ pub(crate) struct RunningReplica<S: ReplicatedState> {
 }
 
 /// What a replica is made of.
-pub(crate) struct NodeConfig<S: ReplicatedState> {
+pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) service: S,
     pub(crate) status: NodeStatus,
     /// Its cluster id is set when the replica knows its deployment.
@@ -86,7 +86,7 @@ pub(crate) struct NodeConfig<S: ReplicatedState> {
     pub(crate) on_handled: Option<OnHandled>,
 }
 
-impl<S: ReplicatedState> RunningReplica<S> {
+impl<S: StateMachine> RunningReplica<S> {
     /// Continues with the accepted `connections`, and the ids of earlier outbound ones.
     pub(crate) fn new(
         config: NodeConfig<S>,
@@ -460,7 +460,7 @@ pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsR
     response
 }
 
-impl<S: ReplicatedState> Node for RunningReplica<S> {
+impl<S: StateMachine> Node for RunningReplica<S> {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
 

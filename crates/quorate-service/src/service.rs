@@ -30,7 +30,7 @@ use crate::first_start::{ReplicaNode, StartMode};
 use crate::options::{self, ReplicaOptions};
 use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
 use crate::running_replica::NodeConfig;
-use crate::state_machine::{FullState, ReplicatedState};
+use crate::state_machine::{FullState, StateMachine};
 
 /// How long a read waits until this replica has the records that it must contain.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The committed state of a replica.
-pub(crate) struct CommittedState<S: ReplicatedState> {
+pub(crate) struct CommittedState<S: StateMachine> {
     pub(crate) full_state: FullState<S>,
     /// The offset after the last record, and the epoch of the replica.
     pub(crate) end: OffsetAndEpoch,
@@ -48,7 +48,7 @@ pub(crate) struct CommittedState<S: ReplicatedState> {
     pub(crate) has_caught_up: bool,
 }
 
-impl<S: ReplicatedState> CommittedState<S> {
+impl<S: StateMachine> CommittedState<S> {
     /// The state without records.
     pub(crate) fn empty() -> CommittedState<S> {
         CommittedState {
@@ -69,7 +69,7 @@ impl<S: ReplicatedState> CommittedState<S> {
 
 /// One running replica of a service. Dropping it stops the replica as a crash would, and blocks until its
 /// threads have ended; [`shutdown`](Service::shutdown) does not.
-pub struct Service<S: ReplicatedState> {
+pub struct Service<S: StateMachine> {
     node: NodeHandle,
     client: Client<S>,
     committed_state: watch::Receiver<CommittedState<S>>,
@@ -101,7 +101,7 @@ impl ConnectionSecurity {
     }
 }
 
-impl<S: ReplicatedState> Service<S> {
+impl<S: StateMachine> Service<S> {
     /// Starts replica `id` with its files in `directory`, which is created if it does not exist. The other
     /// replicas are started in the same way, with the same `peers`.
     ///
@@ -439,9 +439,9 @@ impl<S: ReplicatedState> Service<S> {
 }
 
 /// Follows the committed state of a replica.
-pub struct Watch<S: ReplicatedState>(watch::Receiver<CommittedState<S>>);
+pub struct Watch<S: StateMachine>(watch::Receiver<CommittedState<S>>);
 
-impl<S: ReplicatedState> Watch<S> {
+impl<S: StateMachine> Watch<S> {
     /// Waits for the next state and returns it with its offset. Skips states if the caller is slow. `None`
     /// when the replica has stopped.
     pub async fn next(&mut self) -> Option<(S::State, i64)> {

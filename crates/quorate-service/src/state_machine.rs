@@ -22,7 +22,7 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Only the leader handles requests. Every replica applies the records in the same order. The value itself
 /// holds configuration only; it is not replicated.
-pub trait ReplicatedState: Sized + Send + 'static {
+pub trait StateMachine: Sized + Send + 'static {
     /// The replicated state. It is cloned for every round of requests and for every snapshot, so clones must
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
@@ -81,7 +81,7 @@ pub trait ReplicatedState: Sized + Send + 'static {
     /// /// A counter that uses CBOR.
     /// struct Counter;
     ///
-    /// impl ReplicatedState for Counter {
+    /// impl StateMachine for Counter {
     ///     fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodingError> {
     ///         let mut bytes = Vec::new();
     ///         ciborium::into_writer(value, &mut bytes)?;
@@ -154,11 +154,11 @@ pub trait ReplicatedState: Sized + Send + 'static {
 }
 
 /// The records of one request, and the state that they are based on.
-pub struct Changes<'a, S: ReplicatedState> {
+pub struct Changes<'a, S: StateMachine> {
     pub(crate) proposal: &'a mut dyn Propose<S>,
 }
 
-impl<S: ReplicatedState> Changes<'_, S> {
+impl<S: StateMachine> Changes<'_, S> {
     /// The state with all records pushed so far.
     pub fn state(&self) -> &S::State {
         self.proposal.state()
@@ -185,14 +185,14 @@ impl<S: ReplicatedState> Changes<'_, S> {
 }
 
 /// Hides the engine's types from the service.
-pub(crate) trait Propose<S: ReplicatedState> {
+pub(crate) trait Propose<S: StateMachine> {
     fn state(&self) -> &S::State;
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn>;
     fn now_ms(&self) -> i64;
     fn next_offset(&self) -> i64;
 }
 
-impl<S: ReplicatedState> Propose<S> for Proposal<'_, ServiceController<S>> {
+impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     fn state(&self) -> &S::State {
         &Proposal::state(self).state
     }
@@ -215,7 +215,7 @@ impl<S: ReplicatedState> Propose<S> for Proposal<'_, ServiceController<S>> {
 ///
 /// # Panics
 /// If it cannot be read again. That fails the request.
-pub(crate) fn reload_record<S: ReplicatedState>(record: &S::Record) -> S::Record {
+pub(crate) fn reload_record<S: StateMachine>(record: &S::Record) -> S::Record {
     let record = S::encode_record(record).and_then(|bytes| S::decode_record(&bytes));
     record.unwrap_or_else(|error| panic!("a record cannot be encoded and decoded: {error}"))
 }
@@ -233,12 +233,12 @@ pub(crate) enum LogRecord<R> {
 }
 
 /// The replicated state of a service and the requests that it has completed.
-pub(crate) struct FullState<S: ReplicatedState> {
+pub(crate) struct FullState<S: StateMachine> {
     pub(crate) state: S::State,
     pub(crate) completed_requests: CompletedRequests,
 }
 
-impl<S: ReplicatedState> FullState<S> {
+impl<S: StateMachine> FullState<S> {
     pub(crate) fn apply(&mut self, record: &LogRecord<S::Record>) {
         match record {
             LogRecord::Change(record) => S::apply(&mut self.state, record),
@@ -250,20 +250,20 @@ impl<S: ReplicatedState> FullState<S> {
     }
 }
 
-impl<S: ReplicatedState> Clone for FullState<S> {
+impl<S: StateMachine> Clone for FullState<S> {
     fn clone(&self) -> Self {
         FullState { state: self.state.clone(), completed_requests: self.completed_requests.clone() }
     }
 }
 
-impl<S: ReplicatedState> Default for FullState<S> {
+impl<S: StateMachine> Default for FullState<S> {
     fn default() -> Self {
         FullState { state: S::State::default(), completed_requests: CompletedRequests::default() }
     }
 }
 
 /// A request with the id that recognizes its repetitions.
-pub(crate) struct Command<S: ReplicatedState> {
+pub(crate) struct Command<S: StateMachine> {
     pub(crate) id: ServiceRequestId,
     pub(crate) request: S::Request,
     pub(crate) is_repeated: bool,
@@ -281,7 +281,7 @@ pub(crate) struct ServiceController<S> {
 /// Called after each request and each tick of the leader.
 pub(crate) type OnHandled = Box<dyn Fn(HandlerCall) + Send>;
 
-/// A call of [`ReplicatedState::handle`] or [`ReplicatedState::tick`] on a leader. Its records may be lost later.
+/// A call of [`StateMachine::handle`] or [`StateMachine::tick`] on a leader. Its records may be lost later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HandlerCall {
     /// `None` for a tick.
@@ -302,7 +302,7 @@ impl HandlerCall {
     }
 }
 
-impl<S: ReplicatedState> ServiceController<S> {
+impl<S: StateMachine> ServiceController<S> {
     fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<ServiceRequestId>) {
         let Some(on_handled) = &self.on_handled else {
             return;
@@ -319,7 +319,7 @@ impl<S: ReplicatedState> ServiceController<S> {
     }
 }
 
-impl<S: ReplicatedState> engine::ReplicatedState for ServiceController<S> {
+impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
     type State = FullState<S>;
     type Record = LogRecord<S::Record>;
     type Error = Infallible;
@@ -334,7 +334,7 @@ impl<S: ReplicatedState> engine::ReplicatedState for ServiceController<S> {
     }
 }
 
-impl<S: ReplicatedState> CommandHandler for ServiceController<S> {
+impl<S: StateMachine> CommandHandler for ServiceController<S> {
     type Command = Command<S>;
     type Response = Result<Bytes, ErrorCode>;
     type SoftState = ();

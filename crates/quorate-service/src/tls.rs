@@ -8,7 +8,7 @@ use quorate_runtime::tls::{
 
 use crate::client::{Client, connection_config};
 use crate::service::ConnectionSecurity;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 /// The TLS configuration of a replica, for [`Service::start_with_tls`](crate::Service::start_with_tls).
 ///
@@ -56,7 +56,7 @@ impl Tls {
     }
 }
 
-impl<S: ReplicatedState> Client<S> {
+impl<S: StateMachine> Client<S> {
     /// Connects with TLS to replicas whose certificates `authority` has signed. `key` is presented to them, if they
     /// require a certificate of clients. Both are PEM texts.
     ///

@@ -120,7 +120,7 @@ async fn a_majority_of_empty_replicas_elects_no_leader_beside_a_restored_one() {
 /// Another service.
 struct Numbers;
 
-impl ReplicatedState for Numbers {
+impl StateMachine for Numbers {
     type State = i64;
     type Record = i64;
     type Request = i64;

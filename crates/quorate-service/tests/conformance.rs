@@ -12,7 +12,7 @@ enum Change {
     Freed(String),
 }
 
-impl ReplicatedState for Locks {
+impl StateMachine for Locks {
     type State = OrdMap<String, u64>;
     type Record = Change;
     type Request = Change;
@@ -56,7 +56,7 @@ struct UnserializedNumber {
 /// Expects a field that is lost in the log.
 struct LosesAField;
 
-impl ReplicatedState for LosesAField {
+impl StateMachine for LosesAField {
     type State = u64;
     type Record = UnserializedNumber;
     type Request = u64;

@@ -28,7 +28,7 @@ enum Request {
     RespondOrAppend(usize),
 }
 
-impl ReplicatedState for Text {
+impl StateMachine for Text {
     type State = std::sync::Arc<String>;
     type Record = String;
     type Request = Request;

@@ -28,7 +28,7 @@ enum Request {
     Renew(i64),
 }
 
-impl ReplicatedState for Sessions {
+impl StateMachine for Sessions {
     type State = Deadlines;
     /// A session and its new deadline, or `None` if it ends.
     type Record = (i64, Option<i64>);
@@ -162,7 +162,7 @@ fn a_bug_that_needs_an_id_from_the_state_is_found() {
 /// Counts its ticks, so its state never comes to rest.
 struct Ticks;
 
-impl ReplicatedState for Ticks {
+impl StateMachine for Ticks {
     type State = u64;
     type Record = u64;
     type Request = ();

@@ -23,7 +23,7 @@ enum Request {
     Get,
 }
 
-impl ReplicatedState for Register {
+impl StateMachine for Register {
     type State = i64;
     type Record = i64;
     type Request = Request;
@@ -87,7 +87,7 @@ fn failing_step(failure: &Failure) -> &str {
 /// A counter whose snapshots are empty.
 struct EmptySnapshots;
 
-impl ReplicatedState for EmptySnapshots {
+impl StateMachine for EmptySnapshots {
     type State = i64;
     type Record = i64;
     type Request = i64;

@@ -29,7 +29,7 @@ mod first {
         Vote { name: String },
     }
 
-    impl ReplicatedState for Votes {
+    impl StateMachine for Votes {
         type State = OrdMap<String, u64>;
         type Record = Change;
         type Request = Request;
@@ -95,7 +95,7 @@ mod second {
         Withdraw { name: String },
     }
 
-    impl ReplicatedState for Votes {
+    impl StateMachine for Votes {
         type State = State;
         type Record = Change;
         type Request = Request;

@@ -14,7 +14,7 @@ use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
 use crate::client_request::{Attempt, ClientRequest, RequestAttempts};
 use crate::completed_requests::ServiceRequestId;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 /// The connections of clients, which the network does not know, have larger numbers.
 const FIRST_CLIENT_CONN_ID: u64 = 1 << 40;
@@ -50,7 +50,7 @@ pub(super) enum Outcome<State> {
 
 impl<State> Operation<State> {
     /// The request of an operation that is not a read.
-    pub(super) fn decode_request<S: ReplicatedState>(&self) -> S::Request {
+    pub(super) fn decode_request<S: StateMachine>(&self) -> S::Request {
         S::decode(&self.encoded_request).expect("a replica has decoded it")
     }
 }
@@ -89,7 +89,7 @@ pub(super) enum ClientEvent {
     Timeout { operation: usize, attempt: u64 },
 }
 
-impl<S: ReplicatedState> World<'_, S> {
+impl<S: StateMachine> World<'_, S> {
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id

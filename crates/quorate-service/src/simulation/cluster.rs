@@ -26,14 +26,14 @@ use crate::first_start::{ReplicaNode, StartMode};
 use crate::peers::Peers;
 use crate::running_replica::NodeConfig;
 use crate::service::{CommittedState, event_text, quorum_config};
-use crate::state_machine::{HandlerCall, ReplicatedState};
+use crate::state_machine::{HandlerCall, StateMachine};
 
 /// A replica writes a snapshot after this many bytes of records: several in a run, so that replicas also start
 /// from snapshots.
 const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 1000;
 
 /// What the replicas share, and what they have reported.
-pub(super) struct ServiceCluster<'a, S: ReplicatedState> {
+pub(super) struct ServiceCluster<'a, S: StateMachine> {
     pub(super) new_service: &'a NewService<S>,
     pub(super) peers: Peers,
     pub(super) directory_ids: BTreeMap<NodeId, DirectoryId>,
@@ -45,7 +45,7 @@ pub(super) struct ServiceCluster<'a, S: ReplicatedState> {
     history: Option<Vec<(MonoTime, String)>>,
 }
 
-impl<'a, S: ReplicatedState> ServiceCluster<'a, S> {
+impl<'a, S: StateMachine> ServiceCluster<'a, S> {
     pub(super) fn new(
         new_service: &'a NewService<S>,
         peers: Peers,
@@ -85,7 +85,7 @@ impl<'a, S: ReplicatedState> ServiceCluster<'a, S> {
     }
 }
 
-impl<S: ReplicatedState> Process for ReplicaNode<S> {
+impl<S: StateMachine> Process for ReplicaNode<S> {
     fn quorum(&self) -> Option<&Quorum> {
         match self {
             ReplicaNode::Starting(_) => None,
@@ -94,7 +94,7 @@ impl<S: ReplicatedState> Process for ReplicaNode<S> {
     }
 }
 
-impl<S: ReplicatedState> SimulatedCluster for ServiceCluster<'_, S> {
+impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
     type Process = ReplicaNode<S>;
 
     fn fetch_timeout(&self) -> Duration {

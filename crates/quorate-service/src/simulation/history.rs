@@ -3,7 +3,7 @@
 use quorate_types::MonoTime;
 
 use super::world::World;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 /// The beginning of the line of the failing step.
 pub(super) const FAILING_STEP_MARK: &str = "-->";
@@ -18,7 +18,7 @@ pub(super) struct FailedStep {
     pub(super) violation: String,
 }
 
-impl<S: ReplicatedState> World<'_, S> {
+impl<S: StateMachine> World<'_, S> {
     /// A failure at the current time, which belongs to no request or tick.
     pub(super) fn failure_at_end(&self, violation: String) -> FailedStep {
         FailedStep { at: self.simulation.now, description: "the run ends".to_owned(), violation }

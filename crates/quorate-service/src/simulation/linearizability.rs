@@ -7,17 +7,17 @@ use super::clients::{Operation, Outcome};
 use super::history::FailedStep;
 use super::model::Model;
 use super::world::World;
-use crate::state_machine::{Changes, HandlerCall, Propose, ReplicatedState, reload_record};
+use crate::state_machine::{Changes, HandlerCall, Propose, StateMachine, reload_record};
 
 /// The model of a transaction.
-struct ModelProposal<S: ReplicatedState> {
+struct ModelProposal<S: StateMachine> {
     state: S::State,
     pushed_count: i64,
     offset: i64,
     now_ms: i64,
 }
 
-impl<S: ReplicatedState> Propose<S> for ModelProposal<S> {
+impl<S: StateMachine> Propose<S> for ModelProposal<S> {
     fn state(&self) -> &S::State {
         &self.state
     }
@@ -38,7 +38,7 @@ impl<S: ReplicatedState> Propose<S> for ModelProposal<S> {
 }
 
 /// An encoded response as JSON, which can be compared.
-pub(super) fn response_json<S: ReplicatedState>(response: &[u8]) -> String {
+pub(super) fn response_json<S: StateMachine>(response: &[u8]) -> String {
     let response = S::decode::<S::Response>(response).map_err(|error| error.to_string());
     response
         .and_then(|response| serde_json::to_string(&response).map_err(|error| error.to_string()))
@@ -46,7 +46,7 @@ pub(super) fn response_json<S: ReplicatedState>(response: &[u8]) -> String {
 }
 
 /// Checks the outcomes of all operations. Returns the failure that happened first.
-pub(super) fn check_operations<S: ReplicatedState<State: PartialEq>>(
+pub(super) fn check_operations<S: StateMachine<State: PartialEq>>(
     world: &World<'_, S>,
     model: &Model<S>,
 ) -> Result<(), FailedStep> {
@@ -67,10 +67,7 @@ pub(super) fn check_operations<S: ReplicatedState<State: PartialEq>>(
 }
 
 /// The offset of the state that an operation has returned or led to.
-fn operation_end_offset<S: ReplicatedState>(
-    model: &Model<S>,
-    operation: &Operation<S::State>,
-) -> i64 {
+fn operation_end_offset<S: StateMachine>(model: &Model<S>, operation: &Operation<S::State>) -> i64 {
     match (&operation.outcome, model.completed_requests.get(&operation.id)) {
         (Some(Outcome::Read { end, .. }), _) | (_, Some((_, end))) => *end,
         // Of several attempts without an effect, it is not known which one was acknowledged.
@@ -80,7 +77,7 @@ fn operation_end_offset<S: ReplicatedState>(
 
 /// An operation is explained if its response is that of the model at an offset that is not before the
 /// operations that were acknowledged earlier.
-fn check_outcome<S: ReplicatedState<State: PartialEq>>(
+fn check_outcome<S: StateMachine<State: PartialEq>>(
     world: &World<'_, S>,
     model: &Model<S>,
     operation: &Operation<S::State>,
@@ -111,7 +108,7 @@ fn check_outcome<S: ReplicatedState<State: PartialEq>>(
 }
 
 /// Whether the request has this response at the offset of the call, and the log has its records there.
-fn explains_response<S: ReplicatedState>(
+fn explains_response<S: StateMachine>(
     world: &World<'_, S>,
     model: &Model<S>,
     operation: &Operation<S::State>,

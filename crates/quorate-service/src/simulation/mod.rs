@@ -39,25 +39,25 @@ pub use quorate_types::Rng;
 use self::history::{FAILING_STEP_MARK, FailedStep};
 use self::model::Model;
 use self::world::World;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 /// The number of faults in a run.
 const FAULTS_PER_RUN: usize = 8;
 
 type NewService<S> = Box<dyn Fn() -> S>;
 type NewRequest<S> =
-    Box<dyn Fn(&mut Rng, &<S as ReplicatedState>::State) -> <S as ReplicatedState>::Request>;
+    Box<dyn Fn(&mut Rng, &<S as StateMachine>::State) -> <S as StateMachine>::Request>;
 type Invariant<S> = Box<dyn Fn(&Step<'_, S>) -> Result<(), String>>;
-type Condition<S> = Box<dyn Fn(&<S as ReplicatedState>::State) -> Result<(), String>>;
+type Condition<S> = Box<dyn Fn(&<S as StateMachine>::State) -> Result<(), String>>;
 
 /// A condition that must hold some time after the last request and fault.
-struct Eventually<S: ReplicatedState> {
+struct Eventually<S: StateMachine> {
     within: Duration,
     condition: Condition<S>,
 }
 
 /// A simulation of a service; see the [module](self).
-pub struct Simulation<S: ReplicatedState> {
+pub struct Simulation<S: StateMachine> {
     new_service: NewService<S>,
     new_request: NewRequest<S>,
     invariants: Vec<Invariant<S>>,
@@ -67,7 +67,7 @@ pub struct Simulation<S: ReplicatedState> {
 
 /// A committed request that has pushed records, or a [`tick`](StateMachine::tick) with or without records.
 #[non_exhaustive]
-pub struct Step<'a, S: ReplicatedState> {
+pub struct Step<'a, S: StateMachine> {
     /// The state before the step.
     pub before: &'a S::State,
     /// The state after it.
@@ -168,9 +168,9 @@ impl Fault {
 }
 
 /// A simulation that has no requests yet.
-pub struct SimulationBuilder<S: ReplicatedState>(NewService<S>);
+pub struct SimulationBuilder<S: StateMachine>(NewService<S>);
 
-impl<S: ReplicatedState> SimulationBuilder<S> {
+impl<S: StateMachine> SimulationBuilder<S> {
     /// Creates the requests of the clients. By default there are 100 runs without an
     /// [`invariant`](Simulation::invariant).
     pub fn requests(self, new_request: impl Fn(&mut Rng) -> S::Request + 'static) -> Simulation<S> {
@@ -193,7 +193,7 @@ impl<S: ReplicatedState> SimulationBuilder<S> {
     }
 }
 
-impl<S: ReplicatedState<State: PartialEq + fmt::Debug>> Simulation<S> {
+impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     /// A simulation of the service that `new_service` creates for each replica.
     pub fn of(new_service: impl Fn() -> S + 'static) -> SimulationBuilder<S> {
         SimulationBuilder(Box::new(new_service))

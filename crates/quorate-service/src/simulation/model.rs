@@ -9,10 +9,10 @@ use super::linearizability::response_json;
 use super::world::World;
 use crate::completed_requests::{Completion, ServiceRequestId};
 use crate::encoding::decode_records;
-use crate::state_machine::{HandlerCall, LogRecord, ReplicatedState};
+use crate::state_machine::{HandlerCall, LogRecord, StateMachine};
 
 /// The states at all offsets of the committed log, and the requests and ticks that led to them.
-pub(super) struct Model<S: ReplicatedState> {
+pub(super) struct Model<S: StateMachine> {
     /// The state before each offset at which it changes. Between them it stays the same.
     states: BTreeMap<i64, S::State>,
     /// The response of each request that the log has, and the offset after its last record.
@@ -23,7 +23,7 @@ pub(super) struct Model<S: ReplicatedState> {
     pub(super) committed_calls: Vec<HandlerCall>,
 }
 
-impl<S: ReplicatedState> Model<S> {
+impl<S: StateMachine> Model<S> {
     pub(super) fn replay(world: &World<'_, S>) -> Result<Model<S>, String> {
         let mut model = Model {
             states: BTreeMap::new(),

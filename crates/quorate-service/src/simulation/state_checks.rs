@@ -10,7 +10,7 @@ use super::model::Model;
 use super::world::World;
 use super::{Eventually, Invariant, Step};
 use crate::conformance::reload_snapshot;
-use crate::state_machine::{HandlerCall, ReplicatedState};
+use crate::state_machine::{HandlerCall, StateMachine};
 
 /// How often a condition is checked that must hold eventually.
 const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -19,7 +19,7 @@ const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const REPLICA_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Checks the snapshot and the invariants after each committed change and each tick, in the order of the log.
-pub(super) fn check_steps<S: ReplicatedState<State: PartialEq + Debug>>(
+pub(super) fn check_steps<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
     invariants: &[Invariant<S>],
@@ -47,7 +47,7 @@ pub(super) fn check_steps<S: ReplicatedState<State: PartialEq + Debug>>(
     Ok(())
 }
 
-fn check_step<S: ReplicatedState<State: PartialEq + Debug>>(
+fn check_step<S: StateMachine<State: PartialEq + Debug>>(
     step: &Step<'_, S>,
     has_records: bool,
     invariants: &[Invariant<S>],
@@ -74,7 +74,7 @@ fn run_check(check: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
 }
 
 /// Checks that every replica has caught up, and has the state of the log.
-pub(super) fn check_replicas<S: ReplicatedState<State: PartialEq + Debug>>(
+pub(super) fn check_replicas<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
 ) -> Result<(), String> {
@@ -95,7 +95,7 @@ pub(super) fn check_replicas<S: ReplicatedState<State: PartialEq + Debug>>(
     Ok(())
 }
 
-impl<S: ReplicatedState> World<'_, S> {
+impl<S: StateMachine> World<'_, S> {
     /// The newest state that a replica knows to be committed.
     pub(super) fn committed_state(&self) -> S::State {
         let replicas = self.simulation.cluster.committed_states.values();

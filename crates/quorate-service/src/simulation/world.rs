@@ -21,7 +21,7 @@ use super::cluster::ServiceCluster;
 use super::{Fault, FaultKind, NewRequest, NewService, Summary};
 use crate::directory::empty_format;
 use crate::peers::Peers;
-use crate::state_machine::ReplicatedState;
+use crate::state_machine::StateMachine;
 
 const REPLICA_IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const CLIENT_COUNT: usize = 3;
@@ -42,7 +42,7 @@ const FOUNDING_TIME: Duration = Duration::from_millis(150);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of a run.
-pub(super) struct World<'a, S: ReplicatedState> {
+pub(super) struct World<'a, S: StateMachine> {
     pub(super) new_request: &'a NewRequest<S>,
     pub(super) simulation: Simulation<ServiceCluster<'a, S>>,
     pub(super) client_events: BTreeMap<(MonoTime, u64), ClientEvent>,
@@ -53,7 +53,7 @@ pub(super) struct World<'a, S: ReplicatedState> {
     has_emptied_disk: bool,
 }
 
-impl<'a, S: ReplicatedState> World<'a, S> {
+impl<'a, S: StateMachine> World<'a, S> {
     pub(super) fn new(
         new_service: &'a NewService<S>,
         new_request: &'a NewRequest<S>,

@@ -17,7 +17,7 @@ pub enum Response {
     Rejected,
 }
 
-impl ReplicatedState for Words {
+impl StateMachine for Words {
     type State = OrdMap<usize, String>;
     type Record = String;
     type Request = String;

@@ -10,7 +10,8 @@ use super::node::{ModelNode, add_voter_request, remove_voter_request};
 use super::scope::{EventBudget, SearchScope};
 use super::state::{CRASHED_CALLER, CallPhase, ClusterState, NO_CALLER, OpenCall};
 use super::transitions::{
-    FAILED_RESPONSE, Message, MessageId, ModelEvent, ModelInput, NodeStateId, NodeView, Transitions,
+    FAILED_RESPONSE, MessageId, ModelEvent, ModelInput, ModelMessage, NodeStateId, NodeView,
+    Transitions,
 };
 use crate::violation::InvariantViolation;
 
@@ -53,11 +54,11 @@ impl ClusterModel {
             kraft_versions: Some(VersionRange { min: 0, max: 1 }),
         };
         let versions = Ok(rpc::PeerResponse::ApiVersions(versions));
-        let versions = transitions.intern_message(Message::Response(versions));
+        let versions = transitions.intern_message(ModelMessage::Response(versions));
         let voter_changes = (1..=scope.node_count()).map(|id| {
             let id = NodeId(id.into());
             let requests = [add_voter_request(id), remove_voter_request(id)];
-            requests.map(|request| transitions.intern_message(Message::Request(request)))
+            requests.map(|request| transitions.intern_message(ModelMessage::Request(request)))
         });
         let voter_changes = voter_changes.collect();
         let mut state = ClusterState::default();
@@ -65,7 +66,7 @@ impl ClusterModel {
             let (node, sent) = ModelNode::new(setup)?;
             state.set_node(from, transitions.intern_node(node));
             for (to, request) in sent.calls {
-                let id = transitions.intern_message(Message::Request(request));
+                let id = transitions.intern_message(ModelMessage::Request(request));
                 state.calls.push(OpenCall { from, to, phase: CallPhase::Requested(id) });
             }
         }
@@ -240,7 +241,8 @@ impl ClusterModel {
             CallPhase::Responded(response) => return self.end_call(next, at, response),
             CallPhase::Pending(_) => return Ok(None),
         };
-        if let Message::Request(rpc::Request::ApiVersions) = self.transitions.message(request) {
+        if let ModelMessage::Request(rpc::Request::ApiVersions) = self.transitions.message(request)
+        {
             if !next.calls[at].has_caller() {
                 next.calls.remove(at);
                 return Ok(Some(next));

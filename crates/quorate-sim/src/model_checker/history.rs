@@ -9,7 +9,7 @@ use super::cluster_model::{Action, ClusterModel};
 use super::disk::Payload;
 use super::scope::{ScopeError, SearchScope};
 use super::state::{CRASHED_CALLER, CallPhase, ClusterState, OpenCall};
-use super::transitions::{Message, MessageId, ModelEvent, NodeStateId};
+use super::transitions::{MessageId, ModelEvent, ModelMessage, NodeStateId};
 use crate::violation::InvariantViolation;
 
 /// A scope, one line for each step, and the violated invariant.
@@ -251,8 +251,8 @@ fn describe_node(cluster: &ClusterModel, node: NodeStateId) -> String {
 
 fn describe_message(cluster: &ClusterModel, message: MessageId) -> String {
     match cluster.transitions.message(message) {
-        Message::Request(request) => describe_request(request),
-        Message::Response(response) => match response {
+        ModelMessage::Request(request) => describe_request(request),
+        ModelMessage::Response(response) => match response {
             Ok(response) => describe_response(response),
             Err(error) => error.to_string(),
         },

@@ -30,7 +30,7 @@ pub type MessageId = u16;
 pub const FAILED_RESPONSE: MessageId = 0;
 
 #[derive(Debug)]
-pub enum Message {
+pub enum ModelMessage {
     Request(rpc::Request),
     Response(CallResult),
 }
@@ -138,7 +138,7 @@ pub struct Transitions {
     anonymous: NodeRenaming,
     pub nodes: Vec<ComputedNode>,
     /// The messages, and the hash of each for each renaming.
-    pub messages: Vec<(Message, Box<[u64]>)>,
+    pub messages: Vec<(ModelMessage, Box<[u64]>)>,
     node_state_ids: HashMap<u64, NodeStateId, KeyHashing>,
     message_ids: HashMap<u64, MessageId, KeyHashing>,
     transitions: Vec<Transition>,
@@ -159,7 +159,7 @@ impl Transitions {
             transitions: Vec::new(),
             transition_indexes: HashMap::default(),
         };
-        let name = transitions.intern_message(Message::Response(Err(RpcError::TimedOut)));
+        let name = transitions.intern_message(ModelMessage::Response(Err(RpcError::TimedOut)));
         debug_assert_eq!(name, FAILED_RESPONSE);
         transitions
     }
@@ -203,12 +203,12 @@ impl Transitions {
             ModelInput::Event(event) => next.handle_event(event),
             ModelInput::RequestCancelled(id) => next.cancel_request(RequestId(id.into())).map(Some),
             ModelInput::Request { caller, request } => match self.message(request) {
-                Message::Request(body) => next.handle_request(caller, body.clone()).map(Some),
-                Message::Response(_) => unreachable!("not a request"),
+                ModelMessage::Request(body) => next.handle_request(caller, body.clone()).map(Some),
+                ModelMessage::Response(_) => unreachable!("not a request"),
             },
             ModelInput::Response { call, response } => match self.message(response) {
-                Message::Response(result) => next.end_call(call, result.clone()).map(Some),
-                Message::Request(_) => unreachable!("not a response"),
+                ModelMessage::Response(result) => next.end_call(call, result.clone()).map(Some),
+                ModelMessage::Request(_) => unreachable!("not a response"),
             },
         }));
         let sent = result.unwrap_or_else(|panic| {
@@ -219,11 +219,11 @@ impl Transitions {
         let Some(sent) = sent else { return Ok(None) };
         let mut calls = Vec::new();
         for (to, body) in sent.calls {
-            calls.push((to, self.intern_message(Message::Request(body))));
+            calls.push((to, self.intern_message(ModelMessage::Request(body))));
         }
         let mut responses = Vec::new();
         for (to, body) in sent.responses {
-            responses.push((to.0 as u8, self.intern_message(Message::Response(body))));
+            responses.push((to.0 as u8, self.intern_message(ModelMessage::Response(body))));
         }
         let next = self.intern_node(next);
         let without_calls = |node: NodeStateId| self.nodes[node as usize].without_calls;
@@ -261,7 +261,7 @@ impl Transitions {
         Ok(calls >> call & 1 == 1)
     }
 
-    pub fn message(&self, id: MessageId) -> &Message {
+    pub fn message(&self, id: MessageId) -> &ModelMessage {
         &self.messages[usize::from(id)].0
     }
 
@@ -291,7 +291,7 @@ impl Transitions {
     }
 
     /// The number of a message.
-    pub fn intern_message(&mut self, message: Message) -> MessageId {
+    pub fn intern_message(&mut self, message: ModelMessage) -> MessageId {
         let text = format!("{message:?} ");
         let hash = |renaming| fingerprint(&text, &FingerprintContext::of_message(renaming));
         let hashes: Box<[u64]> = self.renamings.iter().map(hash).collect();

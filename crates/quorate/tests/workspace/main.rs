@@ -6,3 +6,4 @@ mod documents;
 mod markdown;
 mod sources;
 mod tree;
+mod type_names;
