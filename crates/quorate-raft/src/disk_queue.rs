@@ -27,7 +27,6 @@ pub(crate) struct DiskQueue {
 }
 
 impl DiskQueue {
-    /// Adds an operation to the queue.
     pub(crate) fn push(&mut self, now: MonoTime, saves_election: bool) -> DiskSeq {
         self.issued = DiskSeq(self.issued.0 + 1);
         self.pending.push_back((self.issued, now));
@@ -69,7 +68,6 @@ impl DiskQueue {
         self.election_seq <= self.durable
     }
 
-    /// Whether the operation is durable.
     pub(crate) fn is_durable(&self, seq: DiskSeq) -> bool {
         seq <= self.durable
     }

@@ -102,11 +102,14 @@ impl<P> Raft<P> {
         }
 
         // A larger epoch ends the current one, also if its candidate gets no vote (Raft, 5.1).
+        // That includes pre-votes: they carry the sender's current epoch, which has already begun.
         if self.is_newer_epoch(vote.epoch) {
             let (name, candidate) = (vote_name(vote.pre_vote), vote.candidate.id);
             let reason = format_args!("node {candidate} requests a {name} in a larger epoch");
             self.become_unattached(vote.epoch, None, reason);
         }
+
+        // The epoch was not adopted, because it is too far ahead.
         if vote.epoch > self.election.epoch {
             return Err(VoteDenial::EpochTooFar);
         }
@@ -122,8 +125,8 @@ impl<P> Raft<P> {
             return self.check_candidate_log(vote.last);
         }
 
-        // The log is compared again for a candidate that already has the vote, because the earlier
-        // request may have been forged in its name.
+        // The logs are compared for a repeated request too. Otherwise a forged request with a long
+        // log could reserve the vote for a candidate whose real log is behind.
         self.check_vote_is_free(vote.candidate)?;
         self.check_candidate_log(vote.last)?;
         self.grant_vote(vote.candidate);
@@ -156,7 +159,8 @@ impl<P> Raft<P> {
         }
 
         // A node with a new disk has lost the votes and the records of its old one. It has another
-        // directory id, and must not vote in the name of the old replica (KIP-853).
+        // directory id, and must not vote in the name of the old replica (KIP-853). Static voters
+        // have no directory ids, so nothing protects a static quorum from an emptied disk.
         if let Some(voter) = vote.voter
             && !voter.matches(self.config.local)
         {
@@ -218,8 +222,8 @@ impl<P> Raft<P> {
 
     /// Whether this node leads, or its leader has responded within the election timeout and has not
     /// failed since. Such a node denies votes and pre-votes, also of larger epochs, and keeps its
-    /// epoch. So neither a returning voter nor a forged request deposes the leader (Ongaro's
-    /// thesis, 4.2.3).
+    /// epoch. So no Vote request deposes a working leader (Ongaro's thesis, 4.2.3). A larger epoch
+    /// in a response, in BeginQuorumEpoch or EndQuorumEpoch, or in repeated fetches still does.
     pub fn has_live_leader(&self) -> bool {
         match &self.role {
             RoleState::Leader(_) => true,
@@ -276,7 +280,8 @@ impl<P> Raft<P> {
             return;
         };
 
-        // The leader itself has responded, so its process is not gone.
+        // The leader itself has responded, so its process is not gone, and denials count again. If it
+        // has resigned and the pre-vote fails, the next campaign waits for the fetch timeout.
         if response.leadership.leader == Some(voter) {
             self.gone_leader_epoch = None;
         }
@@ -386,7 +391,8 @@ impl<P> Raft<P> {
                 self.become_prospective("the election timeout has passed");
             }
             Role::Prospective => self.abandon_pre_vote("the election timeout has passed"),
-            // It never leads its epoch again, and no other node can, so it moves on to the next.
+            // It never leads its epoch again, and no other node can, so it moves on to the next. Only
+            // here does an epoch begin without a pre-vote, once for each leadership (KIP-996).
             Role::Resigned => {
                 let next = self.election.epoch.next();
                 self.become_unattached(next, None, "no successor within the election timeout");

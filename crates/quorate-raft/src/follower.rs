@@ -80,13 +80,15 @@ impl<P> Raft<P> {
 
         // A fetch acknowledges all records before its offset. If a crash could still take them, the
         // leader would commit records that no majority has (Ongaro's thesis, 3.8). This also holds
-        // for a controller that is an observer: the leader may have made it a voter already.
+        // for a controller that is an observer: the leader may have made it a voter already. And the
+        // leader counts every replica in the voter set, even one that is configured as a broker.
         if self.config.is_controller || self.voters().contains(self.config.local) {
             return self.log.is_durable();
         }
 
         // No commit depends on a broker, and it can fetch lost records again. So it does not wait
-        // for its appends.
+        // for its appends. It waits for a truncation, which is rare: until then its disk has other
+        // records at the offsets that it would fetch.
         !self.log.has_pending_truncation()
     }
 

@@ -35,8 +35,8 @@ impl<P> Raft<P> {
 
     fn advance_leader_high_watermark(&mut self) {
         // A voter set counts as soon as it is in the log, also for its own commit (Ongaro's thesis,
-        // 4.1). So a committed set is on a majority of its own voters, and the set before it can no
-        // longer elect a leader that lacks it.
+        // 4.1). A majority of the new set shares a voter with every majority of the old one. After
+        // the commit, that voter denies its vote to a log without the new set.
         let voters = self.voter_set_history.voters();
 
         // A record that is only written can be lost in a power failure, so it is no replica yet.

@@ -10,7 +10,7 @@
 //!
 //! The leader cannot tell these apart, because a fetch has no address, and an operator may remove a
 //! voter that runs. So this node probes the address in the entry until the entry is its own. The probe
-//! is a pre-vote (KIP-996), which changes nothing at its receiver. It names the id and the directory
+//! is a pre-vote (KIP-996), for which its receiver casts no vote. It names the id and the directory
 //! of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853). Kafka's
 //! controllers do that too, and the leader takes no part.
 //!

@@ -164,7 +164,7 @@ pub enum RaftOutput<P> {
         op: DiskOp<P>,
     },
     /// Send a response. It is withheld until the epoch and the vote are durable, and the response
-    /// to a voter change until the change is committed.
+    /// to a voter change until the change is committed, unless `ack_when_committed` is false.
     SendResponse {
         /// The request.
         to: RequestId,

@@ -51,7 +51,8 @@ impl<P> Raft<P> {
         self.append_to_disk(batches);
 
         // The followers get the records while this disk still syncs them. That is safe, because the
-        // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1).
+        // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If it
+        // crashes and loses them, it never resumes this epoch, so no other records take their place.
         self.complete_fetches_with_records();
         self.run_due_actions();
         Ok(())
@@ -130,9 +131,9 @@ impl<P> Raft<P> {
         Ok(())
     }
 
-    /// A leader sends no BeginQuorumEpoch to observers, so an observer in a larger epoch could not
-    /// return. The leader adopts the larger epoch if such fetches continue for a fetch timeout. A
-    /// single fetch has no effect.
+    /// An observer in a larger epoch cannot follow this leader, and gets no BeginQuorumEpoch whose
+    /// response would report that epoch. So the leader steps down if it sees the same larger epoch
+    /// again one to two fetch timeouts later. A single fetch has no effect.
     fn on_newer_observer_epoch(&mut self, epoch: Epoch) {
         let (now, timeout) = (self.now, self.config.fetch_timeout);
         let RoleState::Leader(leader_state) = &mut self.role else {

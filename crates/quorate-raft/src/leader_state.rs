@@ -27,7 +27,6 @@ pub(crate) struct ReplicaProgress {
     leader_end: Option<Offset>,
 }
 
-/// The state of a leader.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderState {
     /// The offset at which the epoch begins.
@@ -44,7 +43,6 @@ pub(crate) struct LeaderState {
     /// The data that voters have reported about themselves (kraft.version 0).
     pub(crate) reported_voters: BTreeMap<NodeId, Voter>,
     pub(crate) reads: PendingReads,
-    /// The pending voter change.
     pub(crate) voter_change: Option<VoterChange>,
     /// The largest epoch of observers that are ahead, and when the first fetch with it arrived.
     pub(crate) newer_observer_epoch: Option<(Epoch, MonoTime)>,

@@ -49,13 +49,15 @@
 //! | a fetch of a broker | earlier truncations and installed snapshots |
 //! | the leader's high watermark | the records on a majority of the voters and on this node |
 //! | a follower's high watermark | the records on this node |
-//! | the response to a voter change | its record on a majority of the voters |
+//! | the response to a voter change with `ack_when_committed` | its record on a majority of the voters |
 //!
 //! A fetch response with records is not withheld, so followers may have them on disk before the leader.
 //!
 //! # Invariants
 //! - An epoch has at most one leader. Votes and epochs are never taken back, also not by a restart.
-//! - Records below the high watermark are never truncated. A request for it is [`FatalError`].
+//!   This needs disks that keep their data: only a dynamic quorum recognizes an emptied one.
+//! - Records below the high watermark are never truncated. A fetch response that requires it is a
+//!   [`FatalError`]. A snapshot that ends below the high watermark is refused.
 //! - After a failed disk operation the node does not vote or acknowledge records any more.
 //! - At most one fetch of the current role is pending over all peers.
 //!

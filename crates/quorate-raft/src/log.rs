@@ -27,7 +27,6 @@ struct PendingOp {
     is_truncation: bool,
 }
 
-/// The state of the log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Log {
     start: Offset,
@@ -55,7 +54,6 @@ impl Log {
         }
     }
 
-    /// Adds a batch at the end.
     pub(crate) fn append<P>(&mut self, batch: &RaftBatch<P>) {
         assert_eq!(batch.base, self.end, "a batch starts where the log ends");
         assert!(batch.end > batch.base, "the batch at {} has no records", batch.base);
@@ -231,8 +229,8 @@ impl Log {
             }
         }
 
-        // The fetcher's last record is in this log if its epoch is, and reaches as far. Then all
-        // its records are. An empty log is a prefix of any log.
+        // If this log has the fetcher's last epoch at least up to `offset`, the fetcher's log is a
+        // prefix of it (Log Matching; Raft, 5.3). An empty log is a prefix of any log.
         let end = self.end_offset_for_epoch(epoch);
         let has_last_record = end.epoch == epoch && offset <= end.offset;
         let is_empty = self.start == Offset::ZERO && offset == Offset::ZERO;
@@ -247,8 +245,8 @@ impl Log {
         }
     }
 
-    /// The end of an epoch in this log. For a missing epoch, the next lower epoch and its end. For
-    /// one below all, that epoch at the start of the log; for one above all, the end of the log.
+    /// The largest epoch of this log that is not above `epoch`, and its end. If there is none: the
+    /// snapshot that ends at the start of the log, or else `epoch` and the start of the log.
     pub(crate) fn end_offset_for_epoch(&self, epoch: Epoch) -> OffsetAndEpoch {
         if epoch >= self.last_epoch() {
             return self.end_offset_and_epoch();
@@ -270,7 +268,8 @@ impl Log {
     /// The offset at which this log must be truncated to match the leader's log, in which
     /// `theirs.epoch` ends at `theirs.offset`.
     pub(crate) fn truncation_point(&self, theirs: OffsetAndEpoch) -> Offset {
-        // No leader writes records in epoch 0, so there is no end to look up.
+        // No leader writes records in epoch 0, so there is no end to look up. Only the leader's
+        // offset can be used.
         if theirs.epoch == Epoch(0) {
             return theirs.offset.min(self.end);
         }

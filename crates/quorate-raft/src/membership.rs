@@ -2,8 +2,8 @@
 //!
 //! Safety rests on one fact: if two voter sets differ in one voter, each majority of the first
 //! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So they cannot elect two
-//! leaders or commit two logs. [`Raft::check_voter_change`] ensures that the sets in force never
-//! differ in more.
+//! leaders or commit two logs. [`Raft::check_voter_change`] allows a change only after the previous
+//! one is committed. So a node that is two changes behind lacks a committed record, and cannot win.
 //!
 //! A change has these steps:
 //!
@@ -11,7 +11,8 @@
 //! 2. Only for an addition: it requests the versions of the new voter, and checks its progress.
 //! 3. It waits until a majority of the new voter set has fetched. Kafka has no such step.
 //! 4. It appends the voter set.
-//! 5. It responds when the set is committed. A leader that is no longer a voter resigns.
+//! 5. It responds when the set is committed. A leader that is no longer a voter resigns. An
+//!    addition without `ack_when_committed` gets its response after step 4, and can still be lost.
 //!
 //! An error before step 4 is a refusal, and nothing has changed. After step 4 the outcome of a
 //! failed request is unknown; see [`VoterChangeResponse::is_refusal`].
@@ -42,7 +43,6 @@ use crate::{Raft, RequestId};
 /// A replica must have fetched within this time to become a voter, as in Kafka.
 const MAX_FETCH_AGE: Duration = Duration::from_secs(3600);
 
-/// The pending voter change.
 #[derive(Debug, Clone)]
 pub(crate) struct VoterChange {
     /// The request without a response.
@@ -58,7 +58,7 @@ enum VoterChangeStage {
     Probing { request: AddVoterRequest, is_request_sent: bool },
     /// The leader waits for fetches of the new voter set.
     Confirming(ProposedVoters),
-    /// The voter set is appended. The log ended here.
+    /// The voter set is appended. `end` is the offset after its record.
     Appended { end: Offset },
 }
 
@@ -175,7 +175,10 @@ impl<P> Raft<P> {
         Ok(())
     }
 
-    /// The conditions of every new voter set. `kind` is `None` for an update of a voter.
+    /// The conditions for adding, removing or updating a voter. `kind` is `None` for an update.
+    ///
+    /// The first records of an epoch and the upgrade of `kraft.version` write voter sets without
+    /// them. They keep the ids of the voters, so no majority changes.
     fn check_voter_change(&self, kind: Option<VoterChangeKind>) -> Result<(), VoterChangeResponse> {
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower));
@@ -279,9 +282,8 @@ impl<P> Raft<P> {
         let mut proposed = self.propose_voters(self.voters().with_voter(voter.id, entry));
         proposed.ack_when_committed = request.ack_when_committed;
 
-        // A controller that joins by itself does not fetch while it waits for the response, which
-        // is why it does not wait for the commit. Its request and its latest fetch show that it
-        // runs.
+        // An exception to `propose_voters`: a controller that joins by itself does not fetch until it
+        // has this response. Its request and a recent fetch count as proof that it runs.
         if !request.ack_when_committed && self.has_fetched_within(voter, self.config.fetch_timeout)
         {
             proposed.confirm(voter);
@@ -310,7 +312,7 @@ impl<P> Raft<P> {
             .ok_or_else(|| unsupported_version_error(voter, offered, finalized))?;
 
         // Commits could have to wait for the new voter to copy the whole log (Ongaro's thesis,
-        // 4.2.1).
+        // 4.2.1). As in Kafka, it is enough that it has caught up once under this leader.
         let has_caught_up = leader_state.progress_of(voter).last_caught_up.is_some();
         if !has_caught_up || !self.has_fetched_within(voter, MAX_FETCH_AGE) {
             return Err(lagging_voter_error(voter));
@@ -413,7 +415,6 @@ impl<P> Raft<P> {
         self.advance_high_watermark();
     }
 
-    /// Handles the timeout of the request.
     fn expire_voter_change(&mut self) {
         let now = self.now;
         let Some(change) = self.pending_voter_change() else {
@@ -566,7 +567,8 @@ impl<P> Raft<P> {
             kraft_versions: update.kraft_versions,
         };
 
-        // The log of a static quorum must not contain voter sets. The upgrade uses the reports.
+        // A replica that supports only `kraft.version` 0 cannot read a voter set (KIP-853). So the
+        // reports stay in memory until the upgrade.
         if self.kraft_version() == KRaftVersion::STATIC {
             if let RoleState::Leader(leader_state) = &mut self.role {
                 leader_state.reported_voters.insert(update.voter.id, voter);
@@ -581,8 +583,8 @@ impl<P> Raft<P> {
     }
 
     /// Raises `kraft.version` from 0 to 1: appends the version and the voter set that the voters
-    /// have reported. `validate_only` appends nothing. The caller appends a record after it and
-    /// waits for its commit.
+    /// have reported. `validate_only` appends nothing. `Ok` means appended, not committed: the
+    /// caller appends a record after it, whose commit proves that of the upgrade.
     ///
     /// # Errors
     /// Nothing was appended; see [`UpgradeError`].
@@ -644,7 +646,6 @@ impl<P> Raft<P> {
     }
 }
 
-/// Whether the key has an id and a directory.
 fn has_id_and_directory(key: ReplicaKey) -> bool {
     key.id.0 >= 0 && key.directory.is_some()
 }

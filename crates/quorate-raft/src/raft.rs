@@ -477,7 +477,6 @@ impl<P> Raft<P> {
     }
 }
 
-/// Common functions.
 impl<P> Raft<P> {
     pub(crate) fn push_output(&mut self, output: RaftOutput<P>) {
         self.outputs.push_back(output);
@@ -502,7 +501,6 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Sends a response with an error.
     pub(crate) fn respond_with_error(
         &mut self,
         to: RequestId,
@@ -608,16 +606,16 @@ impl<P> Raft<P> {
         self.voters().ids().filter(|id| Some(*id) != own).collect()
     }
 
-    /// Whether the log removes this node from the voter set and the removal is not known to be
-    /// committed. Such a node may be the only one that can win, since no voter has its log. It
-    /// leads until the removal is committed (Ongaro's thesis, 4.2.2; in Kafka it waits as an
-    /// observer).
+    /// Whether this node is in the previous voter set, and the last one is not known to be committed.
+    ///
+    /// A removed node must still campaign then. Voters that lack the last set may need its vote,
+    /// which it denies because their logs are behind. It leads until the removal is committed
+    /// (Ongaro's thesis, 4.2.2; in Kafka it waits as an observer).
     fn is_being_removed(&self) -> bool {
         let is_committed = self.voter_set_history.last_voters_offset() < self.high_watermark;
         !is_committed && self.voter_set_history.previous_voters().contains(self.config.local)
     }
 
-    /// Whether this node may campaign.
     pub(crate) fn can_campaign(&self) -> bool {
         if self.is_outdated_copy() {
             return false;

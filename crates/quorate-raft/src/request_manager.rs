@@ -90,7 +90,6 @@ pub(crate) struct RequestManager {
 }
 
 impl RequestManager {
-    /// Adds a request.
     pub(crate) fn add_pending_request(&mut self, peer: Peer, kind: RequestKind) -> OutboundId {
         assert!(!(kind.is_fetch() && self.is_fetching()), "a second fetch, to {peer}");
 

@@ -2,7 +2,7 @@
 //!
 //! The epoch, leader and error of a response are handled first, in this order:
 //!
-//! 1. A response with an older epoch is ignored.
+//! 1. A response with an older epoch changes neither epoch nor leader. To a pre-vote it is a denial.
 //! 2. A larger epoch is adopted (Raft, 5.1).
 //! 3. A new leader is followed, and the response is used if it has no error.
 //! 4. Any other error starts a backoff.
@@ -135,8 +135,8 @@ impl<P> Raft<P> {
         if leadership.epoch < self.election.epoch || error == ErrorCode::UnknownLeaderEpoch {
             self.on_request_rejected(pending, error, leadership.epoch);
 
-            // A voter with a live leader keeps its smaller epoch. That counts as a denial, so that
-            // this node gives up and searches for the leader.
+            // A voter with a live leader keeps its smaller epoch. That counts as a denial. This node
+            // rejoins after its response to BeginQuorumEpoch has made that leader step down.
             if kind == RequestKind::PreVote {
                 self.record_vote(peer, kind, false);
             }
@@ -303,14 +303,14 @@ impl<P> Raft<P> {
     }
 }
 
-/// Whether an epoch can be the result of elections. The largest numbers are invalid, so that there
-/// is always a next epoch.
+/// Whether an epoch can be the result of elections. The largest numbers are invalid, so that
+/// `Epoch::next` cannot overflow.
 pub(crate) fn is_valid_epoch(epoch: Epoch) -> bool {
     epoch <= Epoch(i32::MAX / 4 * 3)
 }
 
 /// Whether a peer can be in that epoch. An epoch in the upper half of the range is only accepted if
-/// it is close to the own epoch, so that a forged request cannot exhaust the epochs.
+/// it is close to the own epoch, so that no single forged request can exhaust the epochs.
 fn is_epoch_jump_allowed(own: Epoch, theirs: Epoch) -> bool {
     const MAX_EPOCH_JUMP: i32 = 1024;
     theirs.0 <= i32::MAX / 2

@@ -40,8 +40,9 @@
 //! | Follower | a larger epoch becomes known | Unattached |
 //! | Follower | a larger epoch and its leader become known | Follower |
 //!
-//! A Prospective voter without a leader whose campaign is undecided becomes Unattached without a
-//! timeout, and so does a Resigned one in the next epoch. Both campaign again at once.
+//! Two rows pass through Unattached: a Prospective voter that times out without a leader, and a
+//! Resigned one, which enters the next epoch. Both keep their expired deadline, so they campaign at
+//! once. A leader also resigns when its removal from the voter set is committed.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -91,7 +92,6 @@ pub(crate) enum RoleState {
     Follower(FollowerState),
 }
 
-/// The state of a resigned leader.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ResignedState {
     /// The voters that have acknowledged EndQuorumEpoch.
@@ -100,7 +100,6 @@ pub(crate) struct ResignedState {
     pub(crate) successors: Vec<ReplicaKey>,
 }
 
-/// The state of a follower.
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerState {
     /// The end of the leader's lease; see [`Raft::has_live_leader`](crate::Raft::has_live_leader).
@@ -210,7 +209,9 @@ impl<P> Raft<P> {
             (Some(leader), _) if self.voters().contains_id(leader) => {
                 (self.new_follower(), "quorum-state names the leader")
             }
+            // The leader's address is not saved, and only the voter set could supply it.
             (Some(_), _) => (RoleState::Unattached, "the voter set does not contain the leader"),
+            // The campaign continues in its epoch. That disturbs no leader, so it needs no pre-vote.
             (None, Some(voted)) if voted.matches(local) => {
                 (RoleState::Candidate(Votes::new(local.id)), "it has voted for itself")
             }
@@ -410,7 +411,8 @@ impl<P> Raft<P> {
         let current = self.election.epoch;
         assert!(epoch >= current, "the epoch goes back from {current} to {epoch}");
 
-        // The vote outlasts every change of role within its epoch, or the node could vote again.
+        // The vote is kept within its epoch, or the node could vote twice. Only the winner clears
+        // it: as Leader or Resigned it denies all votes of that epoch.
         let voted = if epoch == current { self.election.voted } else { None };
 
         let next = ElectionState { epoch, leader, voted };

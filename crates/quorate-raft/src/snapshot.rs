@@ -22,7 +22,6 @@ use crate::rpc::{
 use crate::{DiskOp, Raft, RaftOutput, RequestId};
 
 impl<P> Raft<P> {
-    /// Handles FetchSnapshot.
     pub(crate) fn on_fetch_snapshot(&mut self, from: RequestId, fetch: &FetchSnapshotRequest) {
         let (size, position) = match self.check_fetch_snapshot(fetch) {
             Ok(size_and_position) => size_and_position,
@@ -172,6 +171,8 @@ impl<P> Raft<P> {
         }
         self.installing = None;
 
+        // Raft keeps matching records after a snapshot (Raft, 7). None that count are lost here: the
+        // leader offers a snapshot only to a log that ends or diverges before the snapshot's end.
         self.log.reset_to_snapshot(id, size);
         self.voter_set_history.reset_to_snapshot(id.offset, voters, version);
         let voters = self.voters();

@@ -30,7 +30,6 @@ impl VoterSetHistory {
         history
     }
 
-    /// Adds a control record.
     pub(crate) fn add_record(&mut self, at: Offset, record: &ControlRecord) {
         match record {
             ControlRecord::Voters(voters) => self.voters.push((at, voters.clone())),

@@ -6,7 +6,6 @@ use quorate_types::{NodeId, VoterSet};
 
 use crate::explain::format_list;
 
-/// The votes received so far.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Votes {
     granted: BTreeSet<NodeId>,
@@ -19,7 +18,7 @@ impl Votes {
         Votes { granted: BTreeSet::from([own]), rejected: BTreeSet::new() }
     }
 
-    /// Counts a vote. Only the first response of each voter counts.
+    /// Counts a vote. Only the first response of each voter counts, so none both grants and denies.
     pub(crate) fn record_vote(&mut self, voter: NodeId, granted: bool) {
         if self.has_voted(voter) {
             return;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate_raft::{Destination, RaftOutput, Role, RpcError, rpc};
-use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
+use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey};
 
 use crate::elections_and_commits::election_state;
-use crate::node::{Input, endpoint, replica_key};
+use crate::node::{Input, directory, endpoint, replica_key};
 use crate::test_node::{TestNode, config, disk_with_log, empty_disk, three_voters};
 
 /// The end of a log that is longer than any other.
@@ -318,4 +318,37 @@ fn requests_without_a_leader_or_from_this_node_are_refused() {
         ErrorCode::UnknownServerError
     );
     assert_eq!(node.epoch(), 1);
+}
+
+#[test]
+fn invented_observers_do_not_keep_a_voter_from_acknowledging() {
+    let mut node = leader();
+    let end = node.raft.log_end().0;
+
+    for invented in 100..10_200 {
+        node.receive_fetch(invented, 0, 0);
+    }
+    node.receive_fetch(2, end, 1);
+
+    assert_eq!(node.high_watermark(), Some(end));
+}
+
+#[test]
+fn a_request_without_a_directory_does_not_free_the_vote_for_another_disk() {
+    let mut node = TestNode::new();
+    let mut is_granted = |directory| {
+        let vote = rpc::VoteRequest {
+            voter: None,
+            candidate: ReplicaKey::new(NodeId(2), directory),
+            epoch: Epoch(1),
+            last: LONGEST_LOG,
+            pre_vote: false,
+        };
+        let response = node.send_request(rpc::Request::Vote(vote));
+        matches!(response, Some(rpc::Response::Vote(response)) if response.granted)
+    };
+
+    assert!(is_granted(Some(directory(2, 1))));
+    assert!(is_granted(None));
+    assert!(!is_granted(Some(directory(2, 2))));
 }

@@ -1,7 +1,7 @@
 //! The validation of snapshot ids, and the followers that load a snapshot.
 
 use quorate_raft::Role;
-use quorate_raft::rpc::FetchResult;
+use quorate_raft::rpc::{FetchResult, Request};
 use quorate_types::{Offset, OffsetAndEpoch};
 
 use crate::elections_and_commits::election_state;
@@ -64,4 +64,16 @@ fn a_truncation_below_the_log_start_is_an_error_whatever_snapshots_the_disk_has(
 
     assert!(node.raft.is_failed());
     assert_eq!(node.raft.log_end(), Offset(10));
+}
+
+#[test]
+fn a_snapshot_of_a_future_epoch_is_not_fetched() {
+    let state = disk_with_log(election_state(3, Some(2), None), &[(1, 0)], 10);
+    let mut node = TestNode::with_state(config(), state);
+
+    let (call, _) = node.take_fetch();
+    node.respond_to_fetch(call, FetchResult::Snapshot(OffsetAndEpoch::new(50, 4)), None);
+
+    let requests = node.take_requests();
+    assert!(!requests.iter().any(|(_, request)| matches!(request, Request::FetchSnapshot(_))));
 }
