@@ -215,6 +215,12 @@ impl<P> Raft<P> {
             return;
         }
 
+        // A key without a directory matches every disk. Saving it would free the vote for a second
+        // process with the candidate's id.
+        if voted.is_some() && candidate.directory.is_none() {
+            return;
+        }
+
         self.role_deadline = self.random_election_deadline();
         self.election.voted = Some(candidate);
         self.save_election();

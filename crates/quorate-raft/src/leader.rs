@@ -181,9 +181,10 @@ impl<P> Raft<P> {
     fn record_fetch(&mut self, replica: ReplicaKey, end: Offset) {
         let (now, leader_end) = (self.now, self.log.end());
         let key = self.voter_key(replica);
+        let is_voter = self.voters().contains(replica);
         let timeout = self.config.observer_session_timeout;
         if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.record_fetch(now, key, end, leader_end);
+            leader_state.record_fetch(now, key, is_voter, end, leader_end);
             leader_state.clear_inactive_observers(now, timeout, self.voter_set_history.voters());
         }
 

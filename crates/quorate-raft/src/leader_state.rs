@@ -66,18 +66,21 @@ impl LeaderState {
     }
 
     /// Records a fetch from `end` by a replica whose log is a prefix of the leader's log. Ignores
-    /// new replicas above the limit.
+    /// new observers above the limit.
     pub(crate) fn record_fetch(
         &mut self,
         now: MonoTime,
         replica: ReplicaKey,
+        is_voter: bool,
         end: Offset,
         leader_end: Offset,
     ) {
         assert!(end <= leader_end, "{replica} acknowledges {end}, beyond the end {leader_end}");
 
-        // Any client can fetch with any key, so the map needs a limit.
-        if self.progress.len() >= MAX_REPLICAS && !self.progress.contains_key(&replica) {
+        // Any client can fetch with any key, so the map needs a limit. Commits depend on the voters,
+        // so invented observers must not take their place.
+        if !is_voter && self.progress.len() >= MAX_REPLICAS && !self.progress.contains_key(&replica)
+        {
             return;
         }
 
@@ -176,11 +179,11 @@ mod tests {
     fn reaching_the_previous_leader_end_counts_as_caught_up() {
         let key = ReplicaKey::new(NodeId(2), None);
         let mut leader_state = LeaderState::new(Offset(0));
-        leader_state.record_fetch(MonoTime(1), key, Offset(0), Offset(5));
+        leader_state.record_fetch(MonoTime(1), key, false, Offset(0), Offset(5));
         assert_eq!(leader_state.progress_of(key).last_caught_up, None);
-        leader_state.record_fetch(MonoTime(2), key, Offset(5), Offset(9));
+        leader_state.record_fetch(MonoTime(2), key, false, Offset(5), Offset(9));
         assert_eq!(leader_state.progress_of(key).last_caught_up, Some(MonoTime(1)));
-        leader_state.record_fetch(MonoTime(3), key, Offset(9), Offset(9));
+        leader_state.record_fetch(MonoTime(3), key, false, Offset(9), Offset(9));
         assert_eq!(leader_state.progress_of(key).last_caught_up, Some(MonoTime(3)));
     }
 

@@ -80,7 +80,13 @@ impl<P> Raft<P> {
             return Err("its id is out of range");
         }
 
-        // It replaces the whole log, so it would remove committed records as a truncation does.
+        // No log contains a record of a future epoch. This one would win every comparison of logs.
+        if id.epoch > self.election.epoch {
+            return Err("its epoch has not begun");
+        }
+
+        // It replaces the whole log, so it would remove committed records. Unlike a divergence, an
+        // old snapshot does not show that the leader lacks them, so this is not fatal.
         if Some(id.offset) < self.high_watermark {
             return Err("it ends below the high watermark");
         }
