@@ -6,7 +6,7 @@
 //!
 //! - [`codec`]: encoding and decoding, and the derive macros, which can also be used for other
 //!   records;
-//! - [`messages`]: the requests and responses of 52 APIs, their headers and frames;
+//! - [`messages`]: the requests and responses of 53 APIs, their headers and frames;
 //! - [`records`]: the 27 metadata records and their frame;
 //! - [`control`]: Raft's control records;
 //! - [`batch`]: record batches, version 2;

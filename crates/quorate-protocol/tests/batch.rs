@@ -1,14 +1,18 @@
 //! Record batches of stock Kafka round-trip byte for byte, batches that it rejects are rejected,
 //! and malformed batches never cause a panic.
 
+mod common;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
 use quorate_protocol::batch::{
-    BATCH_HEADER_BYTES, BatchError, BatchView, MAX_BATCH_BYTES, data_batch_size,
-    encode_control_batch, encode_data_batch, split_batches, valid_prefix,
+    BATCH_HEADER_BYTES, BatchError, BatchView, MAX_BATCH_BYTES, ProducerSequence, UserBatch,
+    data_batch_size, encode_control_batch, encode_data_batch, split_batches, valid_prefix,
 };
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{ControlRecord, Endpoint, Epoch, NodeId, Offset, Voter, VoterSet, WallTime};
+use quorate_types::{
+    ControlRecord, Endpoint, Epoch, LeaderEpoch, NodeId, Offset, Voter, VoterSet, WallTime,
+};
 
 const LOG_FROM_0: &[u8] = include_bytes!("data/disk/static-0.log");
 const LOG_FROM_387: &[u8] = include_bytes!("data/disk/static-387.log");
@@ -318,5 +322,70 @@ proptest! {
         let at = BATCH_HEADER_BYTES + at.index(good.len() - BATCH_HEADER_BYTES);
         let batch = BatchView::new(modified(&good, |bytes| bytes[at] = byte)).unwrap();
         prop_assert!(batch.record_values().count() <= values.len());
+    }
+}
+
+// Batches from Kafka's `MemoryRecords`.
+const IDEMPOTENT: &str = "000000000000000000000042ffffffff025ac77c8b00000000000100000000000003e800000000000003e80000000000000007000200000028000000021200000001066f6e65000c000002010000";
+const WITH_KEYS_AND_HEADERS: &str = "00000000000000320000004a00000004022e19e11c00000000000100000000000003e800000000000006a4ffffffffffffffffffffffffffff000000021e000000026b02760402680278026e011000f80a02026b0100";
+const GZIP: &str = "00000000000000340000005b00000004022f4ec6bd00010000000200000000000003e800000000000003eaffffffffffffffffffffffffffff000000031f8b08000000000000ffe363606060644a64e063606262644a02d22c2c8c4cc90c00ed3ca3e118000000";
+
+fn from_hex(hex: &str) -> Bytes {
+    common::decode_hex(hex).unwrap()
+}
+
+#[test]
+fn user_batches_are_encoded_like_those_of_kafkas_producer() {
+    let producer = Some(ProducerSequence { producer_id: 7, producer_epoch: 2, base_sequence: 40 });
+    let batch = UserBatch::encode(producer, WallTime(1000), &values(&["one", ""])).unwrap();
+    assert_eq!(batch.bytes(), &from_hex(IDEMPOTENT));
+    assert_eq!(batch.header().producer, producer);
+    assert_eq!(UserBatch::from_producer(batch.bytes()), Ok(batch));
+}
+
+#[test]
+fn user_batches_may_have_keys_headers_null_values_and_compression() {
+    let log = from_hex(&[WITH_KEYS_AND_HEADERS, GZIP, &IDEMPOTENT[..130]].concat());
+    let batches: Vec<UserBatch> = UserBatch::split(log).map(Result::unwrap).collect();
+    let [plain, gzip] = &batches[..] else { panic!("{batches:?}") };
+
+    let records = plain.records().map(Result::unwrap);
+    let read: Vec<_> = records.map(|it| (it.offset.0, it.timestamp.0, it.key, it.value)).collect();
+    let (key, value) = (Some(Bytes::from("k")), Some(Bytes::from("v")));
+    assert_eq!(read, [(50, 1000, key.clone(), value), (51, 1700, key, None)]);
+
+    assert_eq!(gzip.header().end_offset(), Offset(55));
+    assert_eq!(gzip.records().collect::<Vec<_>>(), [Err(BatchError::Compressed { codec: 1 })]);
+    let moved = gzip.with_position(Offset(9), LeaderEpoch(6));
+    assert_eq!(UserBatch::from_producer(moved.bytes()), Ok(moved));
+}
+
+#[test]
+fn a_producer_must_send_one_well_formed_data_batch() {
+    let good = from_hex(IDEMPOTENT);
+    let set = |at: usize, byte: u8| modified(&good, |bytes| bytes[at] = byte);
+    for (what, bytes) in [
+        ("nothing", Bytes::new()),
+        ("half a batch", good.slice(..70)),
+        ("two batches", from_hex(&IDEMPOTENT.repeat(2))),
+        ("a wrong checksum", from_hex(&IDEMPOTENT.replace("6f6e65", "6f6e66"))),
+        ("a control batch", set(22, 0x20)),
+        ("an unknown codec", set(22, 5)),
+        ("more offsets than records", set(26, 2)),
+        ("a negative sequence", set(53, 0xff)),
+        ("a repeated offset", set(74, 0)),
+        ("bytes after the records", modified(&good, |bytes| bytes.put_u8(0))),
+    ] {
+        assert!(UserBatch::from_producer(&bytes).is_err(), "{what}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn damaged_user_batches_never_cause_a_panic(at in 0..86usize, byte: u8) {
+        let bytes = modified(&from_hex(WITH_KEYS_AND_HEADERS), |bytes| bytes[at] = byte);
+        if let Ok(batch) = UserBatch::from_producer(&bytes) {
+            prop_assert!(batch.header().is_compressed() || batch.records().all(|it| it.is_ok()));
+        }
     }
 }

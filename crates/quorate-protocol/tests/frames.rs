@@ -69,3 +69,28 @@ fn recorded_responses_round_trip() {
         assert_eq!(writer.freeze(), exchange.response, "{response:?}");
     }
 }
+
+#[test]
+fn the_body_is_found_in_every_version_of_every_api_of_kafka() {
+    let lines = include_str!("data/header-versions.txt").lines();
+    for line in lines.filter(|line| !line.starts_with('#')) {
+        let words: Vec<&str> = line.split(' ').collect();
+        let api = ApiKey::from_code(words[0].parse().unwrap());
+
+        for (version, expected) in (words[2].parse::<i16>().unwrap()..).zip(&words[3..]) {
+            // Correlation id 7, client id "c", no tagged fields, and the body.
+            let tags: &[u8] = if expected.starts_with('2') { &[0] } else { &[] };
+            let start = [api.code().to_be_bytes(), version.to_be_bytes()].concat();
+            let frame =
+                Bytes::from([&start[..], &[0, 0, 0, 7, 0, 1, b'c'], tags, b"body"].concat());
+
+            let mut reader = Reader::from_shared(&frame);
+            RequestHeader::read_from(&mut reader).unwrap();
+            assert_eq!(&frame[reader.position()..], b"body", "{} {version}", words[1]);
+
+            let response = api.response_header_version(version).to_string();
+            assert!(expected.ends_with(&response), "response to {} {version}", words[1]);
+        }
+        assert_eq!((api.name(), &*api.to_string()), (words[1], words[1]));
+    }
+}

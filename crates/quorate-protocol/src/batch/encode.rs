@@ -5,7 +5,7 @@ use quorate_types::{ControlRecord, Epoch, Offset, WallTime};
 
 use super::header::{CONTROL_BIT, CRC_END, LENGTH_END};
 use super::varint::{varint_size, write_varint};
-use super::{BATCH_HEADER_BYTES, BatchError, MAX_BATCH_BYTES};
+use super::{BATCH_HEADER_BYTES, BatchError, MAX_BATCH_BYTES, ProducerSequence};
 use crate::control;
 
 /// Encodes a batch of data records with the base offset `base`. The values are usually frames of
@@ -19,7 +19,7 @@ pub fn encode_data_batch(
     if let Some(index) = values.iter().position(Bytes::is_empty) {
         return Err(BatchError::Record { base: base.0, index, reason: "it has no value" });
     }
-    encode_batch(base, epoch, timestamp, 0, values.len(), || {
+    encode_batch(base, epoch, timestamp, 0, None, values.len(), || {
         values.iter().map(|value| (None, &value[..]))
     })
 }
@@ -33,7 +33,7 @@ pub fn encode_control_batch(
 ) -> Result<Bytes, BatchError> {
     let encoded =
         records.iter().map(control::encode_control_record).collect::<Result<Vec<_>, _>>()?;
-    encode_batch(base, epoch, timestamp, CONTROL_BIT, records.len(), || {
+    encode_batch(base, epoch, timestamp, CONTROL_BIT, None, records.len(), || {
         encoded.iter().map(|record| (Some(&record.key[..]), &record.value[..]))
     })
 }
@@ -46,11 +46,12 @@ pub fn data_batch_size(value_lengths: impl IntoIterator<Item = usize>) -> usize 
     })
 }
 
-fn encode_batch<'a, I>(
+pub(super) fn encode_batch<'a, I>(
     Offset(base): Offset,
     epoch: Epoch,
     WallTime(timestamp): WallTime,
     attributes: i16,
+    producer: Option<ProducerSequence>,
     count: usize,
     records: impl Fn() -> I,
 ) -> Result<Bytes, BatchError>
@@ -80,9 +81,9 @@ where
     batch.put_i32(count - 1);
     batch.put_i64(timestamp);
     batch.put_i64(timestamp);
-    batch.put_i64(-1); // producer id
-    batch.put_i16(-1); // producer epoch
-    batch.put_i32(-1); // base sequence
+    batch.put_i64(producer.map_or(-1, |producer| producer.producer_id));
+    batch.put_i16(producer.map_or(-1, |producer| producer.producer_epoch));
+    batch.put_i32(producer.map_or(-1, |producer| producer.base_sequence));
     batch.put_i32(count);
     for (index, (key, value)) in records().enumerate() {
         write_record(&mut batch, index, key, value);

@@ -2,7 +2,7 @@
 
 use crate::codec::{DecodeError, EncodeError};
 
-/// Bytes are not a valid batch of the metadata log, or records do not fit into a batch.
+/// Bytes are not a valid batch, or records do not fit into a batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
@@ -56,7 +56,7 @@ pub enum BatchError {
         /// The epoch of this batch.
         found: i32,
     },
-    /// A record is not valid in the metadata log.
+    /// A record is malformed, or not valid in the metadata log.
     #[error("record {index} of the batch at {base}: {reason}")]
     Record {
         /// The batch's base offset.

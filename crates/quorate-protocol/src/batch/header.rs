@@ -9,7 +9,7 @@ pub(super) const LENGTH_END: usize = 12;
 /// The start of the bytes that the checksum covers.
 pub(super) const CRC_END: usize = 21;
 pub(super) const CONTROL_BIT: i16 = 0x20;
-const COMPRESSION_MASK: i16 = 0x07;
+pub(super) const COMPRESSION_MASK: i16 = 0x07;
 
 /// The validated header of a batch (61 bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,14 +107,14 @@ fn checked_batch_size(length: i32) -> Result<usize, BatchError> {
         .ok_or(BatchError::Length { length })
 }
 
-fn array_at<const N: usize>(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> [u8; N] {
+pub(super) fn array_at<const N: usize>(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> [u8; N] {
     std::array::from_fn(|index| bytes[at + index])
 }
 
-fn i32_at(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> i32 {
+pub(super) fn i32_at(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> i32 {
     i32::from_be_bytes(array_at(bytes, at))
 }
 
-fn i64_at(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> i64 {
+pub(super) fn i64_at(bytes: &[u8; BATCH_HEADER_BYTES], at: usize) -> i64 {
     i64::from_be_bytes(array_at(bytes, at))
 }

@@ -8,6 +8,7 @@
 //! - [`split_batches`] iterates over the batches in a buffer. For bytes from a peer,
 //!   [`valid_prefix`] also verifies checksums and consecutive offsets.
 //! - [`encode_data_batch`] and [`encode_control_batch`] write the same bytes as Kafka.
+//! - [`UserBatch`] is a batch of a user's topic, to which the following restrictions do not apply.
 //!
 //! Like Kafka's metadata reader, this module rejects bad checksums, timestamp deltas, headers, keys
 //! of data records, empty values and unknown control records. It also rejects compressed batches,
@@ -34,6 +35,7 @@ mod encode;
 mod error;
 mod header;
 mod records;
+mod user_batch;
 mod varint;
 
 pub use batch_iter::{BatchIter, ValidPrefix, split_batches, valid_prefix};
@@ -42,6 +44,7 @@ pub use encode::{data_batch_size, encode_control_batch, encode_data_batch};
 pub use error::BatchError;
 pub use header::BatchHeader;
 pub use records::{RawRecord, RawRecords, RecordValues};
+pub use user_batch::{ProducerSequence, UserBatch, UserBatchHeader, UserRecord};
 
 /// The largest batch that is written or read, including its header: 8 MiB, Kafka's limit for the
 /// metadata log.

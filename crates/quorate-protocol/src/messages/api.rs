@@ -16,7 +16,8 @@ macro_rules! apis {
                 #[doc = concat!("Key ", $key, ": [`", stringify!($request), "`].")]
                 $name,
             )*
-            /// An unknown API.
+            /// An API without messages in this crate. If Kafka 4.4 has it, its name and the versions of
+            /// its headers are still known.
             Other(i16),
         }
 
@@ -40,11 +41,14 @@ macro_rules! apis {
                 }
             }
 
-            /// Kafka's name of the API; `UNKNOWN` for unknown ones.
+            /// Kafka's name of the API; `UNKNOWN` if Kafka 4.4 does not have it.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(ApiKey::$name => stringify!($name),)*
-                    ApiKey::Other(_) => "UNKNOWN",
+                    ApiKey::Other(key) => match other_apis::name(key) {
+                        Some(name) => name,
+                        None => "UNKNOWN",
+                    },
                 }
             }
 
@@ -60,7 +64,7 @@ macro_rules! apis {
             pub fn is_flexible(self, version: i16) -> bool {
                 match self {
                     $(ApiKey::$name => $request::is_flexible(version),)*
-                    ApiKey::Other(_) => false,
+                    ApiKey::Other(key) => other_apis::is_flexible(key, version),
                 }
             }
         }
@@ -219,6 +223,7 @@ apis! {
     ApiVersions(ApiVersionsRequest, ApiVersionsResponse) = 18,
     CreateTopics(CreateTopicsRequest, CreateTopicsResponse) = 19,
     DeleteTopics(DeleteTopicsRequest, DeleteTopicsResponse) = 20,
+    InitProducerId(InitProducerIdRequest, InitProducerIdResponse) = 22,
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse) = 23,
     DescribeAcls(DescribeAclsRequest, DescribeAclsResponse) = 29,
     CreateAcls(CreateAclsRequest, CreateAclsResponse) = 30,
@@ -307,7 +312,7 @@ impl From<ApiKey> for i16 {
 impl std::fmt::Display for ApiKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            ApiKey::Other(key) => write!(f, "API {key}"),
+            ApiKey::Other(key) if other_apis::name(*key).is_none() => write!(f, "API {key}"),
             known => f.write_str(known.name()),
         }
     }

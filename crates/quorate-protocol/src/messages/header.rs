@@ -28,8 +28,9 @@ impl RequestHeader {
         ApiKey::from_code(self.api_key).request_header_version(self.api_version)
     }
 
-    /// Decodes a header. The API key and version at its start determine the header's version, which
-    /// is 1 for unknown APIs, so that an error can name the request.
+    /// Decodes a header. The API key and version at its start determine the header's version, so
+    /// the reader is then at the body, for every API of Kafka 4.4. For other keys the version is 1,
+    /// so that an error can name the request.
     pub fn read_from(reader: &mut Reader<'_>) -> Result<RequestHeader, DecodeError> {
         let format = WireFormat::new(1, false);
         let mut header = RequestHeader {

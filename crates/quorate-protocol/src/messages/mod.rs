@@ -62,11 +62,13 @@ pub mod find_coordinator;
 mod frame;
 mod header;
 pub mod incremental_alter_configs;
+pub mod init_producer_id;
 pub mod list_config_resources;
 pub mod list_offsets;
 pub mod list_partition_reassignments;
 pub mod metadata;
 pub mod offset_for_leader_epoch;
+mod other_apis;
 pub mod produce;
 pub mod remove_raft_voter;
 pub mod renew_delegation_token;
@@ -130,6 +132,7 @@ pub use header::{RequestHeader, ResponseHeader};
 pub use incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+pub use init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 pub use list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 pub use list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 pub use list_partition_reassignments::{

@@ -102,6 +102,7 @@ codecs! {
     ExpireDelegationTokenResponse, FetchRequest, FetchResponse, FetchSnapshotRequest,
     FetchSnapshotResponse, FindCoordinatorRequest, FindCoordinatorResponse,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    InitProducerIdRequest, InitProducerIdResponse,
     ListConfigResourcesRequest, ListConfigResourcesResponse, ListOffsetsRequest,
     ListOffsetsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, MetadataRequest, MetadataResponse,

@@ -1,0 +1,343 @@
+//! Batches of users' topics, for brokers that store them.
+//!
+//! They have the format of the metadata log's batches, with fewer restrictions: they may be
+//! compressed, their records have keys, headers and timestamps, a producer sends them without a
+//! leader epoch, and compaction leaves gaps in them.
+
+use bytes::{Bytes, BytesMut};
+use quorate_types::{Epoch, LeaderEpoch, Offset, WallTime};
+
+use super::encode::encode_batch;
+use super::header::{COMPRESSION_MASK, CONTROL_BIT, CRC_END, LENGTH_END, array_at, i32_at, i64_at};
+use super::varint::{read_varint, read_varlong};
+use super::{BATCH_HEADER_BYTES, BatchError};
+
+const LOG_APPEND_TIME_BIT: i16 = 0x08;
+const TRANSACTIONAL_BIT: i16 = 0x10;
+/// The id of zstd, Kafka's newest compression codec.
+const CODEC_MAX: u8 = 4;
+
+/// The idempotent producer of a batch, and the position of the batch among its others (KIP-98).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProducerSequence {
+    /// The id from InitProducerId.
+    pub producer_id: i64,
+    /// The producer's epoch. Each epoch starts at sequence 0.
+    pub producer_epoch: i16,
+    /// The sequence of the first record. After `i32::MAX` comes 0.
+    pub base_sequence: i32,
+}
+
+/// The header of a [`UserBatch`] (61 bytes). It is never compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UserBatchHeader {
+    /// The offset of the first record; 0 from producers.
+    pub base_offset: Offset,
+    /// The size of the batch in bytes, header included.
+    pub size: usize,
+    /// The epoch of the leader that appended the batch; -1 or 0 from producers.
+    pub leader_epoch: LeaderEpoch,
+    /// Bits 0–2: compression; 3: the leader set the timestamps; 4: transactional; 5: control batch.
+    pub attributes: i16,
+    /// The number of offsets that the batch occupies, at least 1.
+    pub offset_count: i64,
+    /// The number of records. Compaction makes it smaller than `offset_count`.
+    pub record_count: i32,
+    /// The timestamp of the first record.
+    pub base_timestamp: WallTime,
+    /// The largest timestamp of the records.
+    pub max_timestamp: WallTime,
+    /// The producer, if it is idempotent.
+    pub producer: Option<ProducerSequence>,
+}
+
+impl UserBatchHeader {
+    /// Decodes the header at the start of `bytes`; `None` if there are fewer than 61 bytes.
+    ///
+    /// The size can be up to 2 GiB, so check it before you allocate for the batch.
+    ///
+    /// # Errors
+    /// If the format is not 2, or the length, the offsets or the record count are impossible.
+    pub fn parse(bytes: &[u8]) -> Result<Option<UserBatchHeader>, BatchError> {
+        let Some(bytes) = bytes.first_chunk::<BATCH_HEADER_BYTES>() else {
+            return Ok(None);
+        };
+
+        let length = i32_at(bytes, 8);
+        let size = usize::try_from(length).map_or(0, |length| length + LENGTH_END);
+        if size < BATCH_HEADER_BYTES {
+            return Err(BatchError::Length { length });
+        }
+        let magic = i8::from_be_bytes([bytes[16]]);
+        if magic != 2 {
+            return Err(BatchError::Magic { magic });
+        }
+
+        let producer = ProducerSequence {
+            producer_id: i64_at(bytes, 43),
+            producer_epoch: i16::from_be_bytes(array_at(bytes, 51)),
+            base_sequence: i32_at(bytes, 53),
+        };
+        let header = UserBatchHeader {
+            base_offset: Offset(i64_at(bytes, 0)),
+            size,
+            leader_epoch: LeaderEpoch(i32_at(bytes, 12)),
+            attributes: i16::from_be_bytes(array_at(bytes, 21)),
+            offset_count: i64::from(i32_at(bytes, 23)) + 1,
+            record_count: i32_at(bytes, 57),
+            base_timestamp: WallTime(i64_at(bytes, 27)),
+            max_timestamp: WallTime(i64_at(bytes, 35)),
+            producer: (producer.producer_id >= 0).then_some(producer),
+        };
+        header.validate()?;
+        Ok(Some(header))
+    }
+
+    /// The offset after the last record.
+    pub fn end_offset(&self) -> Offset {
+        self.base_offset + self.offset_count
+    }
+
+    /// Whether the records are compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.codec() != 0
+    }
+
+    /// Whether the batch belongs to a transaction.
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & TRANSACTIONAL_BIT != 0
+    }
+
+    /// Whether the batch holds a control record, such as the end of a transaction.
+    pub fn is_control(&self) -> bool {
+        self.attributes & CONTROL_BIT != 0
+    }
+
+    fn codec(&self) -> u8 {
+        (self.attributes & COMPRESSION_MASK) as u8
+    }
+
+    fn validate(&self) -> Result<(), BatchError> {
+        let field = |field, value| Err(BatchError::Header { field, value });
+        let Offset(base) = self.base_offset;
+        if self.offset_count < 1 {
+            return field("last offset delta", self.offset_count - 1);
+        }
+        if base < 0 || base.checked_add(self.offset_count).is_none() {
+            return field("base offset", base);
+        }
+        if !(0..=self.offset_count).contains(&i64::from(self.record_count)) {
+            return field("record count", i64::from(self.record_count));
+        }
+        Ok(())
+    }
+}
+
+/// A whole batch of a user's topic with a valid checksum. A clone does not copy the bytes.
+///
+/// ```
+/// use bytes::Bytes;
+/// use quorate_protocol::batch::UserBatch;
+/// use quorate_types::{LeaderEpoch, Offset, WallTime};
+///
+/// // A producer sends a batch.
+/// let sent = UserBatch::encode(None, WallTime(1), &[Bytes::from("one"), Bytes::from("two")])?;
+///
+/// // The leader checks it, and gives it a position in its log.
+/// let batch = UserBatch::from_producer(sent.bytes())?.with_position(Offset(40), LeaderEpoch(3));
+/// assert_eq!(batch.header().end_offset(), Offset(42));
+///
+/// // A follower or a consumer reads a fetch response.
+/// for fetched in UserBatch::split(batch.bytes().clone()) {
+///     assert_eq!(fetched?.records().count(), 2);
+/// }
+/// # Ok::<(), quorate_protocol::batch::BatchError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserBatch {
+    header: UserBatchHeader,
+    bytes: Bytes,
+}
+
+/// A record of a [`UserBatch`], without its headers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UserRecord {
+    /// The offset.
+    pub offset: Offset,
+    /// The timestamp.
+    pub timestamp: WallTime,
+    /// The key; `None` if it is null.
+    pub key: Option<Bytes>,
+    /// The value; `None` if it is null.
+    pub value: Option<Bytes>,
+}
+
+impl UserBatch {
+    /// Encodes values without keys and without compression, byte for byte like Kafka's producer.
+    ///
+    /// # Errors
+    /// If there is no value, or the batch is larger than [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES).
+    pub fn encode(
+        producer: Option<ProducerSequence>,
+        timestamp: WallTime,
+        values: &[Bytes],
+    ) -> Result<UserBatch, BatchError> {
+        let records = || values.iter().map(|value| (None, &value[..]));
+        let bytes =
+            encode_batch(Offset::ZERO, Epoch(-1), timestamp, 0, producer, values.len(), records)?;
+        UserBatch::first(&bytes)?.ok_or(BatchError::Empty)
+    }
+
+    /// The first batch of a buffer; `None` if it is incomplete.
+    ///
+    /// # Errors
+    /// If the header is invalid or the checksum is wrong.
+    pub fn first(bytes: &Bytes) -> Result<Option<UserBatch>, BatchError> {
+        let Some(header) = UserBatchHeader::parse(bytes)?.filter(|it| it.size <= bytes.len())
+        else {
+            return Ok(None);
+        };
+
+        let bytes = bytes.slice(..header.size);
+        let stored = u32::from_be_bytes(std::array::from_fn(|index| bytes[CRC_END - 4 + index]));
+        let computed = crc32c::crc32c(&bytes[CRC_END..]);
+        if stored != computed {
+            return Err(BatchError::Crc { stored, computed });
+        }
+        Ok(Some(UserBatch { header, bytes }))
+    }
+
+    /// Iterates over the batches of a fetch response or a log, and ends after the first error. An
+    /// incomplete last batch is not an error, because fetch responses may end within a batch.
+    pub fn split(mut bytes: Bytes) -> impl Iterator<Item = Result<UserBatch, BatchError>> {
+        std::iter::from_fn(move || {
+            let first = UserBatch::first(&bytes).transpose()?;
+            bytes = first.as_ref().map_or(Bytes::new(), |batch| bytes.slice(batch.header.size..));
+            Some(first)
+        })
+    }
+
+    /// Checks the records of one partition in a Produce request, as Kafka's leader does.
+    ///
+    /// The records inside a compressed batch are not checked, because this crate has no codecs.
+    ///
+    /// # Errors
+    /// Unless the bytes are exactly one data batch with well-formed records at consecutive offsets.
+    pub fn from_producer(bytes: &Bytes) -> Result<UserBatch, BatchError> {
+        let batch = UserBatch::first(bytes)?.ok_or(BatchError::Trailing { left: bytes.len() })?;
+        let header = batch.header;
+        let Offset(base) = header.base_offset;
+        if header.size < bytes.len() {
+            return Err(BatchError::Trailing { left: bytes.len() - header.size });
+        }
+        if header.is_control() {
+            return Err(BatchError::WrongKind { base, control: true });
+        }
+
+        let field = |field, value: i32| Err(BatchError::Header { field, value: i64::from(value) });
+        if i64::from(header.record_count) != header.offset_count {
+            return field("record count", header.record_count);
+        }
+        if header.codec() > CODEC_MAX {
+            return field("compression codec", i32::from(header.codec()));
+        }
+        if let Some(producer) = header.producer.filter(|producer| producer.base_sequence < 0) {
+            return field("base sequence", producer.base_sequence);
+        }
+
+        if !header.is_compressed() {
+            for (index, record) in batch.records().enumerate() {
+                if record?.offset - header.base_offset != index as i64 {
+                    let reason = "its offset delta is not consecutive";
+                    return Err(BatchError::Record { base, index, reason });
+                }
+            }
+        }
+        Ok(batch)
+    }
+
+    /// A copy of the batch at this offset of a log, appended in this epoch. The checksum does not
+    /// cover these two fields, so compressed records stay as they are.
+    #[must_use]
+    pub fn with_position(&self, base_offset: Offset, leader_epoch: LeaderEpoch) -> UserBatch {
+        let mut bytes = BytesMut::from(&self.bytes[..]);
+        bytes[..8].copy_from_slice(&base_offset.0.to_be_bytes());
+        bytes[LENGTH_END..LENGTH_END + 4].copy_from_slice(&leader_epoch.0.to_be_bytes());
+        let header = UserBatchHeader { base_offset, leader_epoch, ..self.header };
+        UserBatch { header, bytes: bytes.freeze() }
+    }
+
+    /// The header.
+    pub fn header(&self) -> &UserBatchHeader {
+        &self.header
+    }
+
+    /// The batch's bytes.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Iterates over the records, and ends after the first error. For a compressed batch, that is
+    /// [`BatchError::Compressed`].
+    pub fn records(&self) -> impl Iterator<Item = Result<UserRecord, BatchError>> + '_ {
+        let (base, count) = (self.header.base_offset.0, self.header.record_count as usize);
+        let mut input = &self.bytes[BATCH_HEADER_BYTES..];
+        let mut indexes = 0..count;
+        std::iter::from_fn(move || {
+            let index = indexes.next()?;
+            let record = match self.header.codec() {
+                0 => self
+                    .read_record(&mut input)
+                    .filter(|_| index + 1 < count || input.is_empty())
+                    .ok_or(BatchError::Record { base, index, reason: "it is malformed" }),
+                codec => Err(BatchError::Compressed { codec }),
+            };
+            if record.is_err() {
+                indexes = 0..0;
+            }
+            Some(record)
+        })
+    }
+
+    /// Reads a record and advances `input`; `None` if it is malformed.
+    fn read_record(&self, input: &mut &[u8]) -> Option<UserRecord> {
+        let (_attributes, mut body) = read_nullable(input)??.split_first()?;
+        let timestamp_delta = read_varlong(&mut body)?;
+        let offset_delta = i64::from(read_varint(&mut body)?);
+        let key = read_nullable(&mut body)?;
+        let value = read_nullable(&mut body)?;
+
+        // Each header has a key that is not null, and a value.
+        for _ in 0..u32::try_from(read_varint(&mut body)?).ok()? {
+            read_nullable(&mut body)??;
+            read_nullable(&mut body)?;
+        }
+        if !body.is_empty() || !(0..self.header.offset_count).contains(&offset_delta) {
+            return None;
+        }
+
+        let timestamp = if self.header.attributes & LOG_APPEND_TIME_BIT == 0 {
+            WallTime(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
+        } else {
+            self.header.max_timestamp
+        };
+        Some(UserRecord {
+            offset: self.header.base_offset + offset_delta,
+            timestamp,
+            key: key.map(|key| self.bytes.slice_ref(key)),
+            value: value.map(|value| self.bytes.slice_ref(value)),
+        })
+    }
+}
+
+/// Reads a byte string with a length prefix. `None` if it is truncated, `Some(None)` if it is null.
+fn read_nullable<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    let Ok(length) = usize::try_from(read_varint(input)?) else {
+        return Some(None);
+    };
+    let (field, rest) = input.split_at_checked(length)?;
+    *input = rest;
+    Some(Some(field))
+}
