@@ -1,30 +1,39 @@
-//! A broker whose replicas hold no data. It combines all parts of this crate.
+//! A broker: all parts of this crate together.
 //!
-//! The example cluster and the simulator run it. It does no I/O: the driver passes inputs to it and
-//! executes its outputs. All outputs of an input must be taken before the next input.
+//! It does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs of its
+//! storage. All outputs of an input must be taken before the next input.
 //!
-//! A new image is published in this order: first to the cache, which clients read; then to the
-//! replicas; then to the lifecycle, whose heartbeats report the image's offset. The first image
-//! makes the broker ready to be unfenced.
+//! A new image is published in this order:
+//! 1. to the cache, which clients read. A client that finds a leader too early gets
+//!    `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client back
+//!    to the old leader;
+//! 2. to the [replicas], whose storage gets a job;
+//! 3. when that job is done, to the lifecycle, whose heartbeats report the image's offset.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::task::Waker;
 use std::time::Duration;
 
 use quorate_metadata::{Delta, ImageSection, MetadataImage};
 use quorate_protocol::messages::{FetchRequest, FetchResponse, Request, Response};
-use quorate_types::{DirectoryId, ErrorCode, MonoTime, NodeId, Offset};
+use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, NodeId, Offset};
 
 use crate::cache::{MetadataCache, MetadataCacheConfig};
 use crate::directory_assignments::{self, AssignmentsManager};
 use crate::isr::{self, AlterPartitionManager};
 use crate::lifecycle::{
     self, BrokerLifecycleManager, BrokerState, LifecycleConfig, LifecycleInput, LifecycleOutput,
+    ShutdownReason,
 };
 use crate::outbound_requests::RequestNumber;
-use crate::replicas::{self, DatalessReplicas, FollowerFetch, IsrRequest, LocalReplicas};
+use crate::replicas::{
+    self, DatalessReplicas, FollowerFetch, LocalReplicas, ReplicaDirectory, ReplicaStorageConfig,
+    ReplicasOutput, StorageJob, StorageJobResult,
+};
 
 /// The id of a broker's request: the part that has sent it, and the number that this part gave it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,42 +104,81 @@ pub enum BrokerOutput {
         /// The request, in the newest version that both sides support.
         request: Request,
     },
-    /// An event of the lifecycle, but never [`LifecycleOutput::Send`].
+    /// An event of the lifecycle, but never [`LifecycleOutput::Send`]. [`LifecycleOutput::Stopped`] comes
+    /// after the storage has closed.
     Lifecycle(LifecycleOutput),
+    /// Log a problem of the storage.
+    Warning(String),
 }
 
-/// A broker without data. See the [module](self).
+/// A broker. See the [module](self).
 #[derive(Debug)]
 pub struct Broker {
     lifecycle: BrokerLifecycleManager,
     metadata_cache: MetadataCache,
     replicas: LocalReplicas,
-    dataless_replicas: DatalessReplicas,
+    /// The storage, unless the driver has one. Its jobs take no time, so they run here.
+    dataless_replicas: Option<DatalessReplicas>,
     alter_partition_manager: AlterPartitionManager,
     assignments_manager: AssignmentsManager,
-    has_published_image: bool,
+    is_recovered: bool,
+    /// Why the lifecycle has stopped, and until when the broker waits for its storage to close.
+    closing: Option<(ShutdownReason, MonoTime)>,
     outputs: VecDeque<BrokerOutput>,
 }
 
 impl Broker {
-    /// A broker that has not started. Its replicas are in its first directory.
+    /// A broker with [`DatalessReplicas`] that has not started.
     pub fn new(lifecycle: LifecycleConfig, cache: MetadataCacheConfig) -> Broker {
+        let mut directories = lifecycle.directories.clone();
+        if directories.is_empty() {
+            directories.push(DirectoryId::UNASSIGNED);
+        }
+        let directories = directories.into_iter().map(|id| (id, PathBuf::new()));
+        let storage = ReplicaStorageConfig::new(directories.collect());
+        Broker::create(lifecycle, cache, storage, Some(DatalessReplicas::default()))
+    }
+
+    /// A broker that has not started, and whose storage the driver has. It registers with the directories
+    /// of `storage`.
+    ///
+    /// The driver runs the [jobs](Broker::poll_storage_job), and sets a [waker](Broker::set_waker).
+    pub fn with_storage(
+        mut lifecycle: LifecycleConfig,
+        cache: MetadataCacheConfig,
+        storage: ReplicaStorageConfig,
+    ) -> Broker {
+        lifecycle.directories = storage.directories.iter().map(|(id, _)| *id).collect();
+        Broker::create(lifecycle, cache, storage, None)
+    }
+
+    fn create(
+        lifecycle: LifecycleConfig,
+        cache: MetadataCacheConfig,
+        mut storage: ReplicaStorageConfig,
+        dataless_replicas: Option<DatalessReplicas>,
+    ) -> Broker {
         let broker = lifecycle.node_id;
-        let directory = lifecycle.directories.first().copied();
-        let cache = MetadataCache::new(&lifecycle.cluster_id, cache);
+        if storage.inter_broker_listener.is_none() {
+            storage.inter_broker_listener = lifecycle.listeners.first().map(|it| it.name.clone());
+        }
         Broker {
-            metadata_cache: cache,
-            replicas: LocalReplicas::new(broker),
-            dataless_replicas: DatalessReplicas::new(
-                broker,
-                directory.unwrap_or(DirectoryId::UNASSIGNED),
-            ),
+            metadata_cache: MetadataCache::new(&lifecycle.cluster_id, cache),
+            replicas: LocalReplicas::new(broker, storage),
+            dataless_replicas,
             alter_partition_manager: AlterPartitionManager::new(broker),
             assignments_manager: AssignmentsManager::new(broker),
             lifecycle: BrokerLifecycleManager::new(lifecycle),
-            has_published_image: false,
+            is_recovered: false,
+            closing: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Sets the waker that other threads wake when they propose an ISR or fail a directory. The
+    /// [`deadline`](Broker::deadline) has passed then.
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.replicas.set_waker(waker);
     }
 
     /// Handles an input. Take all outputs with [`poll`](Broker::poll) afterwards.
@@ -139,12 +187,13 @@ impl Broker {
             BrokerInput::Start => self.lifecycle.handle(now, LifecycleInput::Start),
             BrokerInput::Tick => {}
             BrokerInput::Response { id, response } => self.on_response(now, id, response),
-            BrokerInput::DirectoryFailed(directory) => {
-                self.lifecycle.handle(now, LifecycleInput::DirectoryFailed(directory))
+            BrokerInput::DirectoryFailed(id) => {
+                match self.replicas.directories().find(|directory| directory.id() == id) {
+                    Some(directory) => directory.fail("it was reported as failed"),
+                    None => self.lifecycle.handle(now, LifecycleInput::DirectoryFailed(id)),
+                }
             }
-            BrokerInput::BeginControlledShutdown => {
-                self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown)
-            }
+            BrokerInput::BeginControlledShutdown => self.begin_controlled_shutdown(now),
             BrokerInput::Stop => self.lifecycle.handle(now, LifecycleInput::Stop),
         }
         self.drive(now);
@@ -153,33 +202,50 @@ impl Broker {
     /// Publishes an image that contains all records before `end`. Take all outputs with
     /// [`poll`](Broker::poll) afterwards.
     pub fn publish_image(&mut self, now: MonoTime, image: MetadataImage, end: Offset) {
-        let broker = self.lifecycle.config().node_id;
         let before = self.metadata_cache.image().clone();
         self.metadata_cache.publish(image.clone(), end);
         let delta = Delta::new(before, image);
-        let shutting_down = self.lifecycle.state() >= BrokerState::PendingControlledShutdown;
-        for replica in self.replicas.apply_delta(&delta, shutting_down, &mut self.dataless_replicas)
-        {
-            self.assignments_manager.queue_assignment(now, replica.partition, replica.directory);
-        }
+
+        self.replicas.apply_delta(&delta, end);
         let replicas = &self.replicas;
         self.assignments_manager.retain_assignments(|partition| replicas.has_replica(partition));
-        let registered = delta.after().broker(broker).map(|broker| broker.epoch);
-        self.lifecycle.handle(now, LifecycleInput::Published { end, registered_epoch: registered });
-        if !std::mem::replace(&mut self.has_published_image, true) {
-            self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
+
+        let broker = self.lifecycle.config().node_id;
+        let is_active =
+            |image: &MetadataImage| image.broker(broker).is_some_and(|it| it.is_active());
+        if let Some(dataless) = &mut self.dataless_replicas
+            && is_active(delta.after())
+            && !is_active(delta.before())
+        {
+            dataless.on_unfenced();
         }
+
         if self.registration_needs_refresh(&delta) {
             self.lifecycle.handle(now, LifecycleInput::RegisterAgain);
         }
         self.drive(now);
     }
 
-    /// Handles a Fetch. Followers get an empty response, and consumers an error. Take all outputs
-    /// with [`poll`](Broker::poll) afterwards.
+    /// The next job for the driver's storage, unless one is running. Call it after the outputs are taken,
+    /// and run the job on another thread.
+    pub fn poll_storage_job(&mut self) -> Option<StorageJob> {
+        self.replicas.poll_job()
+    }
+
+    /// The storage has done its job. Take all outputs with [`poll`](Broker::poll) afterwards.
+    pub fn on_storage_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
+        self.replicas.on_job_done(result);
+        self.drive(now);
+    }
+
+    /// Handles a Fetch for [`DatalessReplicas`]. Followers get an empty response, and consumers an error.
+    /// With another storage every partition gets an error. Take all outputs with [`poll`](Broker::poll)
+    /// afterwards.
     pub fn handle_fetch(&mut self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
-        let image = self.metadata_cache.image();
-        let response = DatalessReplicas::handle_fetch(&mut self.replicas, request, image);
+        let response = match &self.dataless_replicas {
+            Some(dataless) => dataless.handle_fetch(now, request),
+            None => DatalessReplicas::default().handle_fetch(now, request),
+        };
         self.drive(now);
         response
     }
@@ -192,17 +258,29 @@ impl Broker {
     /// The latest time for the next [`BrokerInput::Tick`].
     pub fn deadline(&self) -> Option<MonoTime> {
         if self.is_stopped() {
-            return None;
+            return self.closing.map(|(_, deadline)| deadline);
         }
         [
             self.lifecycle.deadline(),
+            self.replicas.deadline(),
             self.alter_partition_manager.deadline(),
             self.assignments_manager.deadline(),
-            self.dataless_replicas.deadline(),
+            self.dataless_replicas.as_ref().and_then(DatalessReplicas::deadline),
         ]
         .into_iter()
         .flatten()
         .min()
+    }
+
+    /// Whether the storage has closed, and no directory has failed. Then all records are durable, and the
+    /// driver may write the [clean-shutdown file](crate::clean_shutdown).
+    pub fn is_storage_closed(&self) -> bool {
+        self.replicas.is_closed() && !self.replicas.directories().any(ReplicaDirectory::has_failed)
+    }
+
+    /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be written.
+    pub fn clean_shutdown_epoch(&self) -> Option<BrokerEpoch> {
+        self.lifecycle.epoch().filter(|_| self.is_storage_closed())
     }
 
     /// The metadata cache, which handles requests of clients.
@@ -259,76 +337,157 @@ impl Broker {
             }
             BrokerRequestId::Fetch(leader, id) => {
                 let response = response.and_then(|response| response.try_into().ok());
-                self.dataless_replicas.on_response(now, leader, id, response);
+                if let Some(dataless) = &mut self.dataless_replicas {
+                    dataless.on_response(now, leader, id, response);
+                }
             }
         }
+    }
+
+    fn begin_controlled_shutdown(&mut self, now: MonoTime) {
+        self.replicas.on_shutdown_started();
+        self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown);
     }
 
     /// Ticks all parts and passes their outputs on until there are none left.
     fn drive(&mut self, now: MonoTime) {
         self.lifecycle.handle(now, LifecycleInput::Tick);
-        while let Some(output) = self.lifecycle.poll() {
-            self.on_lifecycle_output(now, output);
-        }
-        if self.is_stopped() {
-            return;
-        }
-        self.alter_partition_manager.tick(now);
-        self.assignments_manager.tick(now);
-        self.dataless_replicas.tick(now);
         loop {
-            let requested = self.submit_isr_changes(now);
-            let resolved = self.forward_isr_outputs(now);
-            if !requested && !resolved {
+            let mut any = self.process_lifecycle_outputs(now);
+            any |= self.run_dataless_jobs();
+            any |= self.process_replicas_outputs(now);
+            any |= !self.is_stopped() && self.process_isr_outputs(now);
+            if !any {
                 break;
             }
         }
-        self.send_directory_assignments();
-        self.send_follower_fetches();
-    }
 
-    fn on_lifecycle_output(&mut self, now: MonoTime, output: LifecycleOutput) {
-        match output {
-            LifecycleOutput::Send { id, request } => {
-                self.send(BrokerRequestId::Lifecycle(id), RequestTarget::ActiveController, request)
-            }
-            other => {
-                if let LifecycleOutput::Registered { epoch } = &other {
-                    self.replicas.on_registered(*epoch);
-                    self.dataless_replicas.on_registered(*epoch);
-                    self.alter_partition_manager.on_registered(now, *epoch);
-                    self.assignments_manager.on_registered(now, *epoch);
-                }
-                self.outputs.push_back(BrokerOutput::Lifecycle(other));
-            }
+        if self.is_stopped() {
+            return self.finish_closing(now);
         }
+        self.send_directory_assignments(now);
+        self.send_follower_fetches(now);
     }
 
     /// Returns whether there were any.
-    fn submit_isr_changes(&mut self, now: MonoTime) -> bool {
+    fn process_lifecycle_outputs(&mut self, now: MonoTime) -> bool {
         let mut any = false;
-        while let Some(request) = self.replicas.poll() {
+        while let Some(output) = self.lifecycle.poll() {
             any = true;
-            match request {
-                IsrRequest::Withdraw(partition) => {
+            match output {
+                LifecycleOutput::Send { id, request } => self.send(
+                    BrokerRequestId::Lifecycle(id),
+                    RequestTarget::ActiveController,
+                    request,
+                ),
+                LifecycleOutput::Registered { epoch } => {
+                    self.replicas.on_registered(epoch);
+                    self.alter_partition_manager.on_registered(now, epoch);
+                    self.assignments_manager.on_registered(now, epoch);
+                    self.outputs.push_back(BrokerOutput::Lifecycle(output));
+                }
+                LifecycleOutput::Stopped(reason) => {
+                    self.replicas.close();
+                    let deadline = now + self.lifecycle.config().controlled_shutdown_timeout;
+                    self.closing = Some((reason, deadline));
+                }
+                _ => self.outputs.push_back(BrokerOutput::Lifecycle(output)),
+            }
+        }
+        any
+    }
+
+    /// Reports the stop when the storage has closed, or has taken too long.
+    fn finish_closing(&mut self, now: MonoTime) {
+        let is_closed = self.replicas.is_closed();
+        let Some((mut reason, _)) = self.closing.take_if(|(_, until)| is_closed || *until <= now)
+        else {
+            return;
+        };
+
+        if !is_closed {
+            let text = "the storage has not closed in time, so this stop does not count as clean";
+            self.outputs.push_back(BrokerOutput::Warning(text.to_owned()));
+        }
+        if self.has_lost_all_directories() {
+            reason = ShutdownReason::AllDirectoriesFailed;
+        }
+        self.outputs.push_back(BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)));
+    }
+
+    fn has_lost_all_directories(&self) -> bool {
+        self.replicas.directories().all(ReplicaDirectory::has_failed)
+    }
+
+    /// Returns whether there were any.
+    fn run_dataless_jobs(&mut self) -> bool {
+        let mut any = false;
+        while let Some(dataless) = &mut self.dataless_replicas
+            && let Some(job) = self.replicas.poll_job()
+        {
+            any = true;
+            self.replicas.on_job_done(job.run(dataless));
+        }
+        any
+    }
+
+    /// Returns whether there were any.
+    fn process_replicas_outputs(&mut self, now: MonoTime) -> bool {
+        self.replicas.tick(now);
+
+        let mut any = false;
+        while let Some(output) = self.replicas.poll() {
+            any = true;
+            match output {
+                ReplicasOutput::RecoveryStarted => {
+                    self.lifecycle.handle(now, LifecycleInput::RecoveryStarted)
+                }
+                ReplicasOutput::Applied { end, registered_epoch, is_recovered } => {
+                    self.lifecycle.handle(now, LifecycleInput::Published { end, registered_epoch });
+                    if is_recovered && !self.is_recovered && !self.has_lost_all_directories() {
+                        self.is_recovered = true;
+                        self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
+                    }
+                }
+                ReplicasOutput::ProposeIsr(partition, change) => {
+                    // A partition has one proposal at a time, and the last one was resolved or withdrawn.
+                    let submitted =
+                        self.alter_partition_manager.submit_change(now, partition, change);
+                    debug_assert_eq!(submitted, Ok(()));
+                }
+                ReplicasOutput::WithdrawIsr(partition) => {
                     self.alter_partition_manager.withdraw_change(partition)
                 }
-                IsrRequest::Change(partition, change) => {
-                    if self.alter_partition_manager.submit_change(now, partition, change).is_err() {
-                        let not_attempted = Err(ErrorCode::OperationNotAttempted);
-                        self.replicas.on_isr_response(
-                            partition,
-                            &not_attempted,
-                            self.metadata_cache.image(),
-                        );
-                    }
+                ReplicasOutput::ReportDirectory(partition, directory) => {
+                    self.assignments_manager.queue_assignment(now, partition, directory)
+                }
+                ReplicasOutput::DirectoryFailed { directory, path, reason } => {
+                    let text = format!(
+                        "the log directory {} ({directory}) is offline: {reason}; repair or replace it, \
+                         and restart the broker",
+                        path.display()
+                    );
+                    self.outputs.push_back(BrokerOutput::Warning(text));
+                    self.on_directory_failed(now, directory);
                 }
             }
         }
         any
     }
 
-    fn forward_isr_outputs(&mut self, now: MonoTime) -> bool {
+    fn on_directory_failed(&mut self, now: MonoTime, directory: DirectoryId) {
+        self.lifecycle.handle(now, LifecycleInput::DirectoryFailed(directory));
+
+        // A controlled shutdown moves the leaderships now, instead of after the session's timeout.
+        if self.has_lost_all_directories() {
+            self.begin_controlled_shutdown(now);
+        }
+    }
+
+    /// Returns whether there were any.
+    fn process_isr_outputs(&mut self, now: MonoTime) -> bool {
+        self.alter_partition_manager.tick(now);
+
         let mut any = false;
         while let Some(output) = self.alter_partition_manager.poll() {
             any = true;
@@ -337,22 +496,26 @@ impl Broker {
                     self.send(BrokerRequestId::Isr(id), RequestTarget::ActiveController, request)
                 }
                 isr::IsrOutput::Resolved { partition, result } => {
-                    self.replicas.on_isr_response(partition, &result, self.metadata_cache.image());
+                    self.replicas.on_isr_response(partition, &result);
                 }
             }
         }
-        self.alter_partition_manager.tick(now);
         any
     }
 
-    fn send_directory_assignments(&mut self) {
+    fn send_directory_assignments(&mut self, now: MonoTime) {
+        self.assignments_manager.tick(now);
         while let Some((id, request)) = self.assignments_manager.poll() {
             self.send(BrokerRequestId::Directories(id), RequestTarget::ActiveController, request);
         }
     }
 
-    fn send_follower_fetches(&mut self) {
-        while let Some(FollowerFetch { id, leader, request }) = self.dataless_replicas.poll() {
+    fn send_follower_fetches(&mut self, now: MonoTime) {
+        if let Some(dataless) = &mut self.dataless_replicas {
+            dataless.tick(now);
+        }
+        while let Some(fetch) = self.dataless_replicas.as_mut().and_then(DatalessReplicas::poll) {
+            let FollowerFetch { id, leader, request } = fetch;
             self.send(BrokerRequestId::Fetch(leader, id), RequestTarget::Broker(leader), request);
         }
     }

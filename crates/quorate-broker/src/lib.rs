@@ -3,11 +3,11 @@
 //!
 //! - [`lifecycle`]: registration, heartbeats, fencing and controlled shutdown;
 //! - [`cache`]: Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions;
-//! - [`replicas`]: applies metadata changes to the local replicas, which a
-//!   [`ReplicaStorage`](replicas::ReplicaStorage) stores;
+//! - [`replicas`]: turns metadata changes into jobs for a
+//!   [`ReplicaStorage`](replicas::ReplicaStorage), and keeps the ISR and the high watermark of leaders;
 //! - [`isr`]: sends the ISR changes of leaders to the controller;
 //! - [`directory_assignments`]: reports the log directories of replicas to the controller;
-//! - [`Broker`]: all of these together, for a broker whose replicas hold no data.
+//! - [`Broker`]: all of these together, with your storage or without data.
 //!
 //! Nothing here does I/O: time, responses and images are inputs, and requests are outputs. This
 //! crate has no connections, no logs with user data, no authentication and no configuration keys.

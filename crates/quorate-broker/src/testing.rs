@@ -3,7 +3,7 @@
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId};
 use quorate_protocol::records::{
-    BrokerRegistrationChangeRecord, FeatureLevelRecord, Listener, MetadataRecord,
+    BrokerRegistrationChangeRecord, ConfigRecord, FeatureLevelRecord, Listener, MetadataRecord,
     PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord, TopicRecord,
     VersionedRecord,
 };
@@ -106,6 +106,21 @@ impl TestMetadataLog {
         self.push_record(MetadataRecord::Topic(TopicRecord {
             topic_id: topic_id(n).0,
             name: name.to_owned(),
+            ..Default::default()
+        }))
+    }
+
+    pub(crate) fn set_topic_config(
+        &mut self,
+        topic: &str,
+        name: &str,
+        value: &str,
+    ) -> &mut TestMetadataLog {
+        self.push_record(MetadataRecord::Config(ConfigRecord {
+            resource_type: quorate_metadata::ConfigKind::TOPIC.0,
+            resource_name: topic.to_owned(),
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
             ..Default::default()
         }))
     }

@@ -38,6 +38,8 @@ pub enum ShutdownReason {
     RegistrationTimedOut,
     /// The failure of this directory could not be reported in time.
     DirectoryNotReported(DirectoryId),
+    /// All log directories have failed. Only a [`Broker`](crate::Broker) has this reason.
+    AllDirectoriesFailed,
 }
 
 /// The events that the driver reports.
@@ -64,6 +66,9 @@ pub enum LifecycleInput {
     /// The registration in the log is incomplete: it has no directories, because `metadata.version`
     /// did not support them. Register again; the epoch stays the same.
     RegisterAgain,
+    /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats until
+    /// [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.
+    RecoveryStarted,
     /// The broker is ready to serve clients. Its next heartbeats request unfencing.
     ReadyToUnfence,
     /// A log directory has failed. It stays offline until the next start.

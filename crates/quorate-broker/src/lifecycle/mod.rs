@@ -91,6 +91,7 @@ pub struct BrokerLifecycleManager {
     /// Whether the next request is a heartbeat. Otherwise it is a registration.
     is_registered: bool,
     is_fenced: bool,
+    is_recovering: bool,
     is_ready_to_unfence: bool,
     image: PublishedImage,
     stale_epoch_errors: u32,
@@ -123,6 +124,7 @@ impl BrokerLifecycleManager {
             epoch: None,
             is_registered: false,
             is_fenced: true,
+            is_recovering: false,
             is_ready_to_unfence: false,
             image: PublishedImage::default(),
             stale_epoch_errors: 0,
@@ -153,7 +155,9 @@ impl BrokerLifecycleManager {
                 self.on_image_published(end, registered)
             }
             LifecycleInput::RegisterAgain => self.register_again(now),
+            LifecycleInput::RecoveryStarted => self.is_recovering = true,
             LifecycleInput::ReadyToUnfence => {
+                self.is_recovering = false;
                 self.is_ready_to_unfence = true;
                 self.schedule_request_immediately(now);
             }
@@ -297,6 +301,9 @@ impl BrokerLifecycleManager {
             self.outputs.push_back(LifecycleOutput::Fenced(response.is_fenced));
         }
         let next = match self.state {
+            BrokerState::Starting if self.is_recovering && !response.is_caught_up => {
+                self.config.heartbeat_interval
+            }
             BrokerState::Starting => {
                 if response.is_caught_up {
                     self.set_state(BrokerState::Recovery);

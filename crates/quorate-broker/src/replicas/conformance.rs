@@ -1,177 +1,270 @@
 //! A conformance suite for implementations of [`ReplicaStorage`].
 //!
-//! [`check_replica_storage`] makes random changes to a host, in the same order as
-//! [`LocalReplicas`](super::LocalReplicas) would, and checks its replicas.
+//! [`check_replica_storage`] makes random calls in an order that a broker could, restarts the storage
+//! now and then, and checks which replicas it recovers. It writes no records. The simulator with data
+//! in `quorate-sim` tests the replication of those.
 //!
 //! ```
 //! use quorate_broker::replicas::{DatalessReplicas, conformance};
-//! use quorate_types::{DirectoryId, NodeId, Rng};
 //!
-//! let directory = DirectoryId(Rng::new(1).uuid());
-//! let mut host = DatalessReplicas::new(NodeId(1), directory);
-//! conformance::check_replica_storage(&mut host, NodeId(1), 42, 1000).unwrap();
+//! let directories = ["/first".into(), "/second".into()];
+//! // This storage has no files, so it survives a restart only in memory.
+//! let restart = |storage| storage;
+//! conformance::check_replica_storage(DatalessReplicas::default(), restart, &directories, 42, 1000)?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_metadata::{LocalDelete, LocalReplica, Partition, PartitionId};
-use quorate_types::{DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, Rng, TopicId};
+use quorate_metadata::{MetadataImage, Partition, PartitionId};
+use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Rng, TopicId, Violation};
 
-use super::ReplicaStorage;
+use super::notifications::Notifications;
+use super::{
+    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 
-/// A property of every correct host.
+/// A property of every correct storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaStorageProperty {
-    /// A partition that the broker leads or follows has a replica here, whether it fetches or not.
-    HasReplica,
-    /// A replica stays in its directory as long as it is here.
-    KeepsDirectory,
-    /// A deleted replica is not here, and deleting what is not here does nothing.
+    /// No call fails on a working disk.
+    Succeeds,
+    /// `assign` starts the ISR of a leader.
+    StartsLeaders,
+    /// After `close` and a restart, `recover` finds each replica in its directory. A storage that keeps
+    /// nothing of replicas without records may find none instead.
+    KeepsReplicas,
+    /// A replica is gone after `remove`, and after a `recover` that does not name it.
     DeletesReplicas,
 }
 
-/// A property that is violated. The same seed gives the same violation.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{property:?} is violated for {partition} at step {step} of seed {seed}")]
-pub struct PropertyViolation {
-    /// Which property.
-    pub property: ReplicaStorageProperty,
-    /// The partition.
-    pub partition: PartitionId,
-    /// The step.
-    pub step: usize,
-    /// The seed.
-    pub seed: u64,
-}
+const PARTITION_COUNT: i32 = 6;
+const BROKER: NodeId = NodeId(1);
 
-const PARTITION_COUNT: u64 = 6;
+type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 
-/// Makes `steps` random changes to an empty host of `broker`.
+/// Makes `steps` random changes to a new storage. `directories` exist and have no replicas. `restart`
+/// gets the closed storage and returns the one of the next process.
 ///
 /// # Errors
 /// The first violated property.
-pub fn check_replica_storage(
-    host: &mut dyn ReplicaStorage,
-    broker: NodeId,
+///
+/// # Panics
+/// If there are no directories.
+pub fn check_replica_storage<S: ReplicaStorage>(
+    mut storage: S,
+    mut restart: impl FnMut(S) -> S,
+    directories: &[PathBuf],
     seed: u64,
     steps: usize,
-) -> Result<(), PropertyViolation> {
-    let mut rng = Rng::new(seed);
-    let topic = TopicId(rng.uuid());
-    let mut expected: BTreeMap<PartitionId, (LocalReplica, DirectoryId)> = BTreeMap::new();
+) -> Result<(), Violation<ReplicaStorageProperty>> {
+    assert!(!directories.is_empty(), "a storage needs a directory");
+    let mut model = Model::new(directories, seed);
+    let violation = |step, (property, details)| Violation {
+        property,
+        details,
+        case: format!("step {step} of seed {seed}"),
+    };
+
+    model.recover(&mut storage).map_err(|failure| violation(0, failure))?;
     for step in 0..steps {
-        let index = i32::try_from(rng.below(PARTITION_COUNT)).unwrap_or(0);
-        let id = PartitionId::new(topic, index);
-        let violated = |property| PropertyViolation { property, partition: id, step, seed };
-        match rng.below(8) {
-            0 | 1 => {
-                host.delete(&LocalDelete { id, topic_name: Arc::from("topic") });
-                expected.remove(&id);
+        let outcome = match model.rng.below(8) {
+            0 => {
+                model.close(&mut storage).map_err(|failure| violation(step, failure))?;
+                storage = restart(storage);
+                model.recover(&mut storage)
             }
-            2 if expected.contains_key(&id) => host.stop_fetching(id),
-            _ => {
-                let before = expected.get(&id).map(|(replica, _)| replica);
-                let next = next_replica_state(&mut rng, broker, id, before);
-                match next.partition.leader == Some(broker) {
-                    true => host.become_leader(&next),
-                    false => host.become_follower(&next),
-                }
-                let directory = host
-                    .directory(id)
-                    .ok_or_else(|| violated(ReplicaStorageProperty::HasReplica))?;
-                let first = expected.get(&id).map_or(directory, |(_, first)| *first);
-                expected.insert(id, (next, first));
-            }
-        }
-        match (host.directory(id), expected.get(&id)) {
-            (Some(_), None) => return Err(violated(ReplicaStorageProperty::DeletesReplicas)),
-            (None, Some(_)) => return Err(violated(ReplicaStorageProperty::HasReplica)),
-            (Some(now), Some((_, first))) if now != *first => {
-                return Err(violated(ReplicaStorageProperty::KeepsDirectory));
-            }
-            _ => {}
-        }
+            1 | 2 => model.remove(&mut storage),
+            _ => model.assign(&mut storage),
+        };
+        outcome.map_err(|failure| violation(step, failure))?;
     }
-    Ok(())
+    model.close(&mut storage).map_err(|failure| violation(steps, failure))
 }
 
-/// The partition's next state: another partition epoch, and perhaps another leader.
-fn next_replica_state(
-    rng: &mut Rng,
-    broker: NodeId,
-    id: PartitionId,
-    before: Option<&LocalReplica>,
-) -> LocalReplica {
-    let other = NodeId(broker.0 + 1);
-    let mut partition = before.map_or_else(
-        || Partition {
-            replicas: [broker, other].into_iter().collect(),
-            directories: [DirectoryId::UNASSIGNED; 2].into_iter().collect(),
-            isr: [broker, other].into_iter().collect(),
-            ..Default::default()
-        },
-        |before| before.partition.clone(),
-    );
-    let new_leader_epoch = before.is_none() || rng.one_in(2);
-    partition.partition_epoch = PartitionEpoch(partition.partition_epoch.0 + 1);
-    if new_leader_epoch {
-        partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
-        partition.leader = [Some(broker), Some(other), None][rng.index(3)];
+/// What the storage must contain.
+struct Model {
+    rng: Rng,
+    topic: TopicId,
+    directories: Vec<ReplicaDirectory>,
+    replicas: BTreeMap<PartitionId, AssignedReplica>,
+    leader_epoch: LeaderEpoch,
+}
+
+impl Model {
+    fn new(paths: &[PathBuf], seed: u64) -> Model {
+        let mut rng = Rng::new(seed);
+        let directory = |path: &PathBuf| {
+            ReplicaDirectory::new(DirectoryId(rng.uuid()), path.clone(), Notifications::default())
+        };
+        let directories = paths.iter().map(directory).collect();
+        let topic = TopicId(rng.uuid());
+        Model { rng, topic, directories, replicas: BTreeMap::new(), leader_epoch: LeaderEpoch(0) }
     }
-    LocalReplica {
-        id,
-        topic_name: Arc::from("topic"),
-        partition,
-        has_new_leader_epoch: new_leader_epoch,
-        is_new_replica: before.is_none(),
+
+    fn random_partition(&mut self) -> PartitionId {
+        PartitionId::new(self.topic, self.rng.index(PARTITION_COUNT as usize) as i32)
     }
+
+    fn recover(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
+        // One replica was removed while the broker was down. All others are named, so that the storage
+        // shows a replica that it should have deleted before.
+        let removed = self.random_partition();
+        self.replicas.remove(&removed);
+        let all = (0..PARTITION_COUNT).map(|index| PartitionId::new(self.topic, index));
+        let assigned: BTreeSet<_> = all.filter(|id| *id != removed).collect();
+
+        for directory in &self.directories {
+            let found = succeeds("recover", storage.recover(directory, &assigned))?;
+            let found = BTreeSet::from_iter(found);
+            let here = self.replicas.values().filter(|it| it.directory.id() == directory.id());
+            let expected: BTreeSet<_> = here.map(|replica| replica.partition).collect();
+
+            let path = directory.path().display();
+            if let Some(id) = expected.difference(&found).next().filter(|_| !found.is_empty()) {
+                return Err((ReplicaStorageProperty::KeepsReplicas, format!("{path} lacks {id}")));
+            }
+            if let Some(id) = found.difference(&expected).next() {
+                return Err((ReplicaStorageProperty::DeletesReplicas, format!("{path} has {id}")));
+            }
+        }
+
+        // The roles of the last process have ended.
+        for replica in self.replicas.values_mut() {
+            replica.role = ReplicaRole::Idle;
+            succeeds("assign", storage.assign(replica))?;
+        }
+        Ok(())
+    }
+
+    fn assign(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
+        let id = self.random_partition();
+        let known = self.replicas.get(&id).cloned();
+        let replica = match known {
+            Some(same) if self.rng.one_in(3) => same,
+            Some(known) => self.in_next_epoch(id, known.directory),
+            None => {
+                let directory = self.directories[self.rng.index(self.directories.len())].clone();
+                self.in_next_epoch(id, directory)
+            }
+        };
+
+        succeeds("assign", storage.assign(&replica))?;
+        if matches!(&replica.role, ReplicaRole::Leader(isr) if isr.is_waiting_for_start()) {
+            let detail = format!("SharedIsr::start was not called for {id}");
+            return Err((ReplicaStorageProperty::StartsLeaders, detail));
+        }
+        self.replicas.insert(id, replica);
+        Ok(())
+    }
+
+    /// The replica with a random role in a new leader epoch.
+    fn in_next_epoch(&mut self, id: PartitionId, directory: ReplicaDirectory) -> AssignedReplica {
+        self.leader_epoch.0 += 1;
+        let role = match self.rng.below(3) {
+            0 => {
+                let partition = Partition {
+                    replicas: [BROKER].into_iter().collect(),
+                    isr: [BROKER].into_iter().collect(),
+                    leader_epoch: self.leader_epoch,
+                    ..Partition::default()
+                };
+                let isr = PartitionIsr::new(BROKER, &partition, &MetadataImage::default(), 1);
+                ReplicaRole::Leader(isr.into())
+            }
+            1 => ReplicaRole::Follower(FollowedLeader {
+                id: NodeId(2),
+                address: None,
+                follower: BROKER,
+                follower_epoch: BrokerEpoch(1),
+                is_in_isr: self.rng.one_in(2),
+            }),
+            _ => ReplicaRole::Idle,
+        };
+        AssignedReplica {
+            partition: id,
+            topic_name: Arc::from("topic"),
+            directory,
+            leader_epoch: self.leader_epoch,
+            role,
+            configs: BTreeMap::new(),
+        }
+    }
+
+    fn remove(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
+        let id = self.random_partition();
+        match self.replicas.remove(&id) {
+            Some(replica) => succeeds("remove", storage.remove(id, &replica.directory)),
+            None => Ok(()),
+        }
+    }
+
+    fn close(&self, storage: &mut dyn ReplicaStorage) -> Outcome {
+        let mut directories = self.directories.iter();
+        directories.try_for_each(|directory| succeeds("close", storage.close(directory)))
+    }
+}
+
+fn succeeds<T>(call: &str, result: io::Result<T>) -> Outcome<T> {
+    result.map_err(|error| (ReplicaStorageProperty::Succeeds, format!("{call}: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::ReplicaStorageProperty::*;
     use super::*;
+    use crate::replicas::DatalessReplicas;
 
-    /// Either keeps deleted replicas, or moves replicas to other directories.
-    #[derive(Default)]
-    struct BrokenStorage {
-        move_counts: BTreeMap<PartitionId, u8>,
-        keeps_deleted_replicas: bool,
-    }
+    /// A storage that violates one property.
+    struct BrokenStorage(DatalessReplicas, ReplicaStorageProperty);
 
     impl ReplicaStorage for BrokenStorage {
-        fn become_leader(&mut self, replica: &LocalReplica) {
-            let moves = self.move_counts.entry(replica.id).or_default();
-            if !self.keeps_deleted_replicas {
-                *moves = moves.wrapping_add(1);
+        fn recover(
+            &mut self,
+            directory: &ReplicaDirectory,
+            assigned: &BTreeSet<PartitionId>,
+        ) -> io::Result<Vec<PartitionId>> {
+            let mut found = self.0.recover(directory, assigned)?;
+            if self.1 == KeepsReplicas {
+                found.pop();
+            }
+            Ok(found)
+        }
+
+        fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
+            match self.1 {
+                StartsLeaders => {
+                    self.0.assign(&AssignedReplica { role: ReplicaRole::Idle, ..replica.clone() })
+                }
+                _ => self.0.assign(replica),
             }
         }
 
-        fn become_follower(&mut self, replica: &LocalReplica) {
-            self.become_leader(replica);
-        }
-
-        fn delete(&mut self, replica: &LocalDelete) {
-            if !self.keeps_deleted_replicas {
-                self.move_counts.remove(&replica.id);
+        fn remove(&mut self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
+            match self.1 {
+                DeletesReplicas => Ok(()),
+                _ => self.0.remove(id, directory),
             }
         }
 
-        fn directory(&self, partition: PartitionId) -> Option<DirectoryId> {
-            let moves = self.move_counts.get(&partition)?;
-            Some(DirectoryId(quorate_types::Uuid::from_bytes([*moves; 16])))
+        fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
+            match self.1 {
+                Succeeds => Err(io::Error::other("no sync")),
+                _ => self.0.close(directory),
+            }
         }
     }
 
     #[test]
     fn violations_are_found() {
-        let broken = |keeps_deleted| {
-            let mut host =
-                BrokenStorage { keeps_deleted_replicas: keeps_deleted, ..Default::default() };
-            check_replica_storage(&mut host, NodeId(1), 7, 1000).expect_err("a violation").property
-        };
-        assert_eq!(broken(true), ReplicaStorageProperty::DeletesReplicas);
-        assert_eq!(broken(false), ReplicaStorageProperty::KeepsDirectory);
+        for property in [Succeeds, StartsLeaders, KeepsReplicas, DeletesReplicas] {
+            let storage = BrokenStorage(DatalessReplicas::default(), property);
+            let checked = check_replica_storage(storage, |it| it, &["/data".into()], 7, 1000);
+            assert_eq!(checked.expect_err("a violation").property, property);
+        }
     }
 }

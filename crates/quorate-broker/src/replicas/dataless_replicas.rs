@@ -13,19 +13,23 @@
 //! mistake (KIP-903). One request to each leader contains all partitions that are due.
 //!
 //! A follower in the ISR sends nothing more after the leader has accepted its fetch. A follower
-//! outside the ISR fetches every second, in case the leader has restarted or a message was lost.
+//! outside the ISR keeps fetching, because only a new fetch lets it join. Its pauses grow from 50 ms
+//! to a second.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
 use std::time::Duration;
 
-use quorate_metadata::{LocalDelete, LocalReplica, MetadataImage, PartitionId};
+use quorate_metadata::PartitionId;
 use quorate_protocol::messages::{FetchRequest, FetchResponse};
-use quorate_types::{Backoff, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId};
+use quorate_types::{
+    Backoff, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset,
+};
 
 use super::follower_fetch::{
     accepted_partitions, fetch_request, fetch_response, fetching_follower,
 };
-use super::{LocalReplicas, ReplicaStorage};
+use super::{AssignedReplica, FollowedLeader, ReplicaDirectory, ReplicaRole, ReplicaStorage};
 use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// A fetch to send to a leader.
@@ -43,19 +47,28 @@ pub struct FollowerFetch {
 const MAX_PARTITIONS_PER_REQUEST: usize = 1000;
 /// The timeout of a request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const REFETCH_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct DatalessReplica {
+    directory: DirectoryId,
     leader_epoch: LeaderEpoch,
-    /// The leader to fetch from; `None` if this broker leads the partition or nobody does.
-    leader: Option<NodeId>,
-    /// Whether this broker is in the ISR.
-    is_in_sync: bool,
-    /// Whether the leader has accepted a fetch in this leader epoch.
+    role: ReplicaRole,
+    /// Whether the leader has accepted a fetch since the last change of the role.
     is_fetch_accepted: bool,
+}
+
+impl DatalessReplica {
+    /// The leader, if it needs a fetch of this replica.
+    fn leader_to_fetch_from(&self) -> Option<&FollowedLeader> {
+        match &self.role {
+            ReplicaRole::Follower(leader) if !(self.is_fetch_accepted && leader.is_in_isr) => {
+                Some(leader)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The fetches from one leader.
@@ -68,6 +81,7 @@ struct LeaderFetcher {
     backoff: Backoff,
     /// The partitions outside the ISR, and when to fetch them again.
     scheduled_refetch: Option<(MonoTime, BTreeSet<PartitionId>)>,
+    refetch_delay: Duration,
 }
 
 impl LeaderFetcher {
@@ -77,6 +91,7 @@ impl LeaderFetcher {
             due_partitions: BTreeSet::new(),
             backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
             scheduled_refetch: None,
+            refetch_delay: MIN_RETRY_DELAY,
         }
     }
 
@@ -93,47 +108,37 @@ impl LeaderFetcher {
         self.backoff.on_failure(now);
         self.due_partitions.extend(sent.into_iter().map(|(id, _)| id));
     }
+
+    fn schedule_refetch(&mut self, now: MonoTime, mut partitions: BTreeSet<PartitionId>) {
+        if let Some((_, scheduled)) = &mut self.scheduled_refetch {
+            return scheduled.append(&mut partitions);
+        }
+        self.scheduled_refetch = Some((now + self.refetch_delay, partitions));
+        self.refetch_delay = (self.refetch_delay * 2).min(MAX_RETRY_DELAY);
+    }
+
+    /// Fetches the partitions outside the ISR now, and soon again.
+    fn refetch_now(&mut self) {
+        self.refetch_delay = MIN_RETRY_DELAY;
+        if let Some((_, partitions)) = self.scheduled_refetch.take() {
+            self.due_partitions.extend(partitions);
+        }
+    }
 }
 
 /// A [`ReplicaStorage`] without data. Its followers are in sync as soon as they follow the current
 /// leader epoch.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DatalessReplicas {
-    broker: NodeId,
-    epoch: Option<BrokerEpoch>,
-    directory: DirectoryId,
     replicas: BTreeMap<PartitionId, DatalessReplica>,
     fetchers: BTreeMap<NodeId, LeaderFetcher>,
     outputs: VecDeque<FollowerFetch>,
 }
 
 impl DatalessReplicas {
-    /// Creates a host without replicas. All its replicas will be in `directory`.
-    pub fn new(broker: NodeId, directory: DirectoryId) -> DatalessReplicas {
-        DatalessReplicas {
-            broker,
-            epoch: None,
-            directory,
-            replicas: BTreeMap::new(),
-            fetchers: BTreeMap::new(),
-            outputs: VecDeque::new(),
-        }
-    }
-
-    /// The broker was registered with this epoch. Nothing is sent before. A new epoch is sent for
-    /// all partitions, because a leader that knows only the old one cannot change an ISR with this
-    /// broker in it.
-    pub fn on_registered(&mut self, epoch: BrokerEpoch) {
-        if self.epoch.replace(epoch) == Some(epoch) {
-            return;
-        }
-        for (id, replica) in &mut self.replicas {
-            replica.is_fetch_accepted = false;
-            if let Some(leader) = replica.leader {
-                let fetcher = self.fetchers.entry(leader).or_insert_with(LeaderFetcher::new);
-                fetcher.due_partitions.insert(*id);
-            }
-        }
+    /// The broker was unfenced, so its next fetches let it join the ISRs.
+    pub fn on_unfenced(&mut self) {
+        self.fetchers.values_mut().for_each(LeaderFetcher::refetch_now);
     }
 
     /// Handles a leader's response; `None` if the request has failed.
@@ -160,7 +165,6 @@ impl DatalessReplicas {
 
     /// Sends the due fetches and handles timeouts. Call it after every other method too.
     pub fn tick(&mut self, now: MonoTime) {
-        let Some(epoch) = self.epoch else { return };
         for (leader, fetcher) in &mut self.fetchers {
             if let Some(sent) = fetcher.in_flight.take_if_expired(now) {
                 fetcher.on_fetch_failure(now, sent);
@@ -168,32 +172,30 @@ impl DatalessReplicas {
             if let Some((_, partitions)) = fetcher.scheduled_refetch.take_if(|(at, _)| *at <= now) {
                 fetcher.due_partitions.extend(partitions);
             }
-            if fetcher.in_flight.is_pending()
-                || fetcher.due_partitions.is_empty()
-                || fetcher.backoff.retry_at() > now
-            {
+            if fetcher.in_flight.is_pending() || fetcher.backoff.retry_at() > now {
                 continue;
             }
-            let replicas = &self.replicas;
-            let due_fetch = |id: PartitionId| {
-                let replica = replicas.get(&id)?;
-                (replica.leader == Some(*leader)
-                    && !(replica.is_fetch_accepted && replica.is_in_sync))
-                    .then_some((id, replica.leader_epoch))
-            };
+
+            // A partition may have got another role or leader since it became due.
             let mut partitions = Vec::new();
-            while partitions.len() < MAX_PARTITIONS_PER_REQUEST {
-                let Some(id) = fetcher.due_partitions.pop_first() else {
-                    break;
-                };
-                partitions.extend(due_fetch(id));
+            let mut sender = None;
+            while partitions.len() < MAX_PARTITIONS_PER_REQUEST
+                && let Some(id) = fetcher.due_partitions.pop_first()
+            {
+                if let Some(replica) = self.replicas.get(&id)
+                    && let Some(followed) = replica.leader_to_fetch_from()
+                    && followed.id == *leader
+                {
+                    partitions.push((id, replica.leader_epoch));
+                    sender = Some((followed.follower, followed.follower_epoch));
+                }
             }
-            if partitions.is_empty() {
-                continue;
+
+            if let Some((follower, epoch)) = sender {
+                let request = fetch_request(follower, epoch, &partitions);
+                let id = fetcher.in_flight.start_request(now, REQUEST_TIMEOUT, partitions);
+                self.outputs.push_back(FollowerFetch { id, leader: *leader, request });
             }
-            let request = fetch_request(self.broker, epoch, &partitions);
-            let id = fetcher.in_flight.start_request(now, REQUEST_TIMEOUT, partitions);
-            self.outputs.push_back(FollowerFetch { id, leader: *leader, request });
         }
     }
 
@@ -204,24 +206,21 @@ impl DatalessReplicas {
 
     /// The latest time for the next [`tick`](DatalessReplicas::tick).
     pub fn deadline(&self) -> Option<MonoTime> {
-        self.epoch?;
         self.fetchers.values().filter_map(LeaderFetcher::deadline).min()
     }
 
     /// Handles a fetch as the leader. The accepted followers can join the ISR. A fetch of a consumer
     /// or without leader epochs gets `INVALID_REQUEST` for each partition.
-    pub fn handle_fetch(
-        local: &mut LocalReplicas,
-        request: &FetchRequest,
-        image: &MetadataImage,
-    ) -> FetchResponse {
+    pub fn handle_fetch(&self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
         let follower = fetching_follower(request);
         let follower_epoch = BrokerEpoch(request.replica_state.replica_epoch);
         fetch_response(request, |id, leader_epoch| {
             let follower = follower.ok_or(ErrorCode::InvalidRequest)?;
-            local.check_follower_fetch(id, follower, leader_epoch)?;
-            local.on_follower_caught_up(id, follower, follower_epoch, image);
-            Ok(())
+            let replica = self.replicas.get(&id).ok_or(ErrorCode::UnknownTopicId)?;
+            let ReplicaRole::Leader(isr) = &replica.role else {
+                return Err(ErrorCode::NotLeaderOrFollower);
+            };
+            isr.on_follower_caught_up(now, follower, follower_epoch, leader_epoch)
         })
     }
 
@@ -238,72 +237,80 @@ impl DatalessReplicas {
         };
         let (accepted, rejected): (Vec<_>, Vec<_>) =
             sent.into_iter().partition(|(id, _)| accepted.contains(id));
-        let mut out_of_sync = BTreeSet::new();
+
+        let mut to_refetch = BTreeSet::new();
         for (id, epoch) in accepted {
+            // A partition that is due has changed since the request, which may have had another broker
+            // epoch.
             if let Some(replica) = self.replicas.get_mut(&id)
                 && replica.leader_epoch == epoch
+                && !fetcher.due_partitions.contains(&id)
             {
                 replica.is_fetch_accepted = true;
-                if !replica.is_in_sync {
-                    out_of_sync.insert(id);
-                }
+                to_refetch.extend(replica.leader_to_fetch_from().map(|_| id));
             }
         }
-        if !out_of_sync.is_empty() {
-            let refetch =
-                fetcher.scheduled_refetch.get_or_insert((now + REFETCH_INTERVAL, BTreeSet::new()));
-            refetch.1.append(&mut out_of_sync);
+        if !to_refetch.is_empty() {
+            fetcher.schedule_refetch(now, to_refetch);
         }
+
         if rejected.is_empty() {
             fetcher.backoff.on_success();
         } else {
             fetcher.on_fetch_failure(now, rejected);
         }
     }
-
-    fn update_replica(&mut self, replica: &LocalReplica, leader: Option<NodeId>) {
-        let partition = &replica.partition;
-        let before = self.replicas.get(&replica.id);
-        let is_accepted = before.is_some_and(|before| {
-            before.is_fetch_accepted
-                && before.leader_epoch == partition.leader_epoch
-                && before.leader == leader
-        });
-        let state = DatalessReplica {
-            leader_epoch: partition.leader_epoch,
-            leader,
-            is_in_sync: partition.is_in_isr(self.broker),
-            is_fetch_accepted: is_accepted,
-        };
-        let needs_fetch = !(state.is_fetch_accepted && state.is_in_sync);
-        self.replicas.insert(replica.id, state);
-        if let Some(leader) = leader.filter(|_| needs_fetch) {
-            let fetcher = self.fetchers.entry(leader).or_insert_with(LeaderFetcher::new);
-            fetcher.due_partitions.insert(replica.id);
-        }
-    }
 }
 
 impl ReplicaStorage for DatalessReplicas {
-    fn become_leader(&mut self, replica: &LocalReplica) {
-        self.update_replica(replica, None);
+    fn recover(
+        &mut self,
+        directory: &ReplicaDirectory,
+        assigned: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        self.replicas.retain(|id, _| assigned.contains(id));
+        let here = self.replicas.iter().filter(|(_, replica)| replica.directory == directory.id());
+        Ok(here.map(|(id, _)| *id).collect())
     }
 
-    fn become_follower(&mut self, replica: &LocalReplica) {
-        self.update_replica(replica, replica.partition.leader);
-    }
-
-    fn delete(&mut self, replica: &LocalDelete) {
-        self.replicas.remove(&replica.id);
-    }
-
-    fn directory(&self, partition: PartitionId) -> Option<DirectoryId> {
-        self.replicas.get(&partition).map(|_| self.directory)
-    }
-
-    fn stop_fetching(&mut self, partition: PartitionId) {
-        if let Some(replica) = self.replicas.get_mut(&partition) {
-            replica.leader = None;
+    fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
+        if let ReplicaRole::Leader(isr) = &assigned.role {
+            isr.start(Offset::ZERO, Offset::ZERO);
         }
+
+        // The leader needs a fetch with each new leader epoch and broker epoch.
+        let epochs = |role: &ReplicaRole, leader_epoch| match role {
+            ReplicaRole::Follower(leader) => Some((leader_epoch, leader.follower_epoch)),
+            ReplicaRole::Leader(_) | ReplicaRole::Idle => None,
+        };
+        let is_fetch_accepted = self.replicas.get(&assigned.partition).is_some_and(|before| {
+            before.is_fetch_accepted
+                && epochs(&before.role, before.leader_epoch)
+                    == epochs(&assigned.role, assigned.leader_epoch)
+        });
+        let replica = DatalessReplica {
+            directory: assigned.directory.id(),
+            leader_epoch: assigned.leader_epoch,
+            role: assigned.role.clone(),
+            is_fetch_accepted,
+        };
+
+        if let Some(leader) = replica.leader_to_fetch_from() {
+            let fetcher = self.fetchers.entry(leader.id).or_insert_with(LeaderFetcher::new);
+            fetcher.due_partitions.insert(assigned.partition);
+            fetcher.refetch_now();
+        }
+        self.replicas.insert(assigned.partition, replica);
+        Ok(())
+    }
+
+    fn remove(&mut self, partition: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+        self.replicas.remove(&partition);
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        self.fetchers.clear();
+        Ok(())
     }
 }

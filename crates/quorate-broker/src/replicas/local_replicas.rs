@@ -1,172 +1,130 @@
-//! The replicas of a broker, according to the metadata.
+//! The replicas of a broker, according to the metadata: their directories, their roles, and the next job
+//! for their storage.
+//!
+//! | Phase | Next | When |
+//! |---|---|---|
+//! | `WaitingForRegistration` | `Recovering` | the metadata has the registration of this process |
+//! | `Recovering` | `Running` | Recover is done |
+//! | `Recovering`, `Running` | `Closing` | the broker stops |
+//! | `Closing` | `Closed` | Close is done |
+//! | `WaitingForRegistration` | `Closed` | the broker stops |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+use std::task::Waker;
+use std::time::Duration;
 
-use quorate_metadata::{Delta, ImageSection, LocalReplica, MetadataImage, PartitionId};
-use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch};
+use quorate_metadata::{
+    ConfigKind, ConfigResource, Delta, ImageSection, MetadataImage, Partition, PartitionId,
+};
+use quorate_types::{
+    Address, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset,
+};
 
-use super::ReplicaStorage;
-use super::leader_partition::LeaderPartition;
+use super::notifications::{Notification, Notifications};
+use super::replica_directory::ReplicaDirectories;
+use super::storage_jobs::Job;
+use super::{
+    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole,
+    ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
+};
 use crate::isr::{CommittedIsr, IsrChange};
 
-/// A request to [`AlterPartitionManager`](crate::isr::AlterPartitionManager).
+/// What the other parts of the broker have to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum IsrRequest {
-    /// Submit a change of the ISR.
-    Change(PartitionId, IsrChange),
-    /// Withdraw the last change, because the partition has a newer state.
-    Withdraw(PartitionId),
+pub(crate) enum ReplicasOutput {
+    RecoveryStarted,
+    /// The storage has done the jobs of the metadata before `end`.
+    Applied {
+        end: Offset,
+        registered_epoch: Option<BrokerEpoch>,
+        is_recovered: bool,
+    },
+    ProposeIsr(PartitionId, IsrChange),
+    WithdrawIsr(PartitionId),
+    /// The replica is in another directory than the metadata says.
+    ReportDirectory(PartitionId, DirectoryId),
+    DirectoryFailed {
+        directory: DirectoryId,
+        path: PathBuf,
+        reason: String,
+    },
 }
 
-/// A replica that is in another directory than the metadata says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MisplacedReplica {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The actual directory.
-    pub directory: DirectoryId,
+enum Phase {
+    WaitingForRegistration,
+    Recovering,
+    Running,
+    Closing,
+    Closed,
 }
 
-#[derive(Debug, Clone)]
-enum ReplicaRole {
-    Leader(LeaderPartition),
-    Follower { partition_epoch: PartitionEpoch },
+/// The job that the storage is running.
+#[derive(Debug)]
+enum RunningJob {
+    Recover,
+    /// With the [`ReplicasOutput::Applied`] for its end.
+    Assign(ReplicasOutput),
+    Close,
 }
 
-/// The replicas of a broker. See the [module](super).
+#[derive(Debug)]
+struct Replica {
+    /// [`DirectoryId::LOST`] if it may be in any directory that has failed.
+    directory: DirectoryId,
+    /// Its directory in the last metadata. A wrong one is reported once.
+    directory_in_metadata: Option<DirectoryId>,
+    leader_epoch: LeaderEpoch,
+    role: ReplicaRole,
+    /// Whether the storage has found it or was told of it.
+    is_in_storage: bool,
+}
+
+/// The replicas of a [`Broker`](crate::Broker). See the [module](super).
 #[derive(Debug)]
 pub struct LocalReplicas {
     broker: NodeId,
     epoch: Option<BrokerEpoch>,
-    replicas: BTreeMap<PartitionId, ReplicaRole>,
-    /// The partitions led here whose ISR lacks a replica. They are checked when brokers change.
-    under_replicated_partitions: BTreeSet<PartitionId>,
-    isr_requests: VecDeque<IsrRequest>,
+    config: ReplicaStorageConfig,
+    phase: Phase,
+    is_shutting_down: bool,
+    image: MetadataImage,
+    image_end: Offset,
+    directories: ReplicaDirectories,
+    replicas: BTreeMap<PartitionId, Replica>,
+    /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
+    under_replicated: BTreeSet<PartitionId>,
+    /// The changes for the next Assign.
+    to_remove: Vec<(PartitionId, ReplicaDirectory)>,
+    to_assign: BTreeSet<PartitionId>,
+    running_job: Option<RunningJob>,
+    next_lag_check: Option<MonoTime>,
+    notifications: Notifications,
+    outputs: VecDeque<ReplicasOutput>,
 }
 
 impl LocalReplicas {
-    /// Creates the state of a broker that has just started. It knows no replicas yet.
-    pub fn new(broker: NodeId) -> LocalReplicas {
+    pub(crate) fn new(broker: NodeId, config: ReplicaStorageConfig) -> LocalReplicas {
+        let notifications = Notifications::default();
         LocalReplicas {
             broker,
             epoch: None,
+            phase: Phase::WaitingForRegistration,
+            is_shutting_down: false,
+            image: MetadataImage::default(),
+            image_end: Offset::ZERO,
+            directories: ReplicaDirectories::new(&config.directories, &notifications),
             replicas: BTreeMap::new(),
-            under_replicated_partitions: BTreeSet::new(),
-            isr_requests: VecDeque::new(),
+            under_replicated: BTreeSet::new(),
+            to_remove: Vec::new(),
+            to_assign: BTreeSet::new(),
+            running_job: None,
+            next_lag_check: None,
+            outputs: VecDeque::new(),
+            notifications,
+            config,
         }
-    }
-
-    /// The broker was registered with this epoch.
-    pub fn on_registered(&mut self, epoch: BrokerEpoch) {
-        self.epoch = Some(epoch);
-    }
-
-    /// Applies a change of the metadata. Returns the replicas whose directory must be reported to
-    /// the controller.
-    pub fn apply_delta(
-        &mut self,
-        delta: &Delta,
-        shutting_down: bool,
-        host: &mut dyn ReplicaStorage,
-    ) -> Vec<MisplacedReplica> {
-        let changes = delta.local_changes(self.broker);
-        for replica in &changes.deletes {
-            self.remove_local_replica(replica.id);
-            host.delete(replica);
-        }
-        for replica in &changes.leaders {
-            if self.update_leader_role(replica) {
-                host.become_leader(replica);
-            }
-        }
-        for replica in &changes.followers {
-            if self.update_follower_role(replica) {
-                host.become_follower(replica);
-                let is_out_of_sync =
-                    replica.partition.leader.is_none() || !replica.partition.is_in_isr(self.broker);
-                if shutting_down && replica.has_new_leader_epoch && is_out_of_sync {
-                    host.stop_fetching(replica.id);
-                }
-            }
-        }
-        if delta.has_changed(ImageSection::Cluster) {
-            for partition in self.under_replicated_partitions.clone() {
-                self.propose_isr_change(partition, delta.after());
-            }
-        }
-        for replica in &changes.leaders {
-            self.propose_isr_change(replica.id, delta.after());
-        }
-        let misplaced = |(partition, expected): &(PartitionId, DirectoryId)| {
-            let directory = host.directory(*partition)?;
-            (directory != *expected)
-                .then_some(MisplacedReplica { partition: *partition, directory })
-        };
-        changes.directory_ids.iter().filter_map(misplaced).collect()
-    }
-
-    /// Whether `follower` may fetch the partition from this broker with this leader epoch. The
-    /// error is the one to respond with.
-    pub fn check_follower_fetch(
-        &self,
-        partition: PartitionId,
-        follower: NodeId,
-        epoch: LeaderEpoch,
-    ) -> Result<(), ErrorCode> {
-        match self.replicas.get(&partition) {
-            None => Err(ErrorCode::UnknownTopicId),
-            Some(ReplicaRole::Follower { .. }) => Err(ErrorCode::NotLeaderOrFollower),
-            Some(ReplicaRole::Leader(leader)) => leader.check_follower_fetch(follower, epoch),
-        }
-    }
-
-    /// The follower has caught up and fetches with this broker epoch.
-    pub fn on_follower_caught_up(
-        &mut self,
-        partition: PartitionId,
-        follower: NodeId,
-        epoch: BrokerEpoch,
-        image: &MetadataImage,
-    ) {
-        if let Some(ReplicaRole::Leader(leader)) = self.replicas.get_mut(&partition) {
-            leader.on_follower_caught_up(follower, epoch);
-            self.propose_isr_change(partition, image);
-        }
-    }
-
-    /// The follower has lagged for too long and must leave the ISR.
-    pub fn on_follower_lagging(
-        &mut self,
-        partition: PartitionId,
-        follower: NodeId,
-        image: &MetadataImage,
-    ) {
-        if let Some(ReplicaRole::Leader(leader)) = self.replicas.get_mut(&partition) {
-            leader.on_follower_lagging(follower);
-            self.propose_isr_change(partition, image);
-        }
-    }
-
-    /// Handles the controller's response to an ISR change. After an error nothing is proposed until
-    /// the next report about a follower or the next image.
-    pub fn on_isr_response(
-        &mut self,
-        partition: PartitionId,
-        result: &Result<CommittedIsr, ErrorCode>,
-        image: &MetadataImage,
-    ) {
-        if let Some(ReplicaRole::Leader(leader)) = self.replicas.get_mut(&partition) {
-            leader.on_isr_response(result);
-            if result.is_ok() {
-                self.propose_isr_change(partition, image);
-            }
-            self.update_under_replicated(partition);
-        }
-    }
-
-    /// The next request, in order.
-    pub fn poll(&mut self) -> Option<IsrRequest> {
-        self.isr_requests.pop_front()
     }
 
     /// Whether the partition has a replica on this broker.
@@ -174,75 +132,449 @@ impl LocalReplicas {
         self.replicas.contains_key(&partition)
     }
 
-    /// The number of partitions that this broker leads and follows.
+    /// The number of partitions that this broker leads, and of its other replicas.
     pub fn role_counts(&self) -> (usize, usize) {
-        let leaders =
-            self.replicas.values().filter(|role| matches!(role, ReplicaRole::Leader(_))).count();
+        let leaders = self.replicas.values().filter_map(Replica::isr).count();
         (leaders, self.replicas.len() - leaders)
     }
 
-    /// Returns false if the state is older than the known one.
-    fn update_leader_role(&mut self, replica: &LocalReplica) -> bool {
-        if self.is_older_than_known(replica) {
-            return false;
+    /// The log directories, including those that have failed.
+    pub fn directories(&self) -> impl Iterator<Item = &ReplicaDirectory> {
+        self.directories.iter()
+    }
+
+    pub(crate) fn set_waker(&self, waker: Waker) {
+        self.notifications.set_waker(waker);
+    }
+
+    pub(crate) fn on_registered(&mut self, epoch: BrokerEpoch) {
+        if self.epoch.replace(epoch) != Some(epoch) {
+            self.on_registration_changed();
         }
-        match self.replicas.get_mut(&replica.id) {
-            Some(ReplicaRole::Leader(leader)) => {
-                if replica.partition.partition_epoch > leader.partition_epoch {
-                    self.isr_requests.push_back(IsrRequest::Withdraw(replica.id));
+    }
+
+    pub(crate) fn on_shutdown_started(&mut self) {
+        self.is_shutting_down = true;
+    }
+
+    /// Applies a change of the metadata. The new image contains all records before `end`.
+    pub(crate) fn apply_delta(&mut self, delta: &Delta, end: Offset) {
+        let was_registered = self.is_registered();
+        self.image = delta.after().clone();
+        self.image_end = end;
+
+        if was_registered != self.is_registered() {
+            self.on_registration_changed();
+        }
+        if self.phase == Phase::Running {
+            self.update_changed_replicas(delta);
+        }
+        self.report_if_applied();
+    }
+
+    pub(crate) fn on_isr_response(
+        &mut self,
+        partition: PartitionId,
+        result: &Result<CommittedIsr, ErrorCode>,
+    ) {
+        if let Some(isr) = self.replicas.get(&partition).and_then(Replica::isr) {
+            isr.update(|isr| isr.on_isr_response(result));
+        }
+    }
+
+    /// Removes followers that lag, and handles the notifications of the storage.
+    pub(crate) fn tick(&mut self, now: MonoTime) {
+        let lag_max = self.config.replica_lag_time_max;
+        if self.phase == Phase::Running && self.next_lag_check.is_none_or(|at| at <= now) {
+            self.next_lag_check = Some(now + (lag_max / 2).max(Duration::from_millis(1)));
+            for isr in self.replicas.values().filter_map(Replica::isr) {
+                isr.update(|isr| isr.remove_lagging_followers(now, lag_max));
+            }
+        }
+
+        for notification in self.notifications.take_all() {
+            match notification {
+                Notification::IsrProposed(partition) => {
+                    let isr = self.replicas.get(&partition).and_then(Replica::isr);
+                    let change = isr.and_then(|isr| isr.update(PartitionIsr::take_proposal));
+                    let output = change.map(|change| ReplicasOutput::ProposeIsr(partition, change));
+                    self.outputs.extend(output);
                 }
-                leader.apply_metadata(&replica.partition);
-            }
-            _ => {
-                let leader = LeaderPartition::new(&replica.partition);
-                self.replicas.insert(replica.id, ReplicaRole::Leader(leader));
+                Notification::DirectoryFailed { directory, reason } => {
+                    let path = self.directories.get(directory).map(|it| it.path().to_owned());
+                    let path = path.unwrap_or_default();
+                    let output = ReplicasOutput::DirectoryFailed { directory, path, reason };
+                    self.outputs.push_back(output);
+                    self.update_all_replicas();
+                }
             }
         }
-        self.update_under_replicated(replica.id);
-        true
     }
 
-    fn update_follower_role(&mut self, replica: &LocalReplica) -> bool {
-        if self.is_older_than_known(replica) {
-            return false;
+    /// The latest time for the next [`tick`](Self::tick).
+    pub(crate) fn deadline(&self) -> Option<MonoTime> {
+        if !self.notifications.is_empty() {
+            return Some(MonoTime::ZERO);
         }
-        self.remove_local_replica(replica.id);
-        let role = ReplicaRole::Follower { partition_epoch: replica.partition.partition_epoch };
-        self.replicas.insert(replica.id, role);
-        true
+        self.next_lag_check
     }
 
-    fn is_older_than_known(&self, replica: &LocalReplica) -> bool {
-        let known = match self.replicas.get(&replica.id) {
-            None => return false,
-            Some(ReplicaRole::Leader(leader)) => leader.partition_epoch,
-            Some(ReplicaRole::Follower { partition_epoch }) => *partition_epoch,
+    pub(crate) fn poll(&mut self) -> Option<ReplicasOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// The next job, unless one is running.
+    pub(crate) fn poll_job(&mut self) -> Option<StorageJob> {
+        if self.running_job.is_some() {
+            return None;
+        }
+
+        let (job, running) = match self.phase {
+            Phase::Recovering => {
+                let directories = self.directories().cloned().collect();
+                (Job::Recover { directories, assigned: self.assigned() }, RunningJob::Recover)
+            }
+            Phase::Running if self.has_changes() => {
+                (self.take_changes(), RunningJob::Assign(self.applied()))
+            }
+            Phase::Closing => {
+                let directories = self.directories().cloned().collect();
+                (Job::Close { directories }, RunningJob::Close)
+            }
+            Phase::WaitingForRegistration | Phase::Running | Phase::Closed => return None,
         };
-        replica.partition.partition_epoch < known
+        self.running_job = Some(running);
+        Some(StorageJob(job))
     }
 
-    /// Removes a replica. If it was a leader, its pending change is withdrawn.
-    fn remove_local_replica(&mut self, partition: PartitionId) {
-        self.under_replicated_partitions.remove(&partition);
-        if let Some(ReplicaRole::Leader(_)) = self.replicas.remove(&partition) {
-            self.isr_requests.push_back(IsrRequest::Withdraw(partition));
+    pub(crate) fn on_job_done(&mut self, result: StorageJobResult) {
+        match self.running_job.take() {
+            Some(RunningJob::Recover) if self.phase == Phase::Recovering => {
+                self.on_recovered(result.found);
+            }
+            Some(RunningJob::Assign(applied)) => self.outputs.push_back(applied),
+            Some(RunningJob::Close) => self.phase = Phase::Closed,
+            Some(RunningJob::Recover) | None => {}
+        }
+        self.report_if_applied();
+    }
+
+    /// Ends all leaderships and closes the storage.
+    pub(crate) fn close(&mut self) {
+        for isr in self.replicas.values().filter_map(Replica::isr) {
+            isr.update(PartitionIsr::resign);
+        }
+        self.next_lag_check = None;
+
+        // A storage that was never asked to recover has nothing to close.
+        self.phase = match (self.phase, &self.running_job) {
+            (Phase::WaitingForRegistration | Phase::Closed, _) | (Phase::Recovering, None) => {
+                Phase::Closed
+            }
+            _ => Phase::Closing,
+        };
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.phase == Phase::Closed
+    }
+
+    /// Whether the image has the registration of this process.
+    fn is_registered(&self) -> bool {
+        self.epoch.is_some() && self.registered_epoch() == self.epoch
+    }
+
+    fn registered_epoch(&self) -> Option<BrokerEpoch> {
+        self.image.broker(self.broker).map(|broker| broker.epoch)
+    }
+
+    fn on_registration_changed(&mut self) {
+        // Older metadata is about an earlier process. It may lack replicas, which Recover would delete. It
+        // may also name this broker as leader, although a crash has cost it the end of its log.
+        if self.phase == Phase::WaitingForRegistration && self.is_registered() {
+            self.phase = Phase::Recovering;
+            self.outputs.push_back(ReplicasOutput::RecoveryStarted);
+        }
+        self.update_all_replicas();
+    }
+
+    fn assigned(&self) -> BTreeSet<PartitionId> {
+        self.image.topics().replicas_on(self.broker).map(|(id, _)| id).collect()
+    }
+
+    fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
+        // Of two copies, the one that the metadata names has been in use.
+        let mut directories = BTreeMap::new();
+        for (id, directory) in found {
+            let partition = self.image.topics().partition(id);
+            let named = partition.and_then(|partition| partition.directory(self.broker));
+            if named == Some(directory) || !directories.contains_key(&id) {
+                directories.insert(id, directory);
+            }
+        }
+        for (id, directory) in directories {
+            self.add_replica(id, directory, true);
+        }
+
+        // A replica that was not found may be in a failed directory. An empty one in its place would look
+        // like a replica with all records to the controller, so it stays offline.
+        if self.directories().any(ReplicaDirectory::has_failed) {
+            let image = self.image.clone();
+            for (id, partition) in image.topics().replicas_on(self.broker) {
+                let named = partition.directory(self.broker).unwrap_or(DirectoryId::UNASSIGNED);
+                if self.has_replica(id) {
+                    continue;
+                } else if named.is_reserved() {
+                    self.add_replica(id, DirectoryId::LOST, false);
+                } else if self.directories.get(named).is_some() {
+                    self.add_replica(id, named, false);
+                }
+            }
+        }
+
+        self.phase = Phase::Running;
+        self.update_all_replicas();
+    }
+
+    fn update_changed_replicas(&mut self, delta: &Delta) {
+        let changes = delta.local_changes(self.broker);
+        let mut changed: BTreeSet<PartitionId> = BTreeSet::new();
+        changed.extend(changes.deletes.iter().map(|replica| replica.id));
+        changed.extend(changes.leaders.iter().chain(&changes.followers).map(|replica| replica.id));
+        changed.extend(changes.directory_ids.iter().map(|(id, _)| *id));
+        if delta.has_changed(ImageSection::Cluster) {
+            changed.extend(&self.under_replicated);
+        }
+
+        // The version decides whether directories are reported, and a broker's configuration has the
+        // default of `min.insync.replicas`.
+        let mut affects_all = delta.metadata_version().is_some();
+        for change in delta.configs() {
+            let resource = change.resource();
+            if resource.kind == ConfigKind::BROKER {
+                affects_all = true;
+            } else if resource.kind == ConfigKind::TOPIC
+                && let Some(topic) = delta.after().topics().by_name(&resource.name)
+            {
+                let of_topic =
+                    PartitionId::new(topic.id(), 0)..=PartitionId::new(topic.id(), i32::MAX);
+                for (id, replica) in self.replicas.range(of_topic) {
+                    changed.insert(*id);
+                    if self.directories.is_online(replica.directory) {
+                        self.to_assign.insert(*id);
+                    }
+                }
+            }
+        }
+
+        if affects_all {
+            return self.update_all_replicas();
+        }
+        for id in changed {
+            self.update_replica(id);
         }
     }
 
-    fn propose_isr_change(&mut self, partition: PartitionId, image: &MetadataImage) {
-        if let Some(ReplicaRole::Leader(leader)) = self.replicas.get_mut(&partition)
-            && let Some(change) = leader.propose_isr_change(image, self.broker, self.epoch)
+    fn update_all_replicas(&mut self) {
+        if self.phase != Phase::Running {
+            return;
+        }
+        let mut all = self.assigned();
+        all.extend(self.replicas.keys());
+        for id in all {
+            self.update_replica(id);
+        }
+    }
+
+    /// Brings a replica in line with the image, and notes what the storage has to do for that.
+    fn update_replica(&mut self, id: PartitionId) {
+        let partition = self.image.topics().partition(id);
+        let Some(partition) = partition.filter(|partition| partition.has_replica(self.broker))
+        else {
+            return self.remove_replica(id);
+        };
+        let named = partition.directory(self.broker);
+        if !self.has_replica(id) {
+            let directory = self.directories.choose(named, self.image.broker(self.broker));
+            self.add_replica(id, directory, false);
+        }
+
+        let is_online = self.directories.is_online(self.replicas[&id].directory);
+        let role = if is_online { self.next_role(id, &partition) } else { ReplicaRole::Idle };
+        let Some(replica) = self.replicas.get_mut(&id) else {
+            return;
+        };
+
+        // The storage learns the role later. The old epoch ends now, however slow the storage is.
+        let has_new_role = role != replica.role;
+        if has_new_role && let Some(isr) = replica.isr() {
+            isr.update(PartitionIsr::resign);
+            self.outputs.push_back(ReplicasOutput::WithdrawIsr(id));
+        }
+
+        // In a failed directory the storage is only told to stop.
+        let is_new = !replica.is_in_storage || replica.leader_epoch != partition.leader_epoch;
+        if !is_online && !replica.is_in_storage {
+            self.to_assign.remove(&id);
+        } else if has_new_role || (is_online && is_new) {
+            self.to_assign.insert(id);
+        }
+        replica.role = role;
+        replica.leader_epoch = partition.leader_epoch;
+
+        if replica.isr().is_some() && partition.isr.len() < partition.replicas.len() {
+            self.under_replicated.insert(id);
+        } else {
+            self.under_replicated.remove(&id);
+        }
+
+        // The controller needs the directory to know which replicas a failure affects.
+        if self.image.features().metadata_version().has_directories()
+            && std::mem::replace(&mut replica.directory_in_metadata, named) != named
+            && named != Some(replica.directory)
+            && replica.directory != DirectoryId::UNASSIGNED
         {
-            self.isr_requests.push_back(IsrRequest::Change(partition, change));
+            self.outputs.push_back(ReplicasOutput::ReportDirectory(id, replica.directory));
         }
     }
 
-    fn update_under_replicated(&mut self, partition: PartitionId) {
-        match self.replicas.get(&partition) {
-            Some(ReplicaRole::Leader(leader)) if leader.is_under_replicated() => {
-                self.under_replicated_partitions.insert(partition)
-            }
-            _ => self.under_replicated_partitions.remove(&partition),
+    /// The role of a replica in a working directory. A leader that stays gets the new metadata.
+    fn next_role(&mut self, id: PartitionId, partition: &Partition) -> ReplicaRole {
+        // With another registration, the roles in the metadata are those of another process.
+        let (Some(leader), Some(epoch), true) =
+            (partition.leader, self.epoch, self.is_registered())
+        else {
+            return ReplicaRole::Idle;
         };
+        if leader == self.broker {
+            return ReplicaRole::Leader(self.update_leader(id, partition));
+        }
+
+        // A broker that is shutting down cannot join an ISR, so its fetches would be of no use.
+        let is_in_isr = partition.is_in_isr(self.broker);
+        if self.is_shutting_down && !is_in_isr {
+            return ReplicaRole::Idle;
+        }
+
+        let listener = self.config.inter_broker_listener.as_deref().unwrap_or_default();
+        let endpoint = self.image.broker(leader).and_then(|leader| leader.endpoint(listener));
+        ReplicaRole::Follower(FollowedLeader {
+            id: leader,
+            address: endpoint.map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port)),
+            follower: self.broker,
+            follower_epoch: epoch,
+            is_in_isr,
+        })
+    }
+
+    /// The ISR of the partition's leader epoch, with the new metadata.
+    fn update_leader(&mut self, id: PartitionId, partition: &Partition) -> SharedIsr {
+        let min_isr = self.config.min_isr(&self.image, self.broker, id.topic);
+        let replica = &self.replicas[&id];
+        let current = replica.isr().filter(|_| replica.leader_epoch == partition.leader_epoch);
+        let Some(shared) = current else {
+            let isr = PartitionIsr::new(self.broker, partition, &self.image, min_isr);
+            return SharedIsr::new(isr, Some((id, self.notifications.clone())));
+        };
+
+        let has_ended_proposal = shared.update(|isr| {
+            let had_proposal = isr.has_taken_proposal();
+            isr.apply_metadata(partition, &self.image, min_isr);
+            had_proposal && !isr.has_taken_proposal()
+        });
+        if has_ended_proposal {
+            self.outputs.push_back(ReplicasOutput::WithdrawIsr(id));
+        }
+        shared.clone()
+    }
+
+    fn add_replica(&mut self, id: PartitionId, directory: DirectoryId, is_in_storage: bool) {
+        self.directories.on_replica_added(directory);
+        let replica = Replica {
+            directory,
+            directory_in_metadata: None,
+            // No partition has this epoch, so the replica gets its first Assign.
+            leader_epoch: LeaderEpoch(i32::MIN),
+            role: ReplicaRole::Idle,
+            is_in_storage,
+        };
+        self.replicas.insert(id, replica);
+    }
+
+    fn remove_replica(&mut self, id: PartitionId) {
+        let Some(replica) = self.replicas.remove(&id) else {
+            return;
+        };
+        self.under_replicated.remove(&id);
+        self.to_assign.remove(&id);
+
+        if let Some(isr) = replica.isr() {
+            isr.update(PartitionIsr::resign);
+            self.outputs.push_back(ReplicasOutput::WithdrawIsr(id));
+        }
+
+        self.directories.on_replica_removed(replica.directory);
+        if replica.is_in_storage
+            && let Some(directory) = self.directories.get(replica.directory)
+        {
+            self.to_remove.push((id, directory.clone()));
+        }
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.to_remove.is_empty() || !self.to_assign.is_empty()
+    }
+
+    /// The Assign with all changes since the last one.
+    fn take_changes(&mut self) -> Job {
+        let changed = std::mem::take(&mut self.to_assign);
+        let mut assigned: Vec<_> = changed.into_iter().filter_map(|id| self.assign(id)).collect();
+
+        // Clients wait for the leaders, so those come first.
+        assigned.sort_by_key(|replica| !matches!(replica.role, ReplicaRole::Leader(_)));
+        Job::Assign { removed: std::mem::take(&mut self.to_remove), assigned }
+    }
+
+    fn assign(&mut self, id: PartitionId) -> Option<AssignedReplica> {
+        let replica = self.replicas.get_mut(&id)?;
+        let directory = self.directories.get(replica.directory)?.clone();
+        let topic_name = self.image.topics().by_id(id.topic)?.name().clone();
+        let topic = ConfigResource::topic(topic_name.clone());
+        let configs = self.image.configs().entries(&topic);
+
+        replica.is_in_storage = true;
+        Some(AssignedReplica {
+            partition: id,
+            topic_name,
+            directory,
+            leader_epoch: replica.leader_epoch,
+            role: replica.role.clone(),
+            configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        })
+    }
+
+    fn applied(&self) -> ReplicasOutput {
+        ReplicasOutput::Applied {
+            end: self.image_end,
+            registered_epoch: self.registered_epoch(),
+            is_recovered: self.phase == Phase::Running,
+        }
+    }
+
+    /// Reports the offset of the image if the storage has nothing left to do for it.
+    fn report_if_applied(&mut self) {
+        let is_idle = self.running_job.is_none() && !self.has_changes();
+        if is_idle && matches!(self.phase, Phase::WaitingForRegistration | Phase::Running) {
+            self.outputs.push_back(self.applied());
+        }
+    }
+}
+
+impl Replica {
+    fn isr(&self) -> Option<&SharedIsr> {
+        match &self.role {
+            ReplicaRole::Leader(isr) => Some(isr),
+            ReplicaRole::Follower(_) | ReplicaRole::Idle => None,
+        }
     }
 }

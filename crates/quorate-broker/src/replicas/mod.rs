@@ -1,37 +1,61 @@
-//! The replicas of a broker: what the metadata requires of them, and the ISR changes of their
-//! leaders.
+//! The replicas of a broker: the jobs for their storage, and the ISR and high watermark of the
+//! partitions that it leads.
 //!
-//! [`LocalReplicas`] applies each delta of the metadata to a [`ReplicaStorage`], in this order:
-//! 1. deleted replicas;
-//! 2. leaders, which accept fetches from now on;
-//! 3. followers;
-//! 4. directories: a replica in another directory than the metadata says is reported to the
-//!    controller.
+//! You implement [`ReplicaStorage`], which owns the records. The broker decides everything else:
+//! which replicas exist, in which directory they are, who leads, and who is in sync.
 //!
-//! Publish the image to the metadata cache first. A client that finds a leader too early gets
-//! `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client back
-//! to the old leader.
+//! # Jobs
+//! The broker calls the storage through [`StorageJob`]s, one at a time. The driver runs them away
+//! from the broker's thread, so a slow storage never delays a heartbeat.
 //!
-//! For the partitions that it leads, the broker also proposes ISR changes:
-//! - A follower can join if the host reports it as in sync in this leader epoch, and if it is
-//!   unfenced, not shutting down, and registered with the broker epoch of its fetches.
-//! - One change is pending at a time. The controller's response and the image both report its
-//!   result. The one with the newer partition epoch is valid.
+//! | Job | When | Calls |
+//! |---|---|---|
+//! | Recover | once, when the metadata contains the registration of this process | [`recover`](ReplicaStorage::recover) for each directory |
+//! | Assign | replicas were added or removed, or have another role or configuration | [`remove`](ReplicaStorage::remove), then [`assign`](ReplicaStorage::assign) for leaders, then for the others |
+//! | Close | the broker stops | [`close`](ReplicaStorage::close) for each directory |
 //!
-//! [`DatalessReplicas`] is a host without data. Its followers are in sync as soon as they follow
-//! the current leader epoch.
+//! - Changes that arrive during a job are merged into the next one.
+//! - The broker requests unfencing after Recover and the first Assign.
+//! - A heartbeat reports an offset of the metadata only when its jobs are done. The controller
+//!   grants a shutdown when all brokers report the offset that has moved the leaderships.
+//! - A stop is marked as clean only after Close. The controller then trusts that the broker has lost
+//!   no records (KIP-966).
 //!
-//! Kafka: `ReplicaManager.applyDelta`, `Partition`; KIP-497, KIP-841, KIP-903.
+//! # Directories
+//! A replica stays in the directory in which Recover finds it. A new one goes to the directory that
+//! the metadata names, or else to the one with the fewest replicas. An error or a panic of the
+//! storage costs the directory: its replicas become [`Idle`](ReplicaRole::Idle), and the controller
+//! moves their leaderships (KIP-858). A broker without a working directory shuts down.
+//!
+//! # Leaders
+//! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
+//! [`PartitionIsr`] lists the rules.
+//!
+//! [`DatalessReplicas`] is a storage without records.
+//!
+//! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`.
 
+mod config;
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod dataless_replicas;
 mod follower_fetch;
-mod leader_partition;
 mod local_replicas;
+mod notifications;
+mod partition_isr;
+mod replica_directory;
 mod replica_storage;
+mod shared_isr;
+mod storage_jobs;
 #[cfg(test)]
 mod tests;
 
+pub use config::ReplicaStorageConfig;
 pub use dataless_replicas::{DatalessReplicas, FollowerFetch, REQUEST_TIMEOUT};
-pub use local_replicas::{IsrRequest, LocalReplicas, MisplacedReplica};
-pub use replica_storage::ReplicaStorage;
+pub use local_replicas::LocalReplicas;
+pub(crate) use local_replicas::ReplicasOutput;
+pub use partition_isr::PartitionIsr;
+pub use replica_directory::ReplicaDirectory;
+pub use replica_storage::{AssignedReplica, FollowedLeader, ReplicaRole, ReplicaStorage};
+pub use shared_isr::SharedIsr;
+pub use storage_jobs::{StorageJob, StorageJobResult};

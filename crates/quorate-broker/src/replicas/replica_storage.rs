@@ -1,30 +1,102 @@
-//! The trait for the replicas' storage and fetchers.
+//! The trait for the storage of a broker's replicas.
 
-use quorate_metadata::{LocalDelete, LocalReplica, PartitionId};
-use quorate_types::DirectoryId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
 
-/// Stores a broker's replicas and starts and stops their fetchers.
+use quorate_metadata::PartitionId;
+use quorate_types::{Address, BrokerEpoch, LeaderEpoch, NodeId};
+
+use super::{ReplicaDirectory, SharedIsr};
+
+/// Stores a broker's replicas, and starts and stops their fetchers.
 ///
-/// [`LocalReplicas`](super::LocalReplicas) calls it in the right order and only for newer states,
-/// so an implementation need not compare epochs. The methods must not block and cannot fail: report
-/// an I/O error as a failure of the log directory. [`conformance`](super::conformance) tests an
-/// implementation.
-pub trait ReplicaStorage {
-    /// The broker leads the partition. Called again when the partition changes in the same leader
-    /// epoch.
-    fn become_leader(&mut self, replica: &LocalReplica);
+/// The methods are called one at a time and may block. An error or a panic costs the directory of the
+/// call. The module `conformance`, with the feature of that name, tests an implementation.
+pub trait ReplicaStorage: Send {
+    /// Returns the replicas in a directory. Called once for each directory, before all other methods.
+    ///
+    /// Replicas that are not in `assigned` were removed while the broker was down: delete them. Leave
+    /// other files alone, because the directory may also hold the metadata log. A replica without records
+    /// may be left out of the result.
+    ///
+    /// # Errors
+    /// If the directory cannot be used.
+    fn recover(
+        &mut self,
+        directory: &ReplicaDirectory,
+        assigned: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>>;
 
-    /// The broker follows the partition's leader, if there is one. If `replica.new_leader_epoch` is
-    /// set, it restarts fetching, even from the same leader. Called again when the partition
-    /// changes in the same leader epoch.
-    fn become_follower(&mut self, replica: &LocalReplica);
+    /// Opens or creates a replica in `replica.directory`, and gives it its role.
+    ///
+    /// Called again when anything in `replica` changes, so the role and the leader epoch can be the same
+    /// as before. The leader epoch never decreases.
+    ///
+    /// # Errors
+    /// If the directory cannot be used.
+    fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
-    /// Deletes the replica and its data.
-    fn delete(&mut self, replica: &LocalDelete);
+    /// Deletes a replica and its records.
+    ///
+    /// # Errors
+    /// If the directory cannot be used.
+    fn remove(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> io::Result<()>;
 
-    /// The directory of the replica; `None` if it is not on this broker.
-    fn directory(&self, partition: PartitionId) -> Option<DirectoryId>;
+    /// Stops writing to a directory and syncs all its replicas. Called last, once for each directory.
+    ///
+    /// After a clean stop the controller may elect this broker without any other replica, so every
+    /// record must be durable by then.
+    ///
+    /// # Errors
+    /// If the directory cannot be used. The stop is not marked as clean then.
+    fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()>;
+}
 
-    /// Stops fetching for good, because the broker is shutting down and has left the ISR.
-    fn stop_fetching(&mut self, _partition: PartitionId) {}
+/// A replica of this broker, and what it has to do.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AssignedReplica {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The name of its topic.
+    pub topic_name: Arc<str>,
+    /// The directory of the replica. It never changes.
+    pub directory: ReplicaDirectory,
+    /// The leader epoch of the partition.
+    pub leader_epoch: LeaderEpoch,
+    /// Whether the replica leads or follows.
+    pub role: ReplicaRole,
+    /// The configurations that are set for the topic, without defaults.
+    pub configs: BTreeMap<String, String>,
+}
+
+/// What a replica does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReplicaRole {
+    /// It accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`]. Each leader epoch
+    /// has its own [`SharedIsr`].
+    Leader(SharedIsr),
+    /// It copies the leader's log. In a new leader epoch it first truncates what the leader does not have.
+    Follower(FollowedLeader),
+    /// It does nothing: the partition has no leader, the broker is shutting down or has lost its
+    /// registration, or the directory has failed.
+    Idle,
+}
+
+/// The leader of a follower, and the values that the follower sends to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FollowedLeader {
+    /// The leader.
+    pub id: NodeId,
+    /// Its listener for other brokers, if it has one.
+    pub address: Option<Address>,
+    /// This broker.
+    pub follower: NodeId,
+    /// The epoch of this broker. The leader needs it to tell this process from an earlier one (KIP-903).
+    pub follower_epoch: BrokerEpoch,
+    /// Whether this broker is in the ISR. A follower outside it must keep reporting to the leader, also
+    /// when there is nothing to copy.
+    pub is_in_isr: bool,
 }

@@ -1,5 +1,6 @@
-//! A broker without user data: it follows the metadata log as an observer, keeps its registration alive,
-//! leads and follows replicas without records, and serves metadata to clients.
+//! A broker: it follows the metadata log as an observer, keeps its registration alive, leads and follows
+//! replicas, and serves metadata to clients. Its replicas have no records, unless the driver has a
+//! [storage](BrokerNode::with_storage).
 //!
 //! [`Node::drive`] repeats these steps until there is nothing left to do:
 //! 1. Let the [`ObserverNode`] load committed batches.
@@ -10,8 +11,10 @@ mod forwarder;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::Waker;
 
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
+use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
 use quorate_broker::{
     ApiVersionManager, Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig,
     RequestTarget, clean_shutdown,
@@ -70,6 +73,31 @@ impl BrokerNode {
     pub fn new(
         config: BrokerNodeConfig,
         recovered: PersistentState,
+        rng: Rng,
+        now: Now,
+    ) -> Result<BrokerNode, RecoveryError> {
+        BrokerNode::create(config, None, recovered, rng, now)
+    }
+
+    /// The same for a broker whose driver has a [`ReplicaStorage`](quorate_broker::replicas::ReplicaStorage).
+    /// The driver runs its [jobs](BrokerNode::poll_storage_job), and sets a [waker](BrokerNode::set_waker).
+    ///
+    /// # Errors
+    /// If the recovered state does not allow this node to take part safely.
+    pub fn with_storage(
+        config: BrokerNodeConfig,
+        storage: ReplicaStorageConfig,
+        recovered: PersistentState,
+        rng: Rng,
+        now: Now,
+    ) -> Result<BrokerNode, RecoveryError> {
+        BrokerNode::create(config, Some(storage), recovered, rng, now)
+    }
+
+    fn create(
+        config: BrokerNodeConfig,
+        storage: Option<ReplicaStorageConfig>,
+        recovered: PersistentState,
         mut rng: Rng,
         now: Now,
     ) -> Result<BrokerNode, RecoveryError> {
@@ -82,7 +110,10 @@ impl BrokerNode {
         let observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
         let apis = ApiVersionManager::new(requests::broker_apis(), lifecycle.features.clone());
-        let mut broker = Broker::new(lifecycle, config.cache);
+        let mut broker = match storage {
+            Some(storage) => Broker::with_storage(lifecycle, config.cache, storage),
+            None => Broker::new(lifecycle, config.cache),
+        };
         broker.handle(now.mono, BrokerInput::Start);
         Ok(BrokerNode {
             node,
@@ -109,6 +140,22 @@ impl BrokerNode {
     /// The broker's own parts, for inspection.
     pub fn broker(&self) -> &Broker {
         &self.broker
+    }
+
+    /// Sets the waker with which the storage's threads request a call of [`drive`](Node::drive).
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.broker.set_waker(waker);
+    }
+
+    /// The next job for the storage, unless one is running. Call it after [`drive`](Node::drive), and run
+    /// the job on another thread.
+    pub fn poll_storage_job(&mut self) -> Option<StorageJob> {
+        self.broker.poll_storage_job()
+    }
+
+    /// The storage has done its job. Call [`drive`](Node::drive) afterwards.
+    pub fn on_storage_job_done(&mut self, now: Now, result: StorageJobResult) {
+        self.broker.on_storage_job_done(now.mono, result);
     }
 
     fn push_event(&mut self, event: NodeEvent) {
@@ -152,6 +199,7 @@ impl BrokerNode {
                     self.forwarder.send_request(now.mono, channel, to, request, origin, timeout);
                 }
                 BrokerOutput::Lifecycle(output) => self.process_lifecycle_output(now, output),
+                BrokerOutput::Warning(text) => self.push_event(NodeEvent::Warning(text)),
             }
         }
         any
@@ -166,9 +214,9 @@ impl BrokerNode {
                 self.push_event(NodeEvent::Warning(text));
             }
             LifecycleOutput::Stopped(reason) => {
-                if reason == ShutdownReason::Controlled
-                    && let Some(epoch) = self.broker.lifecycle().epoch()
-                {
+                // As in Kafka, a stop is clean if the records are durable, also if no controller has
+                // granted it.
+                if let Some(epoch) = self.broker.clean_shutdown_epoch() {
                     let job = DiskJob::WriteOnClose {
                         name: clean_shutdown::FILE_NAME,
                         content: clean_shutdown::encode_broker_epoch(epoch).into(),

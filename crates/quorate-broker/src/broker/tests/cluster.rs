@@ -1,6 +1,6 @@
 //! Brokers, a controller whose records commit at once, and a network that delays and loses messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_controller::{
@@ -60,7 +60,10 @@ pub(super) struct Cluster {
     published_end: Offset,
     messages: BTreeMap<(MonoTime, u64), Message>,
     sent_count: u64,
-    pub(super) stopped_brokers: BTreeSet<i32>,
+    pub(super) stopped_brokers: BTreeMap<i32, ShutdownReason>,
+    pub(super) warnings: Vec<String>,
+    /// The number of requests that the controller has received.
+    pub(super) request_count: usize,
 }
 
 impl Cluster {
@@ -77,7 +80,9 @@ impl Cluster {
             published_end: Offset::ZERO,
             messages: BTreeMap::new(),
             sent_count: 0,
-            stopped_brokers: BTreeSet::new(),
+            stopped_brokers: BTreeMap::new(),
+            warnings: Vec::new(),
+            request_count: 0,
         };
         for id in BROKER_IDS {
             cluster.start_broker(id);
@@ -95,12 +100,32 @@ impl Cluster {
     }
 
     pub(super) fn start_broker(&mut self, id: i32) {
+        self.start_process(id, |config| Broker::new(config, MetadataCacheConfig::default()));
+    }
+
+    /// Starts a broker whose jobs wait for [`run_storage_jobs`](Cluster::run_storage_jobs).
+    pub(super) fn start_broker_with_storage(&mut self, id: i32, directories: &[DirectoryId]) {
+        let directories = directories.iter().map(|id| (*id, "/data".into()));
+        let storage = ReplicaStorageConfig::new(directories.collect());
+        let cache = MetadataCacheConfig::default();
+        self.start_process(id, |config| Broker::with_storage(config, cache, storage));
+    }
+
+    fn start_process(&mut self, id: i32, new: impl FnOnce(LifecycleConfig) -> Broker) {
         self.start_count += 1;
         self.incarnations.insert(id, self.start_count);
-        let config = broker_config(id, self.start_count);
-        self.brokers.insert(id, Broker::new(config, MetadataCacheConfig::default()));
+        self.brokers.insert(id, new(broker_config(id, self.start_count)));
         self.send_input(id, BrokerInput::Start);
         self.send_image_to(id);
+    }
+
+    pub(super) fn run_storage_jobs(&mut self, id: i32) {
+        let broker = self.brokers.get_mut(&id).expect("a running broker");
+        while let Some(job) = broker.poll_storage_job() {
+            let result = job.run(&mut DatalessReplicas::default());
+            broker.on_storage_job_done(self.controller.now(), result);
+        }
+        self.send_outputs(id);
     }
 
     /// Passes an input to a broker and sends its outputs.
@@ -149,9 +174,9 @@ impl Cluster {
                     self.lose_or_send(Message::ToController(process, request_id, request))
                 }
                 BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {
-                    assert_eq!(reason, ShutdownReason::Controlled);
-                    self.stopped_brokers.insert(id);
+                    self.stopped_brokers.insert(id, reason);
                 }
+                BrokerOutput::Warning(text) => self.warnings.push(text),
                 BrokerOutput::Lifecycle(_) => {}
             }
         }
@@ -191,6 +216,7 @@ impl Cluster {
         let now = self.controller.now();
         match message {
             Message::ToController(process, id, request) => {
+                self.request_count += 1;
                 let request = ControllerRequest::try_from(request).expect("a controller's request");
                 let response = self.send_request(request).into();
                 self.lose_or_send(Message::Response(process, id, Some(response)));

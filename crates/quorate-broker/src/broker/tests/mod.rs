@@ -1,15 +1,16 @@
 //! Brokers in a cluster with lost messages, crashes and leader elections.
 
 mod cluster;
+mod storage;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_metadata::PartitionId;
 use quorate_protocol::messages::{DeleteTopicsRequest, ElectLeadersRequest};
 
 use self::cluster::{BROKER_IDS, Cluster};
-use super::BrokerInput;
+use super::{BrokerInput, ShutdownReason};
 
 /// A cluster that has started, with a topic of three partitions.
 fn cluster_with_topic(seed: u64) -> Cluster {
@@ -61,7 +62,7 @@ fn a_controlled_shutdown_moves_leaderships_first() {
     let mut cluster = cluster_with_topic(5);
     cluster.send_input(1, BrokerInput::BeginControlledShutdown);
     cluster.run_for(5000);
-    assert_eq!(cluster.stopped_brokers, BTreeSet::from([1]));
+    assert_eq!(cluster.stopped_brokers, BTreeMap::from([(1, ShutdownReason::Controlled)]));
     assert_eq!(cluster.isr_sizes(), [2, 2, 2]);
     assert_eq!(cluster.image().topics().leaderless_count(), 0);
     let deadline = cluster.brokers[&1].deadline();

@@ -1,18 +1,13 @@
 //! The fetches of a follower without data.
 
-use quorate_metadata::Delta;
 use quorate_protocol::messages::FetchRequest;
-use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId};
+use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId};
 
-use super::{LOCAL_BROKER, TestReplicas};
+use super::{LOCAL_BROKER, TestReplicas, at};
 use crate::outbound_requests::RequestNumber;
+use crate::replicas::DatalessReplicas;
 use crate::replicas::follower_fetch::{fetch_request, fetch_response, fetching_follower};
-use crate::replicas::{DatalessReplicas, ReplicaStorage};
-use crate::testing::{broker_directory, partition_id};
-
-fn at(millis: u64) -> MonoTime {
-    MonoTime(millis * 1000)
-}
+use crate::testing::partition_id;
 
 /// Broker 1, which follows broker 2.
 struct Follower {
@@ -23,10 +18,8 @@ struct Follower {
 impl Follower {
     /// A follower of one partition.
     fn new(isr: &[i32]) -> Follower {
-        let mut host = DatalessReplicas::new(LOCAL_BROKER, broker_directory(1));
-        host.on_registered(BrokerEpoch(40));
-        let test = TestReplicas::new();
-        let mut follower = Follower { test_replicas: test, storage: host };
+        let mut follower =
+            Follower { test_replicas: TestReplicas::new(), storage: DatalessReplicas::default() };
         let log = &mut follower.test_replicas.log;
         log.add_topic(1, "t").add_partition(1, 0, &[2, 1], isr);
         follower.publish(0);
@@ -34,12 +27,11 @@ impl Follower {
     }
 
     fn publish(&mut self, millis: u64) {
-        let before = std::mem::replace(
-            &mut self.test_replicas.published,
-            self.test_replicas.log.image.clone(),
-        );
-        let delta = Delta::new(before, self.test_replicas.published.clone());
-        self.test_replicas.replicas.apply_delta(&delta, false, &mut self.storage);
+        self.test_replicas.apply_metadata();
+        let replicas = &mut self.test_replicas.replicas;
+        while let Some(job) = replicas.poll_job() {
+            replicas.on_job_done(job.run(&mut self.storage));
+        }
         self.storage.tick(at(millis));
     }
 
@@ -67,8 +59,8 @@ impl Follower {
 fn an_accepted_follower_in_the_isr_sends_nothing_more() {
     let mut follower = Follower::new(&[2, 1]);
     let id = partition_id(1, 0);
-    let request =
-        |leader_epoch| fetch_request(LOCAL_BROKER, BrokerEpoch(40), &[(id, leader_epoch)]);
+    let epoch = BrokerEpoch(follower.test_replicas.log.broker_epoch(1));
+    let request = |leader_epoch| fetch_request(LOCAL_BROKER, epoch, &[(id, leader_epoch)]);
     let sent = follower.poll_fetch().expect("sent at once");
     assert_eq!(sent.1, request(LeaderEpoch(0)));
     follower.respond(5, &sent, Ok(()));
@@ -80,17 +72,24 @@ fn an_accepted_follower_in_the_isr_sends_nothing_more() {
 }
 
 #[test]
-fn a_follower_outside_the_isr_fetches_every_second() {
+fn a_follower_outside_the_isr_fetches_at_least_every_second_and_when_it_is_unfenced() {
     let mut follower = Follower::new(&[2]);
-    for second in 0..4 {
-        let now = second * 1000;
+    let mut now = 0;
+    for wait in [50, 100, 200, 400, 800, 1000, 1000] {
         follower.storage.tick(at(now));
         let sent = follower.poll_fetch().expect("sent");
         follower.respond(now, &sent, Ok(()));
-        assert_eq!(follower.storage.deadline(), Some(at(now + 1000)));
+        assert_eq!(follower.storage.deadline(), Some(at(now + wait)));
+        now += wait;
     }
+
+    follower.storage.on_unfenced();
+    follower.storage.tick(at(3000));
+    let sent = follower.poll_fetch().expect("sent at once");
+    follower.respond(3000, &sent, Ok(()));
+
     follower.test_replicas.log.change_partition(1, 0, &[2, 1], None);
-    follower.publish(3500);
+    follower.publish(3010);
     follower.storage.tick(at(4000));
     assert_eq!((follower.poll_fetch(), follower.storage.deadline()), (None, None));
 }
@@ -136,7 +135,6 @@ fn partitions_that_are_no_longer_followed_are_not_fetched() {
     follower.storage.on_response(at(2), NodeId(2), request_id, None);
     follower.storage.tick(at(5000));
     assert_eq!(follower.poll_fetch(), None);
-    assert_eq!(follower.storage.directory(partition_id(2, 0)), None);
 }
 
 #[test]

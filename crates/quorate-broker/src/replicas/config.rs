@@ -1,0 +1,47 @@
+//! The settings of a broker's replicas.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_types::{DirectoryId, NodeId, TopicId};
+
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+
+/// The settings of a broker's replicas.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaStorageConfig {
+    /// `log.dirs`, with their ids. The broker registers with these.
+    pub directories: Vec<(DirectoryId, PathBuf)>,
+    /// `replica.lag.time.max.ms`
+    pub replica_lag_time_max: Duration,
+    /// `min.insync.replicas`, unless the metadata sets it for the topic, the broker or the cluster.
+    pub min_insync_replicas: usize,
+    /// `inter.broker.listener.name`; `None` for the broker's first listener.
+    pub inter_broker_listener: Option<String>,
+}
+
+impl ReplicaStorageConfig {
+    /// Kafka's defaults, with these directories.
+    pub fn new(directories: Vec<(DirectoryId, PathBuf)>) -> ReplicaStorageConfig {
+        ReplicaStorageConfig {
+            directories,
+            replica_lag_time_max: Duration::from_secs(30),
+            min_insync_replicas: 1,
+            inter_broker_listener: None,
+        }
+    }
+
+    /// The effective `min.insync.replicas`, in Kafka's order of precedence.
+    pub(super) fn min_isr(&self, image: &MetadataImage, broker: NodeId, topic: TopicId) -> usize {
+        let configs = image.configs();
+        let topic = image.topics().by_id(topic);
+        let broker = || ConfigResource::new(ConfigKind::BROKER, broker.to_string());
+        topic
+            .and_then(|topic| configs.topic_config(topic.name(), MIN_INSYNC_REPLICAS))
+            .or_else(|| configs.get(&broker(), MIN_INSYNC_REPLICAS))
+            .or_else(|| configs.cluster_config(MIN_INSYNC_REPLICAS))
+            .and_then(|value| value.trim().parse().ok())
+            .unwrap_or(self.min_insync_replicas)
+    }
+}

@@ -1,0 +1,514 @@
+//! The ISR and the high watermark of a partition during one leader epoch.
+
+use std::time::Duration;
+
+use quorate_metadata::{LeaderRecovery, MetadataImage, NodeList, Partition};
+use quorate_types::{
+    BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
+};
+
+use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
+
+/// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during one
+/// leader epoch. It does no I/O and reads no clock.
+///
+/// A broker keeps one for each partition that it leads, and hands it to its storage as a
+/// [`SharedIsr`](super::SharedIsr). Use this type directly only without such a broker.
+///
+/// # Rules
+/// The controller elects a leader from the ISR or the eligible leader replicas (ELR) without comparing
+/// logs. So **every replica that the controller may elect must have all records below the high
+/// watermark.** These rules keep that true:
+///
+/// 1. The high watermark is the lowest log end in the ISR. It never decreases.
+/// 2. A proposed member counts at once, and a removed one until the controller confirms the removal.
+///    The controller may have accepted a proposal long before the leader learns of it (KIP-497).
+/// 3. The high watermark stands still while the ISR is smaller than `min.insync.replicas`. The replicas
+///    that have left such an ISR are in the ELR (KIP-966).
+/// 4. A follower is proposed only at the moment of a fetch, and only if that fetch reaches the high
+///    watermark and the start of the leader epoch. A new leader's high watermark can be lower than the
+///    old leader's (KAFKA-7128).
+/// 5. A follower is proposed only if it is unfenced, not shutting down (KIP-841), and registered with the
+///    broker epoch of its fetch. A broker that has restarted may have lost records (KIP-903).
+///
+/// These rules keep the partition available:
+///
+/// 6. A member that has not reached the leader's log end for `replica.lag.time.max.ms` is removed
+///    (KIP-16).
+/// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load that
+///    follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
+///
+/// # Proposals
+/// | Proposal | Next | When |
+/// |---|---|---|
+/// | none | pending | a follower can join or must leave |
+/// | pending | none | the controller has committed it, or has rejected a member |
+/// | pending | pending | any other error: the controller may have accepted an earlier copy |
+/// | pending | none | the metadata has a newer partition epoch |
+///
+/// # Example
+/// ```
+/// use quorate_broker::replicas::PartitionIsr;
+/// use quorate_metadata::{MetadataImage, Partition};
+/// use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+///
+/// let (leader, follower) = (NodeId(1), NodeId(2));
+/// let partition = Partition {
+///     replicas: [leader, follower].into_iter().collect(),
+///     isr: [leader, follower].into_iter().collect(),
+///     leader: Some(leader),
+///     ..Partition::default()
+/// };
+/// let mut isr = PartitionIsr::new(leader, &partition, &MetadataImage::default(), 2);
+/// isr.start(Offset(0), Offset(0));
+///
+/// isr.on_append(Offset(10));
+/// assert_eq!(isr.is_committed(Offset(10)), Ok(false));
+///
+/// isr.on_follower_fetch(MonoTime::ZERO, follower, BrokerEpoch(7), isr.leader_epoch(), Offset(10))?;
+/// assert_eq!(isr.is_committed(Offset(10)), Ok(true));
+/// # Ok::<(), quorate_types::ErrorCode>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct PartitionIsr {
+    leader: NodeId,
+    leader_broker_epoch: Option<BrokerEpoch>,
+    leader_epoch: LeaderEpoch,
+    partition_epoch: PartitionEpoch,
+    phase: Phase,
+    /// The ISR that the controller has committed.
+    isr: NodeList,
+    proposal: Option<Proposal>,
+    min_isr: usize,
+    followers: Vec<Follower>,
+    epoch_start: Offset,
+    log_end: Offset,
+    high_watermark: Offset,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The storage has not reported its log end yet.
+    WaitingForStart,
+    Leading,
+    Resigned,
+}
+
+#[derive(Debug, Clone)]
+struct Proposal {
+    isr: NodeList,
+    is_taken: bool,
+}
+
+/// What the leader knows of another replica.
+#[derive(Debug, Clone)]
+struct Follower {
+    id: NodeId,
+    /// The epoch of its registration.
+    registered_epoch: Option<BrokerEpoch>,
+    /// Whether it is unfenced and not shutting down.
+    is_active: bool,
+    last_fetch: Option<Fetch>,
+    /// The last time at which it had the whole log of the leader.
+    caught_up_at: Option<MonoTime>,
+    /// Whether it has caught up within the maximum lag, and has been active since.
+    is_keeping_up: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Fetch {
+    at: MonoTime,
+    /// `None` if the version of the request has none.
+    broker_epoch: Option<BrokerEpoch>,
+    /// The follower's log end.
+    offset: Offset,
+    leader_log_end: Offset,
+}
+
+impl PartitionIsr {
+    /// The state at the start of a leader epoch. It refuses requests until [`start`](Self::start).
+    /// `image` has the registrations of the brokers, and `min_isr` is `min.insync.replicas`.
+    pub fn new(
+        leader: NodeId,
+        partition: &Partition,
+        image: &MetadataImage,
+        min_isr: usize,
+    ) -> PartitionIsr {
+        let mut isr = PartitionIsr {
+            leader,
+            leader_broker_epoch: None,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: partition.partition_epoch,
+            phase: Phase::WaitingForStart,
+            isr: partition.isr.clone(),
+            proposal: None,
+            min_isr,
+            followers: Vec::new(),
+            epoch_start: Offset::ZERO,
+            log_end: Offset::ZERO,
+            high_watermark: Offset::ZERO,
+        };
+        isr.apply_metadata(partition, image, min_isr);
+        isr
+    }
+
+    /// Starts the epoch at the leader's log end. `high_watermark` is the last one that this replica has
+    /// learned, or zero. Only the first call has an effect.
+    pub fn start(&mut self, log_end: Offset, high_watermark: Offset) {
+        if self.phase != Phase::WaitingForStart {
+            return;
+        }
+
+        self.phase = Phase::Leading;
+        self.epoch_start = log_end;
+        self.log_end = log_end;
+        self.high_watermark = high_watermark.min(log_end);
+        self.advance_high_watermark();
+    }
+
+    /// Ends the epoch. The high watermark no longer moves, and all requests are refused.
+    pub fn resign(&mut self) {
+        self.phase = Phase::Resigned;
+        self.proposal = None;
+    }
+
+    /// The leader epoch.
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.leader_epoch
+    }
+
+    /// The end of the committed records. Consumers may read up to here.
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// The log end at the start of the epoch. While the high watermark is below it, the previous leader
+    /// may have shown a higher one, so ListOffsets responds with `OFFSET_NOT_AVAILABLE` (KIP-207).
+    pub fn epoch_start(&self) -> Offset {
+        self.epoch_start
+    }
+
+    /// The ISR that the controller has committed.
+    pub fn members(&self) -> &[NodeId] {
+        &self.isr
+    }
+
+    /// Checks the leader epoch of a request. `None` is a request without one.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` outside the epoch, `FENCED_LEADER_EPOCH` for an older one, and
+    /// `UNKNOWN_LEADER_EPOCH` for a newer one.
+    pub fn check_leader_epoch(&self, requested: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
+        if self.phase != Phase::Leading {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        match requested {
+            Some(epoch) if epoch < self.leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
+            Some(epoch) if epoch > self.leader_epoch => Err(ErrorCode::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the leader may append. `needs_min_isr` is true for `acks=all`.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` outside the epoch, and `NOT_ENOUGH_REPLICAS`.
+    pub fn check_append(&self, needs_min_isr: bool) -> Result<(), ErrorCode> {
+        self.check_leader_epoch(None)?;
+        if needs_min_isr && self.is_below_min_isr() {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        Ok(())
+    }
+
+    /// Whether the records before `end` are committed, so that `acks=all` can be acknowledged.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` if the epoch has ended before that. The next leader may keep the records
+    /// or not.
+    pub fn is_committed(&self, end: Offset) -> Result<bool, ErrorCode> {
+        if end <= self.high_watermark {
+            return Ok(true);
+        }
+        match self.phase {
+            Phase::Resigned => Err(ErrorCode::NotLeaderOrFollower),
+            Phase::WaitingForStart | Phase::Leading => Ok(false),
+        }
+    }
+
+    /// The leader's log has grown to `log_end`. Call it before a follower can read the new records.
+    pub fn on_append(&mut self, log_end: Offset) {
+        self.log_end = self.log_end.max(log_end);
+        self.advance_high_watermark();
+    }
+
+    /// A follower fetches from `offset`, so it has all records before it. A negative `broker_epoch`
+    /// stands for a request without one.
+    ///
+    /// First check that the follower's log does not diverge from the leader's. Otherwise other records
+    /// would count as copies.
+    ///
+    /// # Errors
+    /// The error for the response. Nothing has changed then.
+    pub fn on_follower_fetch(
+        &mut self,
+        now: MonoTime,
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<(), ErrorCode> {
+        self.check_leader_epoch(Some(leader_epoch))?;
+
+        // An unknown replica may have newer metadata than this broker, so it has to try again.
+        let Some(index) = self.followers.iter().position(|known| known.id == follower) else {
+            return Err(ErrorCode::UnknownLeaderEpoch);
+        };
+
+        // A late fetch of an earlier process says nothing about the log of the current one.
+        let broker_epoch = (broker_epoch.0 >= 0).then_some(broker_epoch);
+        if broker_epoch.is_some() && broker_epoch < self.followers[index].registered_epoch {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        if offset < Offset::ZERO || offset > self.log_end {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+
+        let fetch = Fetch { at: now, broker_epoch, offset, leader_log_end: self.log_end };
+        self.followers[index].record_fetch(fetch);
+
+        // Rules 4 and 5.
+        let has_committed_records = offset >= self.high_watermark && offset >= self.epoch_start;
+        if has_committed_records && self.followers[index].is_eligible() {
+            self.propose_member(now, index);
+        }
+
+        self.advance_high_watermark();
+        Ok(())
+    }
+
+    /// A follower has all records that were passed to [`on_append`](Self::on_append). This replaces
+    /// [`on_follower_fetch`](Self::on_follower_fetch) in a system that copies or shares its data in
+    /// another way.
+    ///
+    /// The follower sends both epochs, from its [`FollowedLeader`](super::FollowedLeader) and
+    /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after appends,
+    /// and repeatedly while it is outside the ISR.
+    ///
+    /// # Errors
+    /// The error for the follower. Nothing has changed then.
+    pub fn on_follower_caught_up(
+        &mut self,
+        now: MonoTime,
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(), ErrorCode> {
+        self.on_follower_fetch(now, follower, broker_epoch, leader_epoch, self.log_end)
+    }
+
+    /// Proposes to remove the members that have lagged for more than `lag_max` (rule 6). Call it at
+    /// intervals of about half that time.
+    pub fn remove_lagging_followers(&mut self, now: MonoTime, lag_max: Duration) {
+        if self.phase != Phase::Leading {
+            return;
+        }
+
+        let mut isr = self.isr.clone();
+        for follower in &mut self.followers {
+            // A member with the whole log does not lag, however long ago it has fetched. A member that
+            // has not fetched in this epoch gets the full time from the first check.
+            let has_whole_log = follower.log_end() == Some(self.log_end);
+            if isr.contains(&follower.id) && (has_whole_log || follower.caught_up_at.is_none()) {
+                follower.caught_up_at = Some(now);
+            }
+
+            if follower.caught_up_at.is_none_or(|at| now.since(at) > lag_max) {
+                follower.is_keeping_up = false;
+                isr.retain(|member| *member != follower.id);
+            }
+        }
+
+        if isr != self.isr && self.proposal.is_none() {
+            self.proposal = Some(Proposal { isr, is_taken: false });
+        }
+        self.advance_high_watermark();
+    }
+
+    /// Applies the state of the partition, the registrations of the brokers, and `min.insync.replicas`.
+    /// A newer leader epoch ends this one.
+    pub fn apply_metadata(&mut self, partition: &Partition, image: &MetadataImage, min_isr: usize) {
+        if partition.leader_epoch > self.leader_epoch {
+            return self.resign();
+        }
+
+        // The controller accepts a proposal only for its current partition epoch. So a newer state either
+        // contains the proposal or excludes it for good. An older state is behind a response.
+        if partition.partition_epoch > self.partition_epoch {
+            self.partition_epoch = partition.partition_epoch;
+            self.isr.clone_from(&partition.isr);
+            self.proposal = None;
+        }
+        if partition.partition_epoch == self.partition_epoch {
+            self.set_replicas(&partition.replicas);
+        }
+
+        // Nobody is proposed here (rule 4): the high watermark may have passed the last fetch of a
+        // follower while it was fenced.
+        for follower in &mut self.followers {
+            let broker = image.broker(follower.id);
+            follower.registered_epoch = broker.map(|broker| broker.epoch);
+            follower.is_active = broker.is_some_and(|broker| broker.is_active());
+            follower.is_keeping_up &= follower.is_active;
+        }
+        self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
+
+        self.min_isr = min_isr;
+        self.advance_high_watermark();
+    }
+
+    /// The proposal to send to the controller. Each is returned once.
+    pub fn take_proposal(&mut self) -> Option<IsrChange> {
+        let proposal = self.proposal.as_mut().filter(|proposal| !proposal.is_taken)?;
+        proposal.is_taken = true;
+
+        // The controller checks these epochs, because its registrations may be newer (KIP-903).
+        let broker_epoch = |member: NodeId| {
+            if member == self.leader {
+                return self.leader_broker_epoch;
+            }
+            let follower = self.followers.iter().find(|follower| follower.id == member)?;
+            follower.last_fetch?.broker_epoch
+        };
+        Some(IsrChange {
+            leader_epoch: self.leader_epoch,
+            partition_epoch: self.partition_epoch,
+            isr: proposal.isr.iter().map(|member| (*member, broker_epoch(*member))).collect(),
+            // After an unclean election the leader's log is the truth, so there is nothing to recover.
+            leader_recovery: LeaderRecovery::Recovered,
+        })
+    }
+
+    /// Handles the controller's response to the proposal that was taken last.
+    pub fn on_isr_response(&mut self, result: &Result<CommittedIsr, ErrorCode>) {
+        // A proposal that is not taken yet is newer than this response.
+        if !self.has_taken_proposal() {
+            return;
+        }
+
+        match result {
+            Ok(committed) => {
+                if committed.leader_epoch != self.leader_epoch
+                    || committed.partition_epoch < self.partition_epoch
+                {
+                    return;
+                }
+                self.partition_epoch = committed.partition_epoch;
+                self.isr = committed.isr.as_slice().into();
+                self.proposal = None;
+            }
+            Err(error) if IsrErrorAction::for_error(*error) == IsrErrorAction::Revert => {
+                self.proposal = None;
+            }
+            // The error may be the response to a repeated request whose first copy was accepted. The
+            // proposal counts until the metadata tells (rule 2).
+            Err(_) => {}
+        }
+        self.advance_high_watermark();
+    }
+
+    pub(super) fn is_waiting_for_start(&self) -> bool {
+        self.phase == Phase::WaitingForStart
+    }
+
+    pub(super) fn has_proposal_to_take(&self) -> bool {
+        self.proposal.as_ref().is_some_and(|proposal| !proposal.is_taken)
+    }
+
+    pub(super) fn has_taken_proposal(&self) -> bool {
+        self.proposal.as_ref().is_some_and(|proposal| proposal.is_taken)
+    }
+
+    /// A partition with fewer replicas than `min.insync.replicas` needs only all of them.
+    fn is_below_min_isr(&self) -> bool {
+        self.isr.len() < self.min_isr.min(self.followers.len() + 1)
+    }
+
+    fn set_replicas(&mut self, replicas: &[NodeId]) {
+        self.followers.retain(|follower| replicas.contains(&follower.id));
+        for id in replicas {
+            if *id != self.leader && !self.followers.iter().any(|follower| follower.id == *id) {
+                self.followers.push(Follower::new(*id));
+            }
+        }
+    }
+
+    fn propose_member(&mut self, now: MonoTime, index: usize) {
+        let follower = &mut self.followers[index];
+        if self.proposal.is_some() || self.isr.contains(&follower.id) {
+            return;
+        }
+
+        // It may be far from the log end. Without the full time to get there it would leave again at once.
+        follower.caught_up_at = Some(now);
+
+        let mut isr = self.isr.clone();
+        isr.push(follower.id);
+        self.proposal = Some(Proposal { isr, is_taken: false });
+    }
+
+    fn advance_high_watermark(&mut self) {
+        // Rule 3.
+        if self.phase != Phase::Leading || self.is_below_min_isr() {
+            return;
+        }
+
+        // Rules 1, 2 and 7.
+        let proposed = self.proposal.as_ref().map_or(&[][..], |proposal| &proposal.isr);
+        let mut end = self.log_end;
+        for follower in &self.followers {
+            let may_be_elected = self.isr.contains(&follower.id) || proposed.contains(&follower.id);
+            let is_about_to_join = follower.is_keeping_up && follower.is_eligible();
+            if may_be_elected || is_about_to_join {
+                end = end.min(follower.log_end().unwrap_or(Offset::ZERO));
+            }
+        }
+        self.high_watermark = self.high_watermark.max(end);
+    }
+}
+
+impl Follower {
+    fn new(id: NodeId) -> Follower {
+        Follower {
+            id,
+            registered_epoch: None,
+            is_active: false,
+            last_fetch: None,
+            caught_up_at: None,
+            is_keeping_up: false,
+        }
+    }
+
+    fn log_end(&self) -> Option<Offset> {
+        self.last_fetch.map(|fetch| fetch.offset)
+    }
+
+    /// Rule 5.
+    fn is_eligible(&self) -> bool {
+        let is_of_registered_process = |fetch: Fetch| {
+            fetch.broker_epoch.is_none() || fetch.broker_epoch == self.registered_epoch
+        };
+        self.is_active && self.last_fetch.is_some_and(is_of_registered_process)
+    }
+
+    fn record_fetch(&mut self, fetch: Fetch) {
+        // Under steady load the log grows between any two fetches. A follower that has what the leader had
+        // at its previous fetch was caught up at that time.
+        let previous = self.last_fetch.replace(fetch);
+        let reached = |earlier: &Fetch| fetch.offset >= earlier.leader_log_end;
+        if let Some(earlier) = Some(fetch).filter(reached).or(previous.filter(reached)) {
+            self.caught_up_at = self.caught_up_at.max(Some(earlier.at));
+            self.is_keeping_up = true;
+        }
+    }
+}

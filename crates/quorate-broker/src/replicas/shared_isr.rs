@@ -1,0 +1,223 @@
+//! The ISR of a partition, shared by the broker and its storage.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+use quorate_metadata::PartitionId;
+use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
+
+use super::PartitionIsr;
+use super::notifications::{Notification, Notifications};
+
+/// The [`PartitionIsr`] of a leader epoch, for any thread. Clones are equal and refer to the same one.
+///
+/// The storage reports appends and fetches. The broker applies the metadata, removes followers that
+/// lag, sends proposals, and ends the epoch. So the high watermark can move without a call of the storage.
+///
+/// Each partition has its own lock. It covers both the proposals and the high watermark, so the high
+/// watermark cannot pass a follower while that is being proposed.
+///
+/// All times are those of the broker's monotonic clock.
+#[derive(Clone)]
+pub struct SharedIsr(Arc<Shared>);
+
+struct Shared {
+    state: Mutex<State>,
+    /// The broker that sends the proposals.
+    broker: Option<(PartitionId, Notifications)>,
+}
+
+struct State {
+    isr: PartitionIsr,
+    /// The tasks that wait for a commit, by the awaited end and a number.
+    waiters: BTreeMap<(Offset, u64), Waker>,
+    next_waiter: u64,
+}
+
+impl SharedIsr {
+    pub(super) fn new(isr: PartitionIsr, broker: Option<(PartitionId, Notifications)>) -> Self {
+        let state = Mutex::new(State { isr, waiters: BTreeMap::new(), next_waiter: 0 });
+        SharedIsr(Arc::new(Shared { state, broker }))
+    }
+
+    /// See [`PartitionIsr::start`].
+    pub fn start(&self, log_end: Offset, high_watermark: Offset) {
+        self.update(|isr| isr.start(log_end, high_watermark));
+    }
+
+    /// See [`PartitionIsr::leader_epoch`].
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.0.state.lock().isr.leader_epoch()
+    }
+
+    /// See [`PartitionIsr::high_watermark`].
+    pub fn high_watermark(&self) -> Offset {
+        self.0.state.lock().isr.high_watermark()
+    }
+
+    /// See [`PartitionIsr::epoch_start`].
+    pub fn epoch_start(&self) -> Offset {
+        self.0.state.lock().isr.epoch_start()
+    }
+
+    /// See [`PartitionIsr::check_leader_epoch`].
+    ///
+    /// # Errors
+    /// The error for the response.
+    pub fn check_leader_epoch(&self, requested: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
+        self.0.state.lock().isr.check_leader_epoch(requested)
+    }
+
+    /// See [`PartitionIsr::check_append`].
+    ///
+    /// # Errors
+    /// The error for the response.
+    pub fn check_append(&self, needs_min_isr: bool) -> Result<(), ErrorCode> {
+        self.0.state.lock().isr.check_append(needs_min_isr)
+    }
+
+    /// See [`PartitionIsr::on_append`].
+    pub fn on_append(&self, log_end: Offset) {
+        self.update(|isr| isr.on_append(log_end));
+    }
+
+    /// See [`PartitionIsr::on_follower_fetch`].
+    ///
+    /// # Errors
+    /// The error for the response.
+    pub fn on_follower_fetch(
+        &self,
+        now: MonoTime,
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<(), ErrorCode> {
+        self.update(|isr| isr.on_follower_fetch(now, follower, broker_epoch, leader_epoch, offset))
+    }
+
+    /// See [`PartitionIsr::on_follower_caught_up`].
+    ///
+    /// # Errors
+    /// The error for the follower.
+    pub fn on_follower_caught_up(
+        &self,
+        now: MonoTime,
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(), ErrorCode> {
+        self.update(|isr| isr.on_follower_caught_up(now, follower, broker_epoch, leader_epoch))
+    }
+
+    /// See [`PartitionIsr::is_committed`].
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` if the epoch has ended first.
+    pub fn is_committed(&self, end: Offset) -> Result<bool, ErrorCode> {
+        self.0.state.lock().isr.is_committed(end)
+    }
+
+    /// Waits until the high watermark reaches `end`. It has no timeout, works on any executor, and can be
+    /// dropped at any time.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` if the epoch ends first.
+    pub fn committed(
+        &self,
+        end: Offset,
+    ) -> impl Future<Output = Result<(), ErrorCode>> + Send + use<> {
+        Committed { isr: self.clone(), end, waiter: None }
+    }
+
+    pub(super) fn is_waiting_for_start(&self) -> bool {
+        self.0.state.lock().isr.is_waiting_for_start()
+    }
+
+    /// Makes a change, and wakes those whom it concerns.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut PartitionIsr) -> T) -> T {
+        let mut guard = self.0.state.lock();
+        let state = &mut *guard;
+        let had_proposal = state.isr.has_proposal_to_take();
+        let result = change(&mut state.isr);
+        let is_proposed = state.isr.has_proposal_to_take() && !had_proposal;
+
+        let mut finished = Vec::new();
+        while let Some(waiter) = state.waiters.first_entry()
+            && state.isr.is_committed(waiter.key().0) != Ok(false)
+        {
+            finished.push(waiter.remove());
+        }
+
+        // A waker may call this type again, so it runs without the lock.
+        drop(guard);
+        finished.into_iter().for_each(Waker::wake);
+        if is_proposed && let Some((partition, notifications)) = &self.0.broker {
+            notifications.push(Notification::IsrProposed(*partition));
+        }
+        result
+    }
+}
+
+/// An ISR without a broker, for tests and benchmarks of a storage. Its members never change.
+impl From<PartitionIsr> for SharedIsr {
+    fn from(isr: PartitionIsr) -> SharedIsr {
+        SharedIsr::new(isr, None)
+    }
+}
+
+impl PartialEq for SharedIsr {
+    fn eq(&self, other: &SharedIsr) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for SharedIsr {}
+
+impl fmt::Debug for SharedIsr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let isr = self.0.state.lock().isr.clone();
+        isr.fmt(f)
+    }
+}
+
+/// The future of [`SharedIsr::committed`].
+struct Committed {
+    isr: SharedIsr,
+    end: Offset,
+    /// Its number among the waiters, once it has waited.
+    waiter: Option<u64>,
+}
+
+impl Future for Committed {
+    type Output = Result<(), ErrorCode>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        let mut state = this.isr.0.state.lock();
+        if state.isr.is_committed(this.end)? {
+            return Poll::Ready(Ok(()));
+        }
+
+        let waiter = *this.waiter.get_or_insert_with(|| {
+            state.next_waiter += 1;
+            state.next_waiter
+        });
+        state.waiters.insert((this.end, waiter), context.waker().clone());
+        Poll::Pending
+    }
+}
+
+/// Fetches that time out on an idle partition would otherwise leave their wakers behind.
+impl Drop for Committed {
+    fn drop(&mut self) {
+        if let Some(waiter) = self.waiter {
+            self.isr.0.state.lock().waiters.remove(&(self.end, waiter));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The jobs for a [`ReplicaStorage`], and how they run.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io;
+
+use quorate_metadata::PartitionId;
+use quorate_types::{DirectoryId, catch_panic};
+
+use super::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+
+/// Work for the storage. [`run`](StorageJob::run) it and pass the result back to the broker, which has
+/// no other job until then. The [module](super) lists the jobs.
+#[derive(Debug)]
+#[must_use = "the broker waits for the result"]
+pub struct StorageJob(pub(super) Job);
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Recover { directories: Vec<ReplicaDirectory>, assigned: BTreeSet<PartitionId> },
+    Assign { removed: Vec<(PartitionId, ReplicaDirectory)>, assigned: Vec<AssignedReplica> },
+    Close { directories: Vec<ReplicaDirectory> },
+}
+
+/// The result of a [`StorageJob`].
+#[derive(Debug)]
+#[must_use = "the broker waits for the result"]
+pub struct StorageJobResult {
+    /// The replicas that Recover has found, and where.
+    pub(super) found: Vec<(PartitionId, DirectoryId)>,
+}
+
+impl StorageJob {
+    /// Makes the calls of the job. It blocks as long as they do.
+    ///
+    /// A call that returns an error or panics [fails](ReplicaDirectory::fail) its directory. The calls
+    /// for other directories are still made.
+    pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
+        let mut found = Vec::new();
+        match self.0 {
+            Job::Recover { directories, assigned } => {
+                for directory in &directories {
+                    let recover = || storage.recover(directory, &assigned);
+                    let replicas = call(directory, format_args!("recover it"), recover);
+
+                    // The storage may be wrong, so replicas that were not asked for are ignored.
+                    let replicas = replicas.into_iter().flatten();
+                    let replicas = replicas.filter(|partition| assigned.contains(partition));
+                    found.extend(replicas.map(|partition| (partition, directory.id())));
+                }
+            }
+            Job::Assign { removed, assigned } => {
+                // A new topic can have the name of a removed one, so removals come first.
+                for (partition, directory) in &removed {
+                    let remove = || storage.remove(*partition, directory);
+                    call(directory, format_args!("remove {partition}"), remove);
+                }
+                for replica in &assigned {
+                    assign(storage, replica);
+                }
+            }
+            Job::Close { directories } => {
+                for directory in &directories {
+                    call(directory, format_args!("close it"), || storage.close(directory));
+                }
+            }
+        }
+        StorageJobResult { found }
+    }
+}
+
+fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
+    // A replica in a failed directory may only stop. The next job tells it to.
+    if replica.directory.has_failed() && replica.role != ReplicaRole::Idle {
+        return;
+    }
+
+    let (topic, index) = (&replica.topic_name, replica.partition.index);
+    call(&replica.directory, format_args!("assign {topic}-{index}"), || {
+        storage.assign(replica)?;
+
+        // Otherwise the partition would have a leader that refuses everything, and nobody would know why.
+        match &replica.role {
+            ReplicaRole::Leader(isr) if isr.is_waiting_for_start() => {
+                Err(io::Error::other("it did not call SharedIsr::start for the leader"))
+            }
+            _ => Ok(()),
+        }
+    });
+}
+
+/// Makes one call of the storage. `None` if it has failed, and with it the directory.
+fn call<T>(
+    directory: &ReplicaDirectory,
+    action: fmt::Arguments<'_>,
+    work: impl FnOnce() -> io::Result<T>,
+) -> Option<T> {
+    let reason = match catch_panic(work) {
+        Ok(Ok(result)) => return Some(result),
+        Ok(Err(error)) => error.to_string(),
+        Err(panic) => panic.to_string(),
+    };
+    directory.fail(format_args!("the storage could not {action}: {reason}"));
+    None
+}
+
+impl fmt::Display for StorageJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Job::Recover { assigned, .. } => write!(f, "recover {} replicas", assigned.len()),
+            Job::Assign { removed, assigned } => {
+                write!(f, "remove {} and assign {} replicas", removed.len(), assigned.len())
+            }
+            Job::Close { .. } => f.write_str("close"),
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The rules of the ISR and the high watermark.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use quorate_metadata::LeaderRecovery;
+use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
+
+use super::*;
+use crate::isr::{CommittedIsr, IsrChange};
+use crate::testing::partition_id;
+
+/// Broker 1, which leads a partition with replicas on brokers 1, 2 and 3.
+struct Leader {
+    test: TestReplicas,
+    isr: SharedIsr,
+    now: MonoTime,
+}
+
+impl Leader {
+    fn new(isr: &[i32]) -> Leader {
+        Leader::with_log_end(isr, 0)
+    }
+
+    fn with_log_end(isr: &[i32], end: i64) -> Leader {
+        let mut test = TestReplicas::new();
+        test.storage.log_end = Offset(end);
+        test.log.add_topic(1, "t").add_partition(1, 0, &[1, 2, 3], isr);
+        test.publish();
+        Leader { isr: test.isr_of(partition_id(1, 0)), test, now: MonoTime::ZERO }
+    }
+
+    fn change_metadata(
+        &mut self,
+        change: impl FnOnce(&mut TestMetadataLog) -> &mut TestMetadataLog,
+    ) {
+        change(&mut self.test.log);
+        self.test.publish();
+    }
+
+    fn broker_epoch(&self, id: i32) -> BrokerEpoch {
+        BrokerEpoch(self.test.log.broker_epoch(id))
+    }
+
+    fn fetch(&mut self, follower: i32, offset: i64) {
+        let (id, epoch) = (NodeId(follower), self.broker_epoch(follower));
+        let result =
+            self.isr.on_follower_fetch(self.now, id, epoch, LeaderEpoch(0), Offset(offset));
+        assert_eq!(result, Ok(()));
+    }
+
+    fn append(&mut self, end: i64) {
+        self.isr.on_append(Offset(end));
+    }
+
+    fn high_watermark(&self) -> i64 {
+        self.isr.high_watermark().0
+    }
+
+    fn advance_to(&mut self, millis: u64) {
+        self.now = at(millis);
+        self.test.replicas.tick(self.now);
+    }
+
+    fn respond(&mut self, result: Result<CommittedIsr, ErrorCode>) {
+        self.test.replicas.on_isr_response(partition_id(1, 0), &result);
+    }
+
+    fn take_changes(&mut self) -> Vec<IsrChange> {
+        let change = |output| match output {
+            ReplicasOutput::ProposeIsr(_, change) => Some(change),
+            _ => None,
+        };
+        self.test.take_outputs().into_iter().filter_map(change).collect()
+    }
+
+    /// The ISR that was proposed since the last call; empty if there is none.
+    fn take_proposed(&mut self) -> Vec<i32> {
+        let changes = self.take_changes();
+        changes.iter().flat_map(|change| &change.isr).map(|(id, _)| id.0).collect()
+    }
+}
+
+const NOTHING: [i32; 0] = [];
+
+fn committed(partition_epoch: i32, isr: &[i32]) -> CommittedIsr {
+    CommittedIsr {
+        leader: Some(LOCAL_BROKER),
+        leader_epoch: LeaderEpoch(0),
+        isr: isr.iter().copied().map(NodeId).collect(),
+        leader_recovery: LeaderRecovery::Recovered,
+        partition_epoch: PartitionEpoch(partition_epoch),
+    }
+}
+
+#[test]
+fn a_follower_that_was_fenced_does_not_join_on_its_old_fetch() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(2, 0);
+    leader
+        .change_metadata(|log| log.change_partition(1, 0, &[1], None).change_registration(2, 1, 0));
+    leader.append(1);
+    assert_eq!(leader.high_watermark(), 1, "acknowledged by the leader alone");
+
+    leader.change_metadata(|log| log.unfence_broker(2));
+    assert_eq!(leader.take_proposed(), NOTHING, "it has not fetched");
+    leader.fetch(2, 0);
+    assert_eq!(leader.take_proposed(), NOTHING, "it lacks the record");
+    leader.fetch(2, 1);
+    assert_eq!(leader.take_proposed(), [1, 2]);
+}
+
+#[test]
+fn a_proposed_member_holds_the_high_watermark_until_the_metadata_tells() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
+
+    // The controller has accepted it, but the response is lost. Follower 3 stops fetching.
+    leader.append(5);
+    leader.advance_to(60_000);
+    leader.fetch(2, 5);
+    assert_eq!(leader.high_watermark(), 0);
+
+    // The repeated request has an old partition epoch.
+    leader.respond(Err(ErrorCode::InvalidUpdateVersion));
+    assert_eq!(leader.high_watermark(), 0);
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2, 3], None));
+    assert_eq!(leader.high_watermark(), 0);
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2], None));
+    assert_eq!(leader.high_watermark(), 5);
+}
+
+#[test]
+fn the_high_watermark_is_the_lowest_log_end_in_the_isr_and_never_decreases() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.append(10);
+    leader.fetch(2, 10);
+    assert_eq!(leader.high_watermark(), 0, "follower 3 has not fetched");
+    leader.fetch(3, 7);
+    assert_eq!(leader.high_watermark(), 7);
+    leader.fetch(3, 2);
+    assert_eq!(leader.high_watermark(), 7);
+}
+
+#[test]
+fn the_high_watermark_stands_still_below_the_minimum_isr() {
+    let mut leader = Leader::new(&[1]);
+    leader.change_metadata(|log| log.set_topic_config("t", "min.insync.replicas", "2"));
+    assert_eq!(leader.isr.check_append(true), Err(ErrorCode::NotEnoughReplicas));
+    assert_eq!(leader.isr.check_append(false), Ok(()));
+
+    leader.append(4);
+    leader.fetch(2, 4);
+    assert_eq!(leader.take_proposed(), [1, 2]);
+    assert_eq!(leader.high_watermark(), 0, "a proposal does not end the ELR");
+    leader.respond(Ok(committed(1, &[1, 2])));
+    assert_eq!(leader.high_watermark(), 4);
+}
+
+#[test]
+fn the_minimum_isr_is_at_most_the_number_of_replicas() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.change_metadata(|log| log.set_topic_config("t", "min.insync.replicas", "4"));
+    assert_eq!(leader.isr.check_append(true), Ok(()));
+}
+
+#[test]
+fn a_follower_must_reach_the_start_of_the_leader_epoch() {
+    let mut leader = Leader::with_log_end(&[1, 2], 10);
+    leader.fetch(3, 9);
+    assert_eq!((leader.high_watermark(), leader.take_proposed()), (0, vec![]));
+    leader.fetch(3, 10);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
+}
+
+#[test]
+fn a_follower_joins_under_steady_load() {
+    let mut leader = Leader::new(&[1]);
+    for end in 1..=3 {
+        leader.append(end);
+        leader.fetch(2, end - 1);
+    }
+    assert_eq!(leader.take_proposed(), [1, 2]);
+}
+
+#[test]
+fn a_follower_is_proposed_once_with_the_known_broker_epochs() {
+    let mut leader = Leader::new(&[1, 2]);
+    let epoch = leader.broker_epoch(3);
+    assert_eq!(leader.isr.on_follower_caught_up(at(0), NodeId(3), epoch, LeaderEpoch(0)), Ok(()));
+    let change = IsrChange {
+        leader_epoch: LeaderEpoch(0),
+        partition_epoch: PartitionEpoch(0),
+        isr: vec![
+            (LOCAL_BROKER, Some(leader.broker_epoch(1))),
+            (NodeId(2), None),
+            (NodeId(3), Some(epoch)),
+        ],
+        leader_recovery: LeaderRecovery::Recovered,
+    };
+    assert_eq!(leader.take_changes(), [change]);
+
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING, "one change is pending");
+    leader.respond(Ok(committed(1, &[1, 2, 3])));
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING, "all replicas are in sync");
+}
+
+#[test]
+fn followers_that_are_fenced_shutting_down_or_restarted_neither_join_nor_delay_commits() {
+    type Case = (&'static str, fn(&mut TestMetadataLog) -> &mut TestMetadataLog);
+    let cases: [Case; 3] = [
+        ("fenced", |log| log.change_registration(3, 1, 0)),
+        ("shutting down", |log| log.change_registration(3, 0, 1)),
+        ("restarted", |log| log.add_broker(3).unfence_broker(3)),
+    ];
+    for (case, change) in cases {
+        let mut leader = Leader::new(&[1]);
+        let before = leader.broker_epoch(3);
+        leader.change_metadata(change);
+
+        let result = leader.isr.on_follower_caught_up(at(0), NodeId(3), before, LeaderEpoch(0));
+        assert_eq!(result.is_err(), case == "restarted");
+        assert_eq!(leader.take_proposed(), NOTHING, "{case}");
+        leader.append(1);
+        assert_eq!(leader.high_watermark(), 1, "{case}");
+    }
+}
+
+#[test]
+fn a_follower_with_a_newer_broker_epoch_waits_for_the_metadata() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.test.log.add_broker(3).unfence_broker(3);
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING);
+
+    leader.test.publish();
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
+}
+
+#[test]
+fn a_lagging_member_counts_until_it_is_removed_and_can_join_again() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.fetch(2, 0);
+    leader.append(1);
+    leader.fetch(3, 1);
+    leader.advance_to(30_000);
+    assert_eq!(leader.take_proposed(), NOTHING);
+
+    leader.advance_to(45_000);
+    assert_eq!((leader.take_proposed(), leader.high_watermark()), (vec![1, 3], 0));
+    leader.respond(Ok(committed(1, &[1, 3])));
+    assert_eq!(leader.high_watermark(), 1);
+
+    leader.fetch(2, 1);
+    assert_eq!(leader.take_proposed(), [1, 3, 2]);
+}
+
+#[test]
+fn a_member_that_keeps_up_under_steady_load_stays() {
+    let mut leader = Leader::new(&[1, 2]);
+    for second in 1..100 {
+        leader.append(second);
+        leader.advance_to(second as u64 * 1000);
+        leader.fetch(2, second - 1);
+    }
+    assert_eq!(leader.take_proposed(), NOTHING);
+}
+
+#[test]
+fn a_member_that_never_fetches_is_removed() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.fetch(2, 0);
+    for millis in [15_000, 30_000, 45_000] {
+        leader.advance_to(millis);
+        assert_eq!(leader.take_proposed(), NOTHING);
+    }
+    leader.advance_to(60_000);
+    assert_eq!(leader.take_proposed(), [1, 2]);
+}
+
+#[test]
+fn a_rejected_member_is_not_proposed_again_before_its_next_fetch() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(3, 0);
+    leader.take_proposed();
+    leader.respond(Err(ErrorCode::IneligibleReplica));
+    assert_eq!(leader.take_proposed(), NOTHING);
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
+}
+
+#[test]
+fn with_old_metadata_nothing_is_proposed_until_the_next_image() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(3, 0);
+    leader.take_proposed();
+    leader.respond(Err(ErrorCode::InvalidUpdateVersion));
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING);
+
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1], None));
+    assert!(leader.test.take_outputs().contains(&ReplicasOutput::WithdrawIsr(partition_id(1, 0))));
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_changes()[0].partition_epoch, PartitionEpoch(1));
+}
+
+#[test]
+fn metadata_older_than_the_controllers_response_is_ignored() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(3, 0);
+    leader.take_proposed();
+    leader.respond(Ok(committed(2, &[1, 2, 3])));
+
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2], None));
+    assert_eq!(leader.isr.update(|isr| isr.members().len()), 3);
+}
+
+#[test]
+fn responses_for_other_epochs_are_ignored() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2], None));
+    leader.fetch(3, 0);
+    leader.take_proposed();
+
+    let other_epoch = CommittedIsr { leader_epoch: LeaderEpoch(9), ..committed(8, &[1]) };
+    for stale in [other_epoch, committed(0, &[1])] {
+        leader.respond(Ok(stale));
+        leader.fetch(3, 0);
+        assert_eq!(leader.take_proposed(), NOTHING, "the change is still pending");
+    }
+    leader.respond(Ok(committed(1, &[1, 2])));
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), [1, 2, 3], "the same epoch: nothing has changed");
+}
+
+#[test]
+fn losing_the_leadership_withdraws_the_change() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(3, 0);
+    leader.take_proposed();
+    leader.change_metadata(|log| log.change_partition(1, 0, &[2], Some(2)));
+    assert!(leader.test.take_outputs().contains(&ReplicasOutput::WithdrawIsr(partition_id(1, 0))));
+}
+
+#[test]
+fn a_fetch_is_checked() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2, 3], Some(1)));
+    let isr = leader.test.isr_of(partition_id(1, 0));
+    let fetch = |isr: &SharedIsr, follower, epoch, offset| {
+        let (follower, epoch) = (NodeId(follower), LeaderEpoch(epoch));
+        isr.on_follower_fetch(at(0), follower, BrokerEpoch(-1), epoch, Offset(offset))
+    };
+
+    assert_eq!(fetch(&isr, 2, 1, 0), Ok(()));
+    assert_eq!(fetch(&isr, 2, 0, 0), Err(ErrorCode::FencedLeaderEpoch));
+    assert_eq!(fetch(&isr, 2, 2, 0), Err(ErrorCode::UnknownLeaderEpoch));
+    assert_eq!(fetch(&isr, 4, 1, 0), Err(ErrorCode::UnknownLeaderEpoch), "not a replica yet");
+    assert_eq!(fetch(&isr, 2, 1, 1), Err(ErrorCode::OffsetOutOfRange));
+    assert_eq!(fetch(&leader.isr, 2, 0, 0), Err(ErrorCode::NotLeaderOrFollower), "the old epoch");
+}
+
+#[derive(Default)]
+struct WakeCounter(AtomicUsize);
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_proposal_wakes_the_broker_and_other_calls_do_not() {
+    let mut leader = Leader::new(&[1, 2]);
+    let wakes = Arc::new(WakeCounter::default());
+    leader.test.replicas.set_waker(Waker::from(wakes.clone()));
+
+    leader.append(1);
+    leader.fetch(2, 1);
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 0);
+    leader.fetch(3, 1);
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn waiters_are_woken_by_a_commit_and_by_the_end_of_the_epoch() {
+    let mut leader = Leader::new(&[1, 2]);
+    let wakes = Arc::new(WakeCounter::default());
+    let waker = Waker::from(wakes.clone());
+    let context = &mut Context::from_waker(&waker);
+    leader.append(1);
+    let mut first = pin!(leader.isr.committed(Offset(1)));
+    let mut second = pin!(leader.isr.committed(Offset(2)));
+    assert!(
+        first.as_mut().poll(context).is_pending() && second.as_mut().poll(context).is_pending()
+    );
+
+    assert!(pin!(leader.isr.committed(Offset(3))).poll(context).is_pending());
+
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1], None));
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+    assert_eq!(first.poll(context), Poll::Ready(Ok(())));
+
+    leader.change_metadata(|log| log.change_partition(1, 0, &[1], Some(-1)));
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 2, "the third waiter was dropped");
+    assert_eq!(second.poll(context), Poll::Ready(Err(ErrorCode::NotLeaderOrFollower)));
+}
