@@ -1,0 +1,259 @@
+//! The records of a partition: one file with Kafka's batches, one after the other.
+//!
+//! Everything else is in memory, and is rebuilt by reading the file: a sparse index, the first
+//! offset of each leader epoch, and the producers.
+//!
+//! As in Kafka, an append is not synced. Records survive a power loss because other replicas have
+//! them, and the controller does not trust a replica whose broker has not stopped cleanly.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate::protocol::batch::{BATCH_HEADER_BYTES, UserBatch, UserBatchHeader};
+use quorate::storage::vfs::{OpenMode, Vfs, VfsFile, read_full};
+use quorate::types::{LeaderEpoch, Offset, WallTime};
+
+use super::producers::Producers;
+
+/// The distance between two entries of the index. It then takes 6 MB for each GB of records.
+const INDEX_INTERVAL_BYTES: u64 = 4096;
+
+/// The log of one replica.
+#[derive(Debug)]
+pub struct PartitionLog {
+    files: Arc<dyn Vfs>,
+    path: PathBuf,
+    /// The first append creates the file, so an empty partition costs no file descriptor.
+    file: Option<Arc<dyn VfsFile>>,
+    summary: Summary,
+}
+
+/// What is known about the batches in the file.
+#[derive(Debug, Default)]
+struct Summary {
+    size: u64,
+    end: Offset,
+    max_timestamp: i64,
+    index: Vec<IndexEntry>,
+    epoch_starts: BTreeMap<LeaderEpoch, Offset>,
+    producers: Producers,
+}
+
+#[derive(Debug)]
+struct IndexEntry {
+    position: u64,
+    offset: Offset,
+    /// The largest timestamp before this position.
+    max_timestamp: i64,
+}
+
+impl Summary {
+    fn add(&mut self, batch: &UserBatchHeader) {
+        let last_entry = self.index.last();
+        if last_entry.is_none_or(|entry| self.size - entry.position >= INDEX_INTERVAL_BYTES) {
+            let (position, max_timestamp) = (self.size, self.max_timestamp);
+            self.index.push(IndexEntry { position, offset: batch.base_offset, max_timestamp });
+        }
+
+        self.size += batch.size as u64;
+        self.end = batch.end_offset();
+        self.max_timestamp = self.max_timestamp.max(batch.max_timestamp.0);
+        self.epoch_starts.entry(batch.leader_epoch).or_insert(batch.base_offset);
+        self.producers.on_append(batch);
+    }
+}
+
+impl PartitionLog {
+    /// Opens a log, and removes what a crash has left of incomplete batches.
+    pub fn open(files: Arc<dyn Vfs>, path: PathBuf) -> io::Result<PartitionLog> {
+        let mut log = PartitionLog { files, path, file: None, summary: Summary::default() };
+        if !log.files.exists(&log.path) {
+            return Ok(log);
+        }
+
+        let length = log.file()?.len()?;
+        log.load(length)?;
+        if log.summary.size < length {
+            let (path, lost) = (log.path.display(), length - log.summary.size);
+            tracing::warn!("{path}: removed {lost} damaged bytes after offset {}", log.end());
+        }
+        Ok(log)
+    }
+
+    /// The offset after the last record.
+    pub fn end(&self) -> Offset {
+        self.summary.end
+    }
+
+    /// The leader epoch of the last record.
+    pub fn last_epoch(&self) -> Option<LeaderEpoch> {
+        self.summary.epoch_starts.keys().next_back().copied()
+    }
+
+    /// The largest epoch up to `epoch` that has records, and the offset after them (KIP-279).
+    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
+        let mut found = epoch;
+        for (&next, &start) in &self.summary.epoch_starts {
+            if next > epoch {
+                return (found, start);
+            }
+            found = next;
+        }
+        (found, self.end())
+    }
+
+    /// The producers of the records.
+    pub fn producers(&self) -> &Producers {
+        &self.summary.producers
+    }
+
+    /// Whether a batch can follow the last one. The compaction of a stock leader leaves gaps.
+    pub fn can_append(&self, batch: &UserBatchHeader) -> bool {
+        batch.base_offset >= self.end() && Some(batch.leader_epoch) >= self.last_epoch()
+    }
+
+    /// Appends a batch that has its offset and its leader epoch.
+    pub fn append(&mut self, batch: &UserBatch) -> io::Result<()> {
+        self.file()?.write_at(self.summary.size, batch.bytes())?;
+        self.summary.add(batch.header());
+        Ok(())
+    }
+
+    /// Removes the batch that contains `offset`, and all later ones. This reads the whole file
+    /// again, which is simple but slow; Kafka keeps snapshots of the producers instead.
+    pub fn truncate(&mut self, offset: Offset) -> io::Result<()> {
+        match self.find_offset(offset)? {
+            Some((position, _)) => self.load(position),
+            None => Ok(()),
+        }
+    }
+
+    /// The batches from the one that contains `from` up to `end`. The result may end within a batch
+    /// to fit into `max_bytes`. If not even the first batch fits, it is empty, unless
+    /// `needs_one_batch` is set.
+    pub fn read(
+        &self,
+        from: Offset,
+        end: Offset,
+        max_bytes: usize,
+        needs_one_batch: bool,
+    ) -> io::Result<Bytes> {
+        let Some((start, first)) = self.find_offset(from)? else {
+            return Ok(Bytes::new());
+        };
+        if first.end_offset() > end || (first.size > max_bytes && !needs_one_batch) {
+            return Ok(Bytes::new());
+        }
+
+        let stop = self.find_offset(end)?.map_or(self.summary.size, |(position, _)| position);
+        let length = (stop - start).min(max_bytes.max(first.size) as u64);
+        self.read_at(start, length as usize)
+    }
+
+    /// The first batch with a record at `time` or later.
+    pub fn find_time(&self, time: WallTime) -> io::Result<Option<UserBatch>> {
+        let entries = self.summary.index.partition_point(|entry| entry.max_timestamp < time.0);
+        match self.scan(entries, |batch| batch.max_timestamp >= time)? {
+            Some((position, header)) => {
+                UserBatch::first(&self.read_at(position, header.size)?).map_err(io::Error::other)
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Makes the records durable.
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.sync())
+    }
+
+    /// Deletes the file.
+    pub fn delete(&mut self) -> io::Result<()> {
+        self.summary = Summary::default();
+        match self.file.take() {
+            Some(_) => self.files.remove(&self.path),
+            None => Ok(()),
+        }
+    }
+
+    /// Rebuilds the summary from the valid batches in the first `length` bytes, and cuts off the rest.
+    fn load(&mut self, length: u64) -> io::Result<()> {
+        self.summary = Summary::default();
+        while let Some(batch) = self.read_next_batch(length)? {
+            self.summary.add(batch.header());
+        }
+
+        // Without the sync, a power loss could bring the removed batches back behind newer ones.
+        let file = self.file()?;
+        if self.summary.size < file.len()? {
+            file.truncate(self.summary.size)?;
+            file.sync()?;
+        }
+        Ok(())
+    }
+
+    /// The batch after those in the summary; `None` if it is damaged or does not end within `length`.
+    fn read_next_batch(&self, length: u64) -> io::Result<Option<UserBatch>> {
+        let position = self.summary.size;
+        let bytes = self.read_at(position, BATCH_HEADER_BYTES)?;
+        let Ok(Some(header)) = UserBatchHeader::parse(&bytes) else {
+            return Ok(None);
+        };
+        if position + header.size as u64 > length || !self.can_append(&header) {
+            return Ok(None);
+        }
+        Ok(UserBatch::first(&self.read_at(position, header.size)?).unwrap_or(None))
+    }
+
+    /// The position and the header of the first batch that ends after `offset`.
+    fn find_offset(&self, offset: Offset) -> io::Result<Option<(u64, UserBatchHeader)>> {
+        if offset >= self.end() {
+            return Ok(None);
+        }
+        let entries = self.summary.index.partition_point(|entry| entry.offset <= offset);
+        self.scan(entries, |batch| batch.end_offset() > offset)
+    }
+
+    /// Finds a batch, starting at the last of the first `entries` entries of the index.
+    fn scan(
+        &self,
+        entries: usize,
+        is_wanted: impl Fn(&UserBatchHeader) -> bool,
+    ) -> io::Result<Option<(u64, UserBatchHeader)>> {
+        let mut position = self.summary.index[..entries].last().map_or(0, |entry| entry.position);
+        while position < self.summary.size {
+            let bytes = self.read_at(position, BATCH_HEADER_BYTES)?;
+            let Ok(Some(header)) = UserBatchHeader::parse(&bytes) else {
+                let path = self.path.display();
+                return Err(io::Error::other(format!("{path} is damaged at byte {position}")));
+            };
+            if is_wanted(&header) {
+                return Ok(Some((position, header)));
+            }
+            position += header.size as u64;
+        }
+        Ok(None)
+    }
+
+    /// Reads `length` bytes, or fewer at the end of the file.
+    fn read_at(&self, position: u64, length: usize) -> io::Result<Bytes> {
+        let Some(file) = &self.file else {
+            return Ok(Bytes::new());
+        };
+        let mut bytes = vec![0; length];
+        let read = read_full(&**file, position, &mut bytes)?;
+        bytes.truncate(read);
+        Ok(bytes.into())
+    }
+
+    fn file(&mut self) -> io::Result<Arc<dyn VfsFile>> {
+        let file = match &self.file {
+            Some(file) => file.clone(),
+            None => self.files.open(&self.path, OpenMode::Write)?,
+        };
+        self.file = Some(file.clone());
+        Ok(file)
+    }
+}

@@ -1,0 +1,27 @@
+//! A Kafka broker that stores records, on the public API of `quorate`.
+//!
+//! The library does membership, metadata, the ISR and the high watermark. This module does the rest:
+//!
+//! | File | |
+//! |---|---|
+//! | `log.rs` | the file of a partition |
+//! | `producers.rs` | duplicate detection |
+//! | `partition.rs` | a replica as the leader and as a follower |
+//! | `replicas.rs` | all replicas: the storage that the library calls, and Fetch on both sides |
+//!
+//! They use no sockets, tasks or clocks, so the simulator runs them too.
+//!
+//! It has no consumer groups and no transactions, and says so to clients. It has no retention and no
+//! compaction either, so it cannot follow a stock leader that has deleted records which it still
+//! needs. Of a topic's configuration, only `min.insync.replicas` and `max.message.bytes` have an
+//! effect. Compressed batches are stored without a look inside.
+
+mod log;
+mod partition;
+mod producers;
+mod replicas;
+#[cfg(test)]
+mod tests;
+
+pub use partition::{AppendedBatch, PartitionReplica};
+pub use replicas::Replicas;

@@ -1,0 +1,98 @@
+//! Duplicate detection for idempotent producers (KIP-98).
+//!
+//! A producer numbers its records for each partition. After a lost response it sends the same batch
+//! again, perhaps to a new leader. Every batch in the log has its producer's numbers, so any replica
+//! can rebuild this state from its log.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate::protocol::batch::UserBatchHeader;
+use quorate::types::{ErrorCode, Offset};
+
+/// A producer has at most five requests in flight, so it never repeats an older batch.
+const BATCHES_MAX: usize = 5;
+/// With more producers, the one that has been idle for the longest time is forgotten.
+const PRODUCERS_MAX: usize = 10_000;
+
+/// The producers of one partition.
+#[derive(Debug, Default)]
+pub struct Producers {
+    by_id: BTreeMap<i64, Producer>,
+    has_forgotten_any: bool,
+}
+
+#[derive(Debug, Default)]
+struct Producer {
+    epoch: i16,
+    next_sequence: i32,
+    /// The headers of the last batches in this epoch, oldest first.
+    batches: VecDeque<UserBatchHeader>,
+}
+
+impl Producers {
+    /// The offset of this batch, if it is in the log already.
+    pub fn find_duplicate(&self, batch: &UserBatchHeader) -> Option<Offset> {
+        let producer = self.by_id.get(&batch.producer?.producer_id)?;
+        let original = producer.batches.iter().find(|original| {
+            original.producer == batch.producer && original.offset_count == batch.offset_count
+        })?;
+        Some(original.base_offset)
+    }
+
+    /// Checks that a batch follows the previous one of its producer.
+    pub fn check_sequence(&self, batch: &UserBatchHeader) -> Result<(), ErrorCode> {
+        let Some(sent) = batch.producer else {
+            return Ok(());
+        };
+
+        let expected = match self.by_id.get(&sent.producer_id) {
+            Some(known) if sent.producer_epoch < known.epoch => {
+                return Err(ErrorCode::InvalidProducerEpoch);
+            }
+            Some(known) if sent.producer_epoch == known.epoch => known.next_sequence,
+            None if self.has_forgotten_any => sent.base_sequence,
+            // A producer starts at 0. Otherwise its second batch would overtake a first one that
+            // was refused, for example just before this broker became the leader.
+            _ => 0,
+        };
+
+        if sent.base_sequence != expected {
+            return Err(ErrorCode::OutOfOrderSequenceNumber);
+        }
+        Ok(())
+    }
+
+    /// Records a batch that was appended to the log.
+    pub fn on_append(&mut self, batch: &UserBatchHeader) {
+        // The control batches of a stock leader have no sequence.
+        let Some(sent) = batch.producer.filter(|_| !batch.is_control()) else {
+            return;
+        };
+
+        let producer = self.by_id.entry(sent.producer_id).or_default();
+        if producer.epoch != sent.producer_epoch {
+            *producer = Producer { epoch: sent.producer_epoch, ..Producer::default() };
+        }
+
+        // After `i32::MAX` comes 0.
+        let next_sequence = (i64::from(sent.base_sequence) + batch.offset_count) % (1 << 31);
+        producer.next_sequence = next_sequence as i32;
+        producer.batches.push_back(*batch);
+        if producer.batches.len() > BATCHES_MAX {
+            producer.batches.pop_front();
+        }
+
+        if self.by_id.len() > PRODUCERS_MAX {
+            self.forget_idlest();
+        }
+    }
+
+    fn forget_idlest(&mut self) {
+        let last_offset = |producer: &Producer| producer.batches.back().map(|it| it.base_offset);
+        let idlest = self.by_id.iter().min_by_key(|(_, producer)| last_offset(producer));
+        if let Some((&id, _)) = idlest {
+            self.by_id.remove(&id);
+            self.has_forgotten_any = true;
+        }
+    }
+}

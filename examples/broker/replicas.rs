@@ -1,0 +1,244 @@
+//! All replicas of the broker, and their replication by Fetch.
+//!
+//! This type has no sockets, tasks or clocks, and its files are behind [`Vfs`]. So both a server
+//! and the simulator can drive it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use quorate::broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaStorage};
+use quorate::metadata::PartitionId;
+use quorate::protocol::messages::fetch::{
+    FetchTopic, FetchableTopicResponse, PartitionData, ReplicaState,
+};
+use quorate::protocol::messages::{FetchRequest, FetchResponse};
+use quorate::storage::vfs::Vfs;
+use quorate::types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, TopicId};
+
+use super::log::PartitionLog;
+use super::partition::{AppendedBatch, FetchSender, PartitionReplica};
+
+/// The most records in a response, whatever the request asks for.
+const RESPONSE_BYTES_MAX: i32 = 16 << 20;
+/// How long a leader without new records delays its response to a follower.
+const FOLLOWER_WAIT_MS: i32 = 500;
+const FILE_ENDING: &str = ".records";
+
+type SharedReplica = Arc<Mutex<PartitionReplica>>;
+
+/// The replicas of a broker. Clones share them, and each replica has its own lock.
+#[derive(Clone)]
+pub struct Replicas {
+    files: Arc<dyn Vfs>,
+    by_id: Arc<RwLock<BTreeMap<PartitionId, SharedReplica>>>,
+    on_assign: Arc<dyn Fn() + Send + Sync>,
+}
+
+/// The library calls these methods, one at a time.
+impl ReplicaStorage for Replicas {
+    fn recover(
+        &mut self,
+        directory: &ReplicaDirectory,
+        assigned: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        let assigned: BTreeMap<_, _> = assigned.iter().map(|id| (file_name(*id), *id)).collect();
+        let mut found = Vec::new();
+        for entry in self.files.list(directory.path())? {
+            let path = directory.path().join(&entry.name);
+            if let Some(id) = assigned.get(&entry.name) {
+                self.open(*id, directory)?;
+                found.push(*id);
+            } else if entry.name.ends_with(FILE_ENDING) {
+                self.files.remove(&path)?;
+            } else if entry.name == "replication-offset-checkpoint" {
+                // The controller would take us for the broker that has those records.
+                return Err(io::Error::other("it belongs to a stock broker; format a new one"));
+            }
+        }
+        Ok(found)
+    }
+
+    fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
+        let replica = match self.get(assigned.partition) {
+            Ok(replica) => replica,
+            Err(_) => self.open(assigned.partition, &assigned.directory)?,
+        };
+        replica.lock().assign(assigned);
+        (self.on_assign)();
+        Ok(())
+    }
+
+    fn remove(&mut self, partition: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+        let removed = self.by_id.write().remove(&partition);
+        removed.map_or(Ok(()), |replica| replica.lock().delete())
+    }
+
+    fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
+        for (_, replica) in self.all() {
+            let mut replica = replica.lock();
+            if replica.directory().id() == directory.id() {
+                replica.close()?;
+            }
+        }
+        self.files.sync_dir(directory.path())
+    }
+}
+
+impl Replicas {
+    /// No replicas yet. `on_assign` is called whenever there may be something new to fetch.
+    pub fn new(files: Arc<dyn Vfs>, on_assign: impl Fn() + Send + Sync + 'static) -> Replicas {
+        Replicas { files, by_id: Arc::default(), on_assign: Arc::new(on_assign) }
+    }
+
+    /// The replica of a partition.
+    pub fn get(&self, id: PartitionId) -> Result<SharedReplica, ErrorCode> {
+        self.by_id.read().get(&id).cloned().ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// Appends a producer's batch as the leader.
+    pub fn produce(
+        &self,
+        id: PartitionId,
+        batch: &Bytes,
+        is_acks_all: bool,
+    ) -> Result<AppendedBatch, ErrorCode> {
+        self.get(id)?.lock().produce(batch, is_acks_all)
+    }
+
+    /// Answers a Fetch as the leader, without waiting for records. `resolve` finds a partition and
+    /// checks the sender's permission. `received_at` is `None` if the request is read again.
+    pub fn handle_fetch(
+        &self,
+        received_at: Option<MonoTime>,
+        request: &FetchRequest,
+        resolve: impl Fn(&FetchTopic, i32) -> Result<PartitionId, ErrorCode>,
+    ) -> FetchResponse {
+        // We never create a fetch session (KIP-227). The session id 0 in our responses says so, and
+        // the sender then lists all its partitions in every request.
+        let mut response = FetchResponse::default();
+        if request.session_epoch > 0 {
+            response.error_code = ErrorCode::FetchSessionIdNotFound;
+            return response;
+        }
+
+        let broker_epoch = BrokerEpoch(request.replica_state.replica_epoch);
+        let sender = match fetching_follower(request) {
+            Some(id) => FetchSender::Follower { id, broker_epoch, received_at },
+            None => FetchSender::Consumer,
+        };
+
+        let budget = request.max_bytes.clamp(0, RESPONSE_BYTES_MAX) as usize;
+        let mut size = 0;
+        for topic in &request.topics {
+            let mut partitions = Vec::new();
+            for wanted in &topic.partitions {
+                // The first batch may exceed the limits, or its reader would be stuck (KIP-74).
+                let left = budget.saturating_sub(size);
+                let max_bytes = left.min(wanted.partition_max_bytes.max(0) as usize);
+                let data = resolve(topic, wanted.partition)
+                    .and_then(|id| self.get(id)?.lock().fetch(sender, wanted, max_bytes, size == 0))
+                    .unwrap_or_else(fetch_error);
+
+                size += data.records.as_ref().map_or(0, Bytes::len);
+                partitions.push(PartitionData { partition_index: wanted.partition, ..data });
+            }
+            response.responses.push(FetchableTopicResponse {
+                topic: topic.topic.clone(),
+                topic_id: topic.topic_id,
+                partitions,
+                ..Default::default()
+            });
+        }
+        response
+    }
+
+    /// The brokers that lead the partitions that we follow.
+    pub fn leaders(&self) -> BTreeSet<NodeId> {
+        let replicas = self.all().into_iter();
+        replicas.filter_map(|(_, replica)| Some(replica.lock().followed_leader()?.id)).collect()
+    }
+
+    /// The next Fetch to a leader; `None` if we follow none of its partitions.
+    pub fn fetch_request(&self, leader: NodeId) -> Option<FetchRequest> {
+        let mut request = FetchRequest {
+            max_wait_ms: FOLLOWER_WAIT_MS,
+            min_bytes: 1,
+            max_bytes: RESPONSE_BYTES_MAX,
+            ..Default::default()
+        };
+
+        for (id, replica) in self.all() {
+            let replica = replica.lock();
+            let Some(followed) = replica.followed_leader().filter(|it| it.id == leader) else {
+                continue;
+            };
+            request.replica_state = ReplicaState {
+                replica_id: followed.follower.0,
+                replica_epoch: followed.follower_epoch.0,
+                ..Default::default()
+            };
+            // A request may name a topic several times.
+            request.topics.push(FetchTopic {
+                topic_id: id.topic.0,
+                partitions: vec![replica.fetch_request(id.index)],
+                ..Default::default()
+            });
+        }
+        (!request.topics.is_empty()).then_some(request)
+    }
+
+    /// Applies a leader's response to our request.
+    pub fn handle_fetch_response(
+        &self,
+        leader: NodeId,
+        request: &FetchRequest,
+        response: &FetchResponse,
+    ) {
+        let mut requested = BTreeMap::new();
+        for topic in &request.topics {
+            for wanted in &topic.partitions {
+                requested
+                    .insert(PartitionId::new(TopicId(topic.topic_id), wanted.partition), wanted);
+            }
+        }
+
+        for topic in &response.responses {
+            for data in &topic.partitions {
+                let id = PartitionId::new(TopicId(topic.topic_id), data.partition_index);
+                if let (Some(wanted), Ok(replica)) = (requested.get(&id), self.get(id)) {
+                    replica.lock().handle_fetch_response(leader, wanted, data);
+                }
+            }
+        }
+    }
+
+    fn open(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<SharedReplica> {
+        let log = PartitionLog::open(self.files.clone(), directory.path().join(file_name(id)))?;
+        let replica = Arc::new(Mutex::new(PartitionReplica::new(log, directory.clone())));
+        self.by_id.write().insert(id, replica.clone());
+        Ok(replica)
+    }
+
+    /// A copy of the list, so that nobody holds its lock while waiting for a replica's.
+    fn all(&self) -> Vec<(PartitionId, SharedReplica)> {
+        self.by_id.read().iter().map(|(id, replica)| (*id, replica.clone())).collect()
+    }
+}
+
+/// The follower that has sent a Fetch; `None` for a consumer. Version 15 has moved the field.
+pub fn fetching_follower(request: &FetchRequest) -> Option<NodeId> {
+    NodeId::from_wire(request.replica_state.replica_id.max(request.replica_id))
+}
+
+fn fetch_error(error_code: ErrorCode) -> PartitionData {
+    let records = Some(Bytes::new());
+    PartitionData { error_code, high_watermark: -1, records, ..Default::default() }
+}
+
+/// The name has the topic's id, because a topic that is deleted and created again is another one.
+fn file_name(id: PartitionId) -> String {
+    format!("topic-{}-{}{FILE_ENDING}", id.topic, id.index)
+}
