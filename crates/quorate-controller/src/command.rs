@@ -8,9 +8,9 @@ use quorate_engine::{CommandError, Priority};
 use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
+use crate::authorizer::Principal;
 use crate::config::ControllerConfig;
 use crate::error::ApiError;
-use crate::principal::Principal;
 
 /// A decoded request with its context.
 #[derive(Debug, Clone, PartialEq)]

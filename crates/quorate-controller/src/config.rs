@@ -1,6 +1,6 @@
 //! The configuration of a controller, with Kafka's names and defaults.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use quorate_protocol::records::VersionedRecord;
 use quorate_types::Secret;
 use quorate_types::{NodeId, VersionRange};
 
+use crate::authorizer::AuthorizerConfig;
 use crate::configs::{Loggers, NodeSetting};
 use crate::features;
 use crate::plugins::Plugins;
-use crate::principal::Principal;
 
 /// The settings of one controller. They do not change while it runs.
 #[derive(Debug, Clone)]
@@ -89,15 +89,6 @@ impl ControllerConfig {
             plugins: Plugins::default(),
         }
     }
-}
-
-/// The settings of Kafka's StandardAuthorizer.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AuthorizerConfig {
-    /// `super.users`: the principals that may do everything.
-    pub super_users: BTreeSet<Principal>,
-    /// `allow.everyone.if.no.acl.found`: whether everyone may access resources without ACLs.
-    pub allow_everyone_if_no_acl_found: bool,
 }
 
 /// The settings of delegation tokens.

@@ -68,7 +68,6 @@ mod multi_step_requests;
 mod partitions;
 mod plugins;
 mod policy;
-mod principal;
 mod producer_ids;
 mod record_builders;
 mod security;
@@ -80,7 +79,7 @@ pub use command::{
     Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
     not_controller_error,
 };
-pub use config::{AuthorizerConfig, ControllerConfig, DelegationTokenConfig};
+pub use config::{ControllerConfig, DelegationTokenConfig};
 pub use configs::describe_configs;
 pub use controller::{KafkaController, Task};
 pub use error::ApiError;
@@ -88,7 +87,7 @@ pub use error_responses::no_authorizer_error;
 pub use partitions::list_reassignments;
 pub use plugins::Plugins;
 pub use policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
-pub use principal::{ParsePrincipalError, Principal};
+pub use quorate_metadata::authorizer::{AuthorizerConfig, ParsePrincipalError, Principal};
 pub use security::{
     ControllerMutationQuotaManager, TokenIdsBySecret, TokenSecret, describe_acls, hosts_to_resolve,
     token_secret,

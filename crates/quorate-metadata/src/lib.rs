@@ -9,9 +9,10 @@
 //!   the replicas of a broker.
 //! - A [`Loader`] applies the committed log on a broker.
 //! - A [`SnapshotBatches`] writes an image, and a [`SnapshotLoader`] loads it.
+//! - The [`authorizer`] checks the permissions of a client by the access rules of an image.
 //! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log directory.
 //!
-//! The crate does no other I/O and makes no decisions. It applies the changes that the controller has
+//! The crate does no other I/O and decides no changes. It applies the changes that the controller has
 //! decided.
 //!
 //! ```
@@ -49,6 +50,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+pub mod authorizer;
 mod change;
 mod delta;
 #[cfg(feature = "directory")]

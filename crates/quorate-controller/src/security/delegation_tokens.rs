@@ -28,12 +28,11 @@ use quorate_protocol::records::{DelegationTokenRecord, RemoveDelegationTokenReco
 use quorate_types::{ErrorCode, WallTime};
 
 use super::token_secrets::token_secret;
-use crate::authorizer::ClientAuthorizer;
+use crate::authorizer::{ClientAuthorizer, Principal};
 use crate::command::RequestContext;
 use crate::config::DelegationTokenConfig;
 use crate::controller::{KafkaController, Proposal};
 use crate::error::ItemError;
-use crate::principal::Principal;
 use crate::record_builders::version_0_record;
 
 /// The most tokens that one run of the sweep removes.

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use quorate_engine::ReplicatedState;
-use quorate_metadata::{
-    Acl, AclId, AclOperation, AclPermission, MetadataImage, MetadataStateMachine, PatternType,
-    ResourceType,
+use quorate_protocol::records::{
+    FeatureLevelRecord, RemoveAccessControlEntryRecord, VersionedRecord,
 };
 use quorate_types::{Offset, Uuid};
 
-use super::ClientAuthorizer;
 use super::standard_authorizer::{AuthorizationResult, RequestedAction, authorize};
-use crate::config::AuthorizerConfig;
-use crate::principal::Principal;
-use crate::record_builders::{feature_level_record, remove_acl_record, version_0_record};
+use super::{AuthorizerConfig, ClientAuthorizer, Principal};
+use crate::{
+    Acl, AclId, AclOperation, AclPermission, MetadataImage, MetadataStateMachine, PatternType,
+    ResourceType,
+};
 
 /// Names with few letters, so that they often match. One of the letters has two bytes.
 const RESOURCE_NAMES: &str = "[ab*é]{1,4}";
@@ -45,12 +45,13 @@ fn image_with_acls(acls: &[Acl], removed: &[bool]) -> (MetadataImage, Vec<Acl>) 
     let mut left = Vec::new();
     let id = |index: usize| AclId(Uuid::reserved(index as u8 + 1));
     for (index, acl) in acls.iter().enumerate() {
-        let record = version_0_record(acl.to_record(id(index)));
+        let record = VersionedRecord::new(0, acl.to_record(id(index)));
         MetadataStateMachine::apply(&mut image, &record, Offset(0)).unwrap();
     }
     for (index, acl) in acls.iter().enumerate() {
         if removed.get(index).copied().unwrap_or(false) {
-            let record = remove_acl_record(id(index));
+            let removal = RemoveAccessControlEntryRecord { id: id(index).0, ..Default::default() };
+            let record = VersionedRecord::new(0, removal);
             MetadataStateMachine::apply(&mut image, &record, Offset(0)).unwrap();
         } else {
             left.push(acl.clone());
@@ -167,7 +168,9 @@ fn network_acls_need_their_metadata_version() {
     };
     for (level, allows) in [(29, false), (31, false), (32, true)] {
         let (mut image, _) = image_with_acls(std::slice::from_ref(&acl), &[]);
-        let level = feature_level_record("metadata.version", level);
+        let name = "metadata.version".to_owned();
+        let record = FeatureLevelRecord { name, feature_level: level, ..Default::default() };
+        let level = VersionedRecord::new(0, record);
         MetadataStateMachine::apply(&mut image, &level, Offset(0)).unwrap();
         assert_eq!(can_read(Some(&authorizer_config(&[], false)), &image, "a"), allows);
     }

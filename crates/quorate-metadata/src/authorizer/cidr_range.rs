@@ -4,14 +4,14 @@ use std::net::IpAddr;
 
 /// A range of addresses, such as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CidrRange {
+pub struct CidrRange {
     address: IpAddr,
     prefix_length: u32,
 }
 
 impl CidrRange {
     /// Parses a network. `None` for any other text, such as a single address.
-    pub(crate) fn parse(text: &str) -> Option<CidrRange> {
+    pub fn parse(text: &str) -> Option<CidrRange> {
         let (address, prefix) = text.split_once('/')?;
         let address: IpAddr = address.parse().ok()?;
         let prefix = prefix.parse().ok()?;
@@ -20,7 +20,7 @@ impl CidrRange {
     }
 
     /// Whether the network contains the address. `false` if `host` is not an address.
-    pub(crate) fn contains(self, host: &str) -> bool {
+    pub fn contains(self, host: &str) -> bool {
         match (self.address, host.parse()) {
             (IpAddr::V4(own), Ok(IpAddr::V4(other))) => {
                 let differing = u32::from(own) ^ u32::from(other);

@@ -1,10 +1,10 @@
 //! The permissions of one client, by the ACLs of one metadata image.
 
-use quorate_metadata::{AclOperation, Acls, MetadataImage, ResourceType};
+use std::collections::BTreeSet;
 
+use super::principal::Principal;
 use super::standard_authorizer::{AuthorizationResult, RequestedAction, authorize};
-use crate::config::AuthorizerConfig;
-use crate::principal::Principal;
+use crate::{AclOperation, Acls, MetadataImage, ResourceType};
 
 /// The name of the only resource of type CLUSTER.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
@@ -19,6 +19,15 @@ const CLUSTER_OPERATIONS: [AclOperation; 7] = [
     AclOperation::ALTER_CONFIGS,
     AclOperation::IDEMPOTENT_WRITE,
 ];
+
+/// The settings of Kafka's StandardAuthorizer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AuthorizerConfig {
+    /// `super.users`: the principals that may do everything.
+    pub super_users: BTreeSet<Principal>,
+    /// `allow.everyone.if.no.acl.found`: whether everyone may access resources without ACLs.
+    pub allow_everyone_if_no_acl_found: bool,
+}
 
 /// Checks the permissions of one client.
 #[derive(Debug, Clone)]

@@ -14,9 +14,8 @@
 
 use std::iter;
 
-use quorate_metadata::{Acl, AclOperation, AclPermission, Acls, PatternType, ResourceType};
-
 use super::cidr_range::CidrRange;
+use crate::{Acl, AclOperation, AclPermission, Acls, PatternType, ResourceType};
 
 /// The wildcard for hosts and resource names.
 const WILDCARD: &str = "*";

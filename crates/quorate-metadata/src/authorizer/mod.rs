@@ -1,0 +1,31 @@
+//! Kafka's StandardAuthorizer over the ACLs of a metadata image.
+//!
+//! A [`ClientAuthorizer`] checks the permissions of one client. Controllers and brokers use the same rules.
+//!
+//! ```
+//! use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
+//! use quorate_metadata::{AclOperation, MetadataImage};
+//!
+//! let config = AuthorizerConfig {
+//!     super_users: [Principal::user("admin")].into(),
+//!     allow_everyone_if_no_acl_found: false,
+//! };
+//! let image = MetadataImage::default();
+//! let may_read = |user| {
+//!     let client = ClientAuthorizer::new(Some(&config), &image, &Principal::user(user), "10.0.0.1");
+//!     client.allows_topic(AclOperation::READ, "orders")
+//! };
+//! assert!(may_read("admin"));
+//! assert!(!may_read("alice"));
+//! ```
+
+mod cidr_range;
+mod client_authorizer;
+mod principal;
+mod standard_authorizer;
+#[cfg(test)]
+mod tests;
+
+pub use cidr_range::CidrRange;
+pub use client_authorizer::{AuthorizerConfig, CLUSTER_NAME, ClientAuthorizer};
+pub use principal::{ParsePrincipalError, Principal};
