@@ -9,7 +9,7 @@
 //! - [`cluster`]: registration of brokers and controllers, heartbeats, fencing;
 //! - [`topics`]: creating and deleting topics, adding partitions;
 //! - `partition`: ISR changes, elections, reassignments, directories;
-//! - [`configs`]: definitions, effective values and changes of configurations;
+//! - [`configs`]: effective values and changes of configurations;
 //! - [`features`]: finalized levels;
 //! - [`authorizer`]: permissions of clients;
 //! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the first records

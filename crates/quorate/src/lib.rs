@@ -18,6 +18,7 @@
 //! | read the metadata in a log directory | [`metadata::directory::StoredMetadata`] |
 //! | place replicas differently | [`placement::ReplicaPlacer`], and [`controller::Plugins`] to run it |
 //! | replicate your own state machine | [`engine::Controller`] in a [`node::replica::Replica`] |
+//! | check the value of one of Kafka's configuration keys | [`config::config_key`] |
 //! | read and write Kafka's protocol and files | [`protocol`], [`storage`] |
 //!
 //! # Example
@@ -98,6 +99,8 @@ pub use nodes::{
 pub use quorate_broker as broker;
 #[doc(inline)]
 pub use quorate_client as client;
+#[doc(inline)]
+pub use quorate_config as config;
 #[doc(inline)]
 pub use quorate_controller as controller;
 #[doc(inline)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate::controller::configs::java;
+use quorate::config::java;
 use quorate::controller::{AuthorizerConfig, Principal};
 
 use super::Settings;

@@ -6,7 +6,6 @@
 
 mod addresses;
 mod authorizer;
-mod broker_keys;
 pub mod command_config;
 mod config_providers;
 mod controller;
@@ -27,7 +26,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate::controller::configs::{NodeSetting, java};
+use quorate::config::node::file_key;
+use quorate::config::{ConfigKey, java};
+use quorate::controller::configs::NodeSetting;
 use quorate::storage::properties;
 
 use self::config_providers::ConfigProviders;
@@ -115,7 +116,7 @@ impl Settings {
         for (name, value) in changes {
             let key = setting_key::find_controller_setting(name)
                 .or_else(|| setting_key::find_listener_setting(name));
-            if key.is_some_and(|key| key.is_allowed_value(value)) {
+            if key.is_some_and(|key| setting_key::value_problem(key, value).is_none()) {
                 settings.insert_entry(name.clone(), value.clone(), None);
             }
         }
@@ -137,8 +138,7 @@ impl Settings {
     /// The value of a key or its default; `None` if it is empty.
     pub fn text_value(&self, name: &str) -> Option<&str> {
         let set = self.effective_entry(name).map(|(_, entry)| java::trim(&entry.value));
-        set.or_else(|| setting_key::find_setting(name).map(|key| key.default))
-            .filter(|value| !value.is_empty())
+        set.or_else(|| file_key(name)?.default).filter(|value| !value.is_empty())
     }
 
     /// The value of a key as written in the file.
@@ -224,7 +224,7 @@ impl Settings {
     /// in Kafka, `node.id` and `broker.id` have the same value.
     pub fn described_settings(&self) -> Vec<NodeSetting> {
         let is_shown =
-            |key: &&setting_key::SettingKey| !key.is_quorate_key() || self.is_set(key.name);
+            |key: &&ConfigKey| !key.name.starts_with("quorate.") || self.is_set(key.name);
         let known = setting_key::controller_keys().filter(is_shown).map(|key| {
             let name = match key.name {
                 "broker.id" if !self.is_set("broker.id") => "node.id",
@@ -232,7 +232,7 @@ impl Settings {
                 name => name,
             };
             let (value, is_set) = (self.text_value(name), self.is_set(name));
-            NodeSetting::new(key.name, value, is_set, Some(key.value_type.config_type()))
+            NodeSetting::new(key.name, value, is_set, Some(key.config_type))
         });
         let others = self
             .entries
@@ -285,12 +285,12 @@ impl Settings {
     fn check_settings(&mut self) -> anyhow::Result<()> {
         let mut errors = Vec::new();
         for (name, entry) in &self.entries {
-            match setting_key::find_setting(name)
-                .or_else(|| setting_key::find_listener_setting(name))
-            {
-                Some(key) if key.is_allowed_value(java::trim(&entry.value)) => {}
+            match file_key(name).or_else(|| setting_key::find_listener_setting(name)) {
                 Some(key) => {
-                    errors.push(self.invalid_value_error(key, name, java::trim(&entry.value)))
+                    let value = java::trim(&entry.value);
+                    if let Some(problem) = setting_key::value_problem(key, value) {
+                        errors.push(self.setting_error(name, problem).to_string());
+                    }
                 }
                 None if setting_key::matches_known_key_pattern(name) => {}
                 None => {
@@ -309,20 +309,6 @@ impl Settings {
         Ok(())
     }
 
-    fn invalid_value_error(
-        &self,
-        key: &setting_key::SettingKey,
-        name: &str,
-        value: &str,
-    ) -> String {
-        let place = self.setting_location(name);
-        let value = setting_key::redact_secret(name, value);
-        match key.value_type {
-            setting_key::ValueType::Unsupported => format!("{place}: {name}={value}: {}", key.note),
-            value_type => format!("{place}: {name}={value}: must be {value_type}"),
-        }
-    }
-
     /// The file and line where a key is set.
     fn setting_location(&self, name: &str) -> String {
         match self.effective_entry(name).map(|(_, entry)| entry.line) {
@@ -335,7 +321,7 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use quorate::controller::configs::ConfigType;
+    use quorate::config::ConfigType;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //! brokers, so a controller does too.
 
 use anyhow::bail;
-use quorate::controller::configs::java;
+use quorate::config::java;
 
 use super::Settings;
 

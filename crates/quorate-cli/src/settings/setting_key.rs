@@ -1,10 +1,10 @@
-//! Configuration keys: their types, allowed values and documentation.
+//! The keys of a properties file, and how far a controller supports them.
 
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
-use quorate::controller::configs::{ConfigType, java};
+use quorate::config::ConfigKey;
+use quorate::config::node::{file_key, file_keys};
 
-use super::broker_keys::BROKER_KEYS;
 use super::controller_keys::CONTROLLER_KEY_SECTIONS;
 
 /// Prefixes of keys for plug-ins and listeners.
@@ -30,115 +30,71 @@ pub struct SettingKeySection {
 pub struct SettingKey {
     /// Its name.
     pub name: &'static str,
-    /// The type and allowed values.
-    pub value_type: ValueType,
-    /// The default; empty if there is none.
-    pub default: &'static str,
-    /// Whether the key has an effect. If not, it is either ignored or [unsupported](ValueType::Unsupported).
-    pub has_effect: bool,
+    /// How far it is supported.
+    support: Support,
     /// A remark. For a key without effect, what happens instead or why it must not be set.
-    pub note: &'static str,
+    note: &'static str,
 }
 
-/// The type and allowed values of a key.
-#[derive(Debug, Clone, Copy)]
-pub enum ValueType {
-    /// `true` or `false`.
-    Flag,
-    /// A whole number.
-    Number {
-        /// The minimum.
-        min: i64,
-        /// The maximum.
-        max: i64,
-    },
-    /// A whole number from a range, or one other number.
-    NumberOr {
-        /// The minimum.
-        min: i64,
-        /// The maximum.
-        max: i64,
-        /// The other number.
-        or: i64,
-    },
-    /// A floating-point number.
-    Real {
-        /// The minimum.
-        min: f64,
-        /// The maximum.
-        max: f64,
-    },
-    /// Any text.
-    Text,
-    /// Any text that is not empty.
-    NonEmptyText,
-    /// A comma-separated list, which can be empty.
-    List,
-    /// A comma-separated list that is not empty.
-    NonEmptyList,
-    /// A comma-separated list of these values, which can be empty.
-    ListOf(&'static [&'static str]),
-    /// One of these values.
-    OneOf(&'static [&'static str]),
-    /// One of these values, case-insensitively.
-    OneOfIgnoringCase(&'static [&'static str]),
-    /// The key must not be set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Support {
+    Full,
+    DefaultOnly,
+    Ignored,
     Unsupported,
 }
 
 /// A key that has an effect.
-pub const fn supported_key(
-    name: &'static str,
-    value_type: ValueType,
-    default: &'static str,
-    note: &'static str,
-) -> SettingKey {
-    SettingKey { name, value_type, default, has_effect: true, note }
+pub const fn supported_key(name: &'static str, note: &'static str) -> SettingKey {
+    SettingKey { name, support: Support::Full, note }
+}
+
+/// A key that can only have its default.
+pub const fn default_only_key(name: &'static str, note: &'static str) -> SettingKey {
+    SettingKey { name, support: Support::DefaultOnly, note }
 }
 
 /// A key that is validated but has no effect.
-pub const fn ignored_key(
-    name: &'static str,
-    value_type: ValueType,
-    default: &'static str,
-    note: &'static str,
-) -> SettingKey {
-    SettingKey { has_effect: false, ..supported_key(name, value_type, default, note) }
+pub const fn ignored_key(name: &'static str, note: &'static str) -> SettingKey {
+    SettingKey { name, support: Support::Ignored, note }
 }
 
 /// A key that must not be set, for the reason in the note.
 pub const fn unsupported_key(name: &'static str, note: &'static str) -> SettingKey {
-    ignored_key(name, ValueType::Unsupported, "", note)
+    SettingKey { name, support: Support::Unsupported, note }
 }
 
-/// A key that only concerns brokers.
-pub const fn broker_only_key(
-    name: &'static str,
-    value_type: ValueType,
-    default: &'static str,
-) -> SettingKey {
-    ignored_key(name, value_type, default, "")
-}
-
-/// All keys that concern controllers.
-pub fn controller_keys() -> impl Iterator<Item = &'static SettingKey> {
+fn setting_keys() -> impl Iterator<Item = &'static SettingKey> {
     CONTROLLER_KEY_SECTIONS.iter().flat_map(|section| section.keys)
 }
 
-/// The key of that name.
-pub fn find_controller_setting(name: &str) -> Option<&'static SettingKey> {
-    controller_keys().find(|key| key.name == name)
+/// The definitions of all keys that concern controllers.
+pub fn controller_keys() -> impl Iterator<Item = &'static ConfigKey> {
+    setting_keys().filter_map(|key| file_key(key.name))
 }
 
-/// The key of that name, including those that only concern brokers.
-pub fn find_setting(name: &str) -> Option<&'static SettingKey> {
-    find_controller_setting(name).or_else(|| BROKER_KEYS.iter().find(|key| key.name == name))
+/// The key of that name, if it concerns controllers.
+pub fn find_controller_setting(name: &str) -> Option<&'static ConfigKey> {
+    file_key(name).filter(|_| setting_keys().any(|key| key.name == name))
+}
+
+/// What is wrong with a trimmed value; `None` if it is allowed. Keys that only concern brokers have no
+/// effect, but values that stock Kafka rejects are rejected here too.
+pub fn value_problem(key: &ConfigKey, value: &str) -> Option<String> {
+    match setting_keys().find(|setting| setting.name == key.name) {
+        Some(SettingKey { support: Support::Unsupported, note, .. }) => Some((*note).to_owned()),
+        Some(SettingKey { support: Support::DefaultOnly, .. }) => {
+            let default = key.default.unwrap_or_default();
+            (value != default).then(|| format!("must be {default}"))
+        }
+        _ => key.parse(value).err().map(|_| format!("must be {}", key.allowed_values())),
+    }
 }
 
 /// The key that a name such as `listener.name.controller.ssl.client.auth` sets for one listener.
-pub fn find_listener_setting(name: &str) -> Option<&'static SettingKey> {
+pub fn find_listener_setting(name: &str) -> Option<&'static ConfigKey> {
     let (_, key) = name.strip_prefix("listener.name.")?.split_once('.')?;
-    let can_be_set_for_listener = |key: &&SettingKey| {
+    let can_be_set_for_listener = |key: &&ConfigKey| {
         let limits = ["max.connections", "max.connection.creation.rate"];
         limits.contains(&key.name) || ["ssl.", "sasl."].iter().any(|it| key.name.starts_with(it))
     };
@@ -168,102 +124,12 @@ pub fn matches_known_key_pattern(name: &str) -> bool {
 
 /// The known key that is most similar to an unknown one, if any is similar.
 pub fn suggest_setting(name: &str) -> Option<&'static str> {
-    controller_keys()
-        .chain(BROKER_KEYS)
+    file_keys()
         .map(|key| key.name)
         .map(|known| (strsim::levenshtein(name, known), known))
         .filter(|(distance, known)| *distance <= known.len() / 5)
         .min()
         .map(|(_, known)| known)
-}
-
-impl ValueType {
-    /// The type in DescribeConfigs responses.
-    pub fn config_type(self) -> ConfigType {
-        match self {
-            ValueType::Flag => ConfigType::Boolean,
-            ValueType::Number { max, .. } if max <= i64::from(i32::MAX) => ConfigType::Int,
-            ValueType::NumberOr { .. } => ConfigType::Int,
-            ValueType::Number { .. } => ConfigType::Long,
-            ValueType::Real { .. } => ConfigType::Double,
-            ValueType::List | ValueType::NonEmptyList | ValueType::ListOf(_) => ConfigType::List,
-            ValueType::Text
-            | ValueType::NonEmptyText
-            | ValueType::OneOf(_)
-            | ValueType::OneOfIgnoringCase(_)
-            | ValueType::Unsupported => ConfigType::String,
-        }
-    }
-}
-
-impl SettingKey {
-    /// Whether the key is quorate's own and not Kafka's.
-    pub fn is_quorate_key(&self) -> bool {
-        self.name.starts_with("quorate.")
-    }
-
-    /// Whether a value is allowed.
-    pub fn is_allowed_value(&self, value: &str) -> bool {
-        match self.value_type {
-            ValueType::Flag => java::parse_boolean(value).is_some(),
-            ValueType::Number { min, max } => {
-                java::parse_long(value).is_some_and(|number| (min..=max).contains(&number))
-            }
-            ValueType::NumberOr { min, max, or } => java::parse_long(value)
-                .is_some_and(|number| (min..=max).contains(&number) || number == or),
-            ValueType::Real { min, max } => {
-                java::parse_double(value).is_some_and(|number| !(number < min || number > max))
-            }
-            ValueType::Text => true,
-            ValueType::NonEmptyText => !value.is_empty(),
-            ValueType::List => is_list_of(value, |_| true),
-            ValueType::NonEmptyList => !value.is_empty() && is_list_of(value, |_| true),
-            ValueType::ListOf(allowed) => is_list_of(value, |member| allowed.contains(&member)),
-            ValueType::OneOf(allowed) => allowed.contains(&value),
-            ValueType::OneOfIgnoringCase(allowed) => {
-                allowed.iter().any(|it| it.eq_ignore_ascii_case(value))
-            }
-            ValueType::Unsupported => false,
-        }
-    }
-}
-
-/// Whether a text is empty or a list of allowed values. Duplicates are accepted.
-fn is_list_of(text: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
-    let mut members = java::split_list(text).into_iter();
-    members.all(|member| !member.is_empty() && is_allowed(member))
-}
-
-impl fmt::Display for ValueType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_type_limit = |bound: i64| {
-            [i64::MIN, i64::from(i32::MIN), i64::from(i32::MAX), i64::MAX].contains(&bound)
-        };
-        match *self {
-            ValueType::Flag => write!(f, "true or false"),
-            ValueType::Number { min, max } if is_type_limit(min) && is_type_limit(max) => {
-                write!(f, "a whole number")
-            }
-            ValueType::Number { min, max } if is_type_limit(max) => {
-                write!(f, "a whole number from {min}")
-            }
-            ValueType::Number { min, max } => write!(f, "a whole number from {min} to {max}"),
-            ValueType::NumberOr { min, max, or } => {
-                write!(f, "a whole number from {min} to {max}, or {or}")
-            }
-            ValueType::Real { min, max } => write!(f, "a number from {min} to {max}"),
-            ValueType::Text => write!(f, "text"),
-            ValueType::NonEmptyText => write!(f, "non-empty text"),
-            ValueType::List => write!(f, "a list"),
-            ValueType::NonEmptyList => write!(f, "a non-empty list"),
-            ValueType::ListOf(allowed) => write!(f, "a list of {}", allowed.join(", ")),
-            ValueType::OneOf([only]) => write!(f, "{only}"),
-            ValueType::OneOf(allowed) | ValueType::OneOfIgnoringCase(allowed) => {
-                write!(f, "one of {}", allowed.join(", "))
-            }
-            ValueType::Unsupported => write!(f, "–"),
-        }
-    }
 }
 
 /// The tables in `docs/operations.md`.
@@ -276,23 +142,33 @@ pub fn keys_to_markdown() -> String {
             "### {}\n\n| Key | Allowed values | Default | Support |\n|---|---|---|---|\n",
             section.title
         );
-        for key in section.keys {
-            let default = match key.default {
-                "" => "–".to_owned(),
-                default => format!("`{default}`"),
-            };
-            let support = match (key.value_type, key.has_effect, key.note) {
-                (ValueType::Unsupported, _, note) => note.to_owned(),
-                (_, true, "") => "supported".to_owned(),
-                (_, true, note) => format!("supported; {note}"),
-                (_, false, note) => format!("no effect: {note}"),
-            };
-            let _ =
-                writeln!(text, "| `{}` | {} | {default} | {support} |", key.name, key.value_type);
+        for setting in section.keys {
+            if let Some(key) = file_key(setting.name) {
+                text.push_str(&markdown_row(setting, key));
+            }
         }
         text.push('\n');
     }
     text
+}
+
+fn markdown_row(setting: &SettingKey, key: &ConfigKey) -> String {
+    let allowed = match setting.support {
+        Support::Full | Support::Ignored => key.allowed_values(),
+        Support::DefaultOnly => key.default.unwrap_or_default().to_owned(),
+        Support::Unsupported => "–".to_owned(),
+    };
+    let default = match key.default.unwrap_or_default() {
+        "" => "–".to_owned(),
+        default => format!("`{default}`"),
+    };
+    let support = match (setting.support, setting.note) {
+        (Support::Unsupported, note) => note.to_owned(),
+        (Support::Ignored, note) => format!("no effect: {note}"),
+        (_, "") => "supported".to_owned(),
+        (_, note) => format!("supported; {note}"),
+    };
+    format!("| `{}` | {allowed} | {default} | {support} |\n", key.name)
 }
 
 #[cfg(test)]
@@ -300,20 +176,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_is_listed_twice() {
-        let mut names: Vec<&str> =
-            controller_keys().chain(BROKER_KEYS).map(|key| key.name).collect();
+    fn every_key_is_defined_and_listed_once() {
+        let mut names: Vec<&str> = setting_keys().map(|key| key.name).collect();
         names.sort_unstable();
-        assert!(names.len() > 300);
         for pair in names.windows(2) {
             assert_ne!(pair[0], pair[1]);
         }
-    }
-
-    #[test]
-    fn defaults_are_allowed() {
-        for key in controller_keys().chain(BROKER_KEYS).filter(|key| !key.default.is_empty()) {
-            assert!(key.is_allowed_value(key.default), "{}", key.name);
+        for name in names {
+            assert!(file_key(name).is_some(), "{name}");
         }
     }
 
@@ -336,9 +206,9 @@ mod tests {
             ("sasl.enabled.mechanisms", "", "PLAIN,"),
             ("ssl.client.auth", "none", "none,required"),
         ] {
-            let key = find_setting(name).unwrap();
-            assert!(key.is_allowed_value(good), "{name}={good}");
-            assert!(!key.is_allowed_value(bad), "{name}={bad}");
+            let key = file_key(name).unwrap();
+            assert_eq!(value_problem(key, good), None, "{name}={good}");
+            assert!(value_problem(key, bad).is_some(), "{name}={bad}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_protocol::messages::alter_configs::{
@@ -15,7 +16,6 @@ use quorate_types::ErrorCode;
 use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues};
 use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
-use super::topic_config_defs::MIN_INSYNC_REPLICAS;
 use super::validate_configs::{ResourceExistence, check_config_changes, check_config_values};
 use crate::authorizer::ClientAuthorizer;
 use crate::command::RequestContext;

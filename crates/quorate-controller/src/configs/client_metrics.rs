@@ -1,12 +1,10 @@
-//! The configurations that a subscription to client metrics can have (KIP-714).
+//! Validates the configurations of a subscription to client metrics (KIP-714).
 
 use std::collections::BTreeMap;
 
+use quorate_config::{Scope, config_key, java};
 use quorate_types::ErrorCode;
 
-use super::config_value::{ConfigType, Validator};
-use super::java;
-use super::topic_config_defs::ConfigKey;
 use crate::error::ApiError;
 
 const MATCH_CONFIG: &str = "match";
@@ -22,17 +20,10 @@ const CLIENT_SELECTORS: [&str; 6] = [
     "client_source_port",
 ];
 
-/// Every configuration of a subscription, sorted by name.
-pub(crate) const CLIENT_METRICS_CONFIGS: &[ConfigKey] = &[
-    ConfigKey::new(INTERVAL_MS_CONFIG, ConfigType::Int, "300000", Validator::Any),
-    ConfigKey::new(MATCH_CONFIG, ConfigType::List, "", Validator::Members(&[])),
-    ConfigKey::new("metrics", ConfigType::List, "", Validator::Members(&[])),
-];
-
 /// Checks the complete configuration of a subscription.
 pub(crate) fn check_client_metrics_configs(all: &BTreeMap<&str, &str>) -> Result<(), ApiError> {
     let reject = |code: ErrorCode, message: String| Err(ApiError::new(code, message));
-    let find = |name: &str| CLIENT_METRICS_CONFIGS.iter().find(|key| key.name == name);
+    let find = |name: &str| config_key(Scope::ClientMetrics, name);
     if let Some(name) = all.keys().find(|name| find(name).is_none()) {
         let message = format!("Unknown client metrics configuration: {name}");
         return reject(ErrorCode::InvalidRequest, message);

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::{ConfigType, Scope, config_key};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_types::ErrorCode;
 
-use super::broker_config_defs::broker_config_key;
-use super::config_value::ConfigType;
-use super::topic_config_defs::topic_config_key;
 use crate::error::ApiError;
 
 /// A change of one configuration.
@@ -95,8 +93,8 @@ fn current_list_members<'a>(
     verb: &str,
 ) -> Result<Vec<&'a str>, ApiError> {
     let key = match resource.kind {
-        ConfigKind::TOPIC => topic_config_key(name),
-        ConfigKind::BROKER => broker_config_key(name).map(|config| &config.key),
+        ConfigKind::TOPIC => config_key(Scope::Topic, name),
+        ConfigKind::BROKER => config_key(Scope::Node, name),
         _ => None,
     };
     let Some(key) = key.filter(|key| key.config_type == ConfigType::List) else {

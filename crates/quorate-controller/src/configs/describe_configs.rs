@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::{ConfigKey, Scope, config_keys};
 use quorate_metadata::{
     AclOperation, ConfigKind, ConfigResource, MetadataImage, ResourceType, check_topic_name,
 };
@@ -13,12 +14,10 @@ use quorate_protocol::messages::describe_configs::{
 };
 use quorate_types::{ErrorCode, NodeId};
 
-use super::client_metrics::CLIENT_METRICS_CONFIGS;
 use super::describe_node_configs::{self, NodeSetting};
 use super::effective_config::{ConfigSource, TopicConfigResolver};
-use super::group_configs::{GROUP_CONFIGS, STREAMS_ASSIGNOR_NAME, default_setting};
+use super::group_configs::{STREAMS_ASSIGNOR_NAME, default_setting};
 use super::loggers::{Loggers, describe_log_levels};
-use super::topic_config_defs::{ConfigKey, topic_config_keys};
 use crate::authorizer::{ClientAuthorizer, authorization_error};
 use crate::error::ApiError;
 
@@ -137,7 +136,7 @@ fn describe_topic_configs(
     let resolver = TopicConfigResolver::new(context.image, context.node_id, context.static_configs);
     let own: BTreeMap<&str, &str> =
         context.image.configs().entries(&ConfigResource::topic(name)).collect();
-    let known = topic_config_keys().iter().filter_map(|key| {
+    let known = config_keys(Scope::Topic).iter().filter_map(|key| {
         let set = own.get(key.name).copied();
         if key.is_internal && set.is_none() {
             return None;
@@ -155,7 +154,7 @@ fn describe_topic_configs(
         ))
     });
     Ok(known
-        .chain(describe_unknown_configs(&own, topic_config_keys(), ConfigSource::Topic))
+        .chain(describe_unknown_configs(&own, config_keys(Scope::Topic), ConfigSource::Topic))
         .collect())
 }
 
@@ -169,7 +168,7 @@ fn describe_group_configs(
     let group = ConfigResource::new(ConfigKind::GROUP, name);
     let own: BTreeMap<&str, &str> = context.image.configs().entries(&group).collect();
 
-    let known = GROUP_CONFIGS.iter().filter_map(|key| {
+    let known = config_keys(Scope::Group).iter().filter_map(|key| {
         let set = own.get(key.name).map(|value| (*value).to_owned());
         let (default, defaults) = group_config_default(context, key);
         let is_set_on_node = defaults.iter().any(|it| it.source != ConfigSource::Default.to_wire());
@@ -179,7 +178,9 @@ fn describe_group_configs(
         let source = set.as_ref().map(|_| ConfigSource::Group);
         Some(described_config(key, set.or(default), source, defaults))
     });
-    Ok(known.chain(describe_unknown_configs(&own, GROUP_CONFIGS, ConfigSource::Group)).collect())
+    Ok(known
+        .chain(describe_unknown_configs(&own, config_keys(Scope::Group), ConfigSource::Group))
+        .collect())
 }
 
 /// The value for a group that does not set the configuration, and the synonyms that it comes from.
@@ -214,12 +215,14 @@ fn describe_client_metrics_configs(
     let own: BTreeMap<&str, &str> = context.image.configs().entries(&subscription).collect();
 
     let source = ConfigSource::ClientMetrics;
-    let known = CLIENT_METRICS_CONFIGS.iter().map(|key| {
+    let known = config_keys(Scope::ClientMetrics).iter().map(|key| {
         let set = own.get(key.name).copied();
         let value = set.or(key.default).map(str::to_owned);
         described_config(key, value, set.map(|_| source), Vec::new())
     });
-    Ok(known.chain(describe_unknown_configs(&own, CLIENT_METRICS_CONFIGS, source)).collect())
+    Ok(known
+        .chain(describe_unknown_configs(&own, config_keys(Scope::ClientMetrics), source))
+        .collect())
 }
 
 /// Stored configurations that this release does not know. Their values might be secrets.

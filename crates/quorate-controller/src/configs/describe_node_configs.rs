@@ -3,21 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_config::node::{
+    broker_config_synonyms, broker_config_type, described_value, dynamic_config_takes_effect,
+};
+use quorate_config::{ConfigType, Scope, config_key, config_keys, java};
 use quorate_metadata::{ConfigKind, ConfigResource};
 use quorate_protocol::messages::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
 };
 use quorate_types::ErrorCode;
 
-use super::broker_config_defs::{
-    broker_config_key, broker_config_keys, broker_config_synonyms, broker_config_type,
-    dynamic_config_takes_effect,
-};
-use super::config_value::ConfigType;
 use super::describe_configs::DescribeConfigsContext;
 use super::effective_config::ConfigSource;
 use super::group_configs::clamp_to_limits;
-use super::java;
 use crate::error::ApiError;
 
 /// A setting of the node that responds. Secret values are not stored.
@@ -97,10 +95,10 @@ fn config_value_in_source(
                 None => context.static_configs.get(name).cloned(),
             }
         }
-        _ => match broker_config_key(name) {
+        _ => match config_key(Scope::Node, name) {
             // Kafka describes no default of a quota.
             Some(config) if config.is_quota() => None,
-            Some(config) => config.key.default.map(str::to_string),
+            Some(config) => config.default.map(str::to_string),
             None => context.described_settings.iter().find(|own| own.name == name)?.value.clone(),
         },
     }
@@ -166,8 +164,8 @@ pub(super) fn describe_node_configs(
     let own: BTreeMap<&str, &NodeSetting> =
         context.described_settings.iter().map(|own| (own.name.as_str(), own)).collect();
     let mut keys: BTreeSet<&str> = own.keys().copied().collect();
-    let listed = broker_config_keys().iter().filter(|it| !it.is_quota() && !it.key.is_internal);
-    keys.extend(listed.map(|it| it.key.name));
+    let listed = config_keys(Scope::Node).iter().filter(|it| !it.is_quota() && !it.is_internal);
+    keys.extend(listed.map(|it| it.name));
     for cluster_wide in [false, true] {
         keys.extend(
             effective_dynamic_configs(context, cluster_wide).into_iter().map(|(key, _)| key),
@@ -191,7 +189,7 @@ pub(super) fn effective_node_value(
 ) -> Option<String> {
     let value = synonyms.iter().find(|synonym| synonym.name == name)?.value.clone()?;
     // Kafka returns internal configurations and quotas unparsed.
-    let Some(config) = broker_config_key(name).filter(|it| !it.key.is_internal && !it.is_quota())
+    let Some(config) = config_key(Scope::Node, name).filter(|it| !it.is_internal && !it.is_quota())
     else {
         return Some(value);
     };
@@ -203,7 +201,7 @@ pub(super) fn effective_node_value(
     {
         return Some(clamp_to_limits(of_group, number, context.static_configs).to_string());
     }
-    Some(config.key.parse(&value).unwrap_or(value))
+    Some(described_value(config, &value))
 }
 
 fn described_node_config(
@@ -217,7 +215,7 @@ fn described_node_config(
     DescribeConfigsResourceResult {
         name: key.to_string(),
         value: value.filter(|_| !is_sensitive),
-        read_only: !broker_config_key(key).is_some_and(|config| config.is_dynamic()),
+        read_only: !config_key(Scope::Node, key).is_some_and(|config| config.is_dynamic()),
         config_source: source.unwrap_or(ConfigSource::Default.to_wire()),
         is_sensitive,
         synonyms,

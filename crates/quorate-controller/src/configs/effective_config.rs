@@ -6,13 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::{
+    ConfigKey, MIN_INSYNC_REPLICAS, Scope, UNCLEAN_LEADER_ELECTION, config_key, java,
+};
 use quorate_metadata::{ConfigKind, ConfigResource, Configs, MetadataImage};
 use quorate_types::NodeId;
-
-use super::java;
-use super::topic_config_defs::{
-    ConfigKey, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, topic_config_key,
-};
 
 /// The source of a value, with its number in responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,13 +132,13 @@ impl<'a> TopicConfigResolver<'a> {
 
     fn effective_value(&self, topic: &str, name: &str) -> Option<String> {
         let own = self.configs.topic_config(topic, name);
-        self.effective_config_with_own_value(topic_config_key(name)?, own).value
+        self.effective_config_with_own_value(config_key(Scope::Topic, name)?, own).value
     }
 }
 
 /// The static value of `min.insync.replicas`, or its default, with which a new cluster starts.
 pub(crate) fn static_min_insync_replicas(node_settings: &BTreeMap<String, String>) -> String {
     let set = node_settings.get(MIN_INSYNC_REPLICAS).map(String::as_str);
-    let default = topic_config_key(MIN_INSYNC_REPLICAS).and_then(|key| key.default);
+    let default = config_key(Scope::Topic, MIN_INSYNC_REPLICAS).and_then(|key| key.default);
     java::trim(set.or(default).unwrap_or("1")).to_owned()
 }

@@ -1,4 +1,4 @@
-//! The configurations that a group can have, as Kafka 4.4 defines them.
+//! Validates the configurations of a group.
 //!
 //! Settings of the node are their defaults (`group.consumer.session.timeout.ms`) and their limits
 //! (`group.consumer.min.session.timeout.ms`).
@@ -6,12 +6,9 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_config::{Scope, config_key, java};
 use quorate_types::ErrorCode;
 
-use super::broker_config_defs::broker_config_key;
-use super::config_value::{ConfigType, Validator};
-use super::java;
-use super::topic_config_defs::ConfigKey;
 use crate::error::ApiError;
 
 /// The task assignor of a streams group, one of those in [`STREAMS_ASSIGNORS`].
@@ -21,61 +18,19 @@ const BUILT_IN_STREAMS_ASSIGNOR: &str = "sticky";
 const STREAMS_RACK_AWARE_TAGS: &str = "streams.rack.aware.assignment.tags";
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
-const fn internal(key: ConfigKey) -> ConfigKey {
-    ConfigKey { is_internal: true, ..key }
-}
-
-/// Every configuration of a group, sorted by name.
-#[rustfmt::skip]
-pub(crate) const GROUP_CONFIGS: &[ConfigKey] = &[
-    ConfigKey::new("consumer.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
-    internal(ConfigKey::new("consumer.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
-    ConfigKey::new("consumer.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
-    ConfigKey::new("consumer.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
-    ConfigKey::new("errors.deadletterqueue.copy.record.enable", ConfigType::Boolean, "false", Validator::Any),
-    ConfigKey::new("errors.deadletterqueue.topic.name", ConfigType::String, "", Validator::Any),
-    ConfigKey::new("share.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
-    internal(ConfigKey::new("share.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
-    ConfigKey::new("share.auto.offset.reset", ConfigType::String, "latest", Validator::OffsetReset),
-    ConfigKey::new("share.delivery.count.limit", ConfigType::Int, "5", Validator::AtLeast(2)),
-    ConfigKey::new("share.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
-    ConfigKey::new("share.isolation.level", ConfigType::String, "read_uncommitted", Validator::OneOf(&["read_committed", "read_uncommitted"])),
-    ConfigKey::new("share.partition.max.record.locks", ConfigType::Int, "2000", Validator::AtLeast(100)),
-    ConfigKey::new("share.record.lock.duration.ms", ConfigType::Int, "30000", Validator::AtLeast(1000)),
-    ConfigKey::new("share.renew.acknowledge.enable", ConfigType::Boolean, "true", Validator::Any),
-    ConfigKey::new("share.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
-    internal(ConfigKey::new("streams.acceptable.recovery.lag", ConfigType::Long, "10000", Validator::AtLeast(0))),
-    ConfigKey::new("streams.assignment.interval.ms", ConfigType::Int, "1000", Validator::AtLeast(0)),
-    ConfigKey { default: None, ..ConfigKey::new("streams.assignor.name", ConfigType::String, "", Validator::Any) },
-    internal(ConfigKey::new("streams.assignor.offload.enable", ConfigType::Boolean, "true", Validator::Any)),
-    ConfigKey::new("streams.heartbeat.interval.ms", ConfigType::Int, "5000", Validator::AtLeast(1)),
-    ConfigKey::new("streams.initial.rebalance.delay.ms", ConfigType::Int, "3000", Validator::AtLeast(0)),
-    ConfigKey::new("streams.num.standby.replicas", ConfigType::Int, "0", Validator::AtLeast(0)),
-    internal(ConfigKey::new("streams.num.warmup.replicas", ConfigType::Int, "2", Validator::AtLeast(0))),
-    ConfigKey::new("streams.rack.aware.assignment.tags", ConfigType::List, "", Validator::Members(&[])),
-    ConfigKey::new("streams.session.timeout.ms", ConfigType::Int, "45000", Validator::AtLeast(1)),
-    internal(ConfigKey::new("streams.task.offset.interval.ms", ConfigType::Int, "60000", Validator::AtLeast(1))),
-];
-
-/// The configuration of that name.
-pub(crate) fn group_config_key(name: &str) -> Option<&'static ConfigKey> {
-    let at = GROUP_CONFIGS.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    GROUP_CONFIGS.get(at)
-}
-
 /// The node setting that is the default of a configuration, if there is one.
 pub(super) fn default_setting(name: &str) -> Option<&'static str> {
     if name == STREAMS_ASSIGNOR_NAME {
         return Some(STREAMS_ASSIGNORS);
     }
-    broker_config_key(&format!("group.{name}")).map(|config| config.key.name)
+    config_key(Scope::Node, &format!("group.{name}")).map(|config| config.name)
 }
 
 /// The node setting that limits a configuration, if there is one. `bound` is `min` or `max`.
 fn limit_setting(name: &str, bound: &str) -> Option<&'static str> {
     let (kind, what) = name.split_once('.')?;
     let what = what.strip_prefix("num.").unwrap_or(what);
-    broker_config_key(&format!("group.{kind}.{bound}.{what}")).map(|config| config.key.name)
+    config_key(Scope::Node, &format!("group.{kind}.{bound}.{what}")).map(|config| config.name)
 }
 
 /// Whether node settings limit the configuration.
@@ -91,7 +46,7 @@ pub(super) fn clamp_to_limits(name: &str, number: i64, settings: &BTreeMap<Strin
 
 /// The value of a node setting, or its default.
 fn setting_value<'a>(settings: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
-    settings.get(name).map(String::as_str).or_else(|| broker_config_key(name)?.key.default)
+    settings.get(name).map(String::as_str).or_else(|| config_key(Scope::Node, name)?.default)
 }
 
 fn setting_number(settings: &BTreeMap<String, String>, name: &str) -> Option<i64> {
@@ -104,7 +59,7 @@ pub(crate) fn check_group_configs(
     settings: &BTreeMap<String, String>,
 ) -> Result<(), ApiError> {
     for (name, value) in all {
-        let Some(key) = group_config_key(name) else {
+        let Some(key) = config_key(Scope::Group, name) else {
             return reject(format!("Unknown group config name: {name}"));
         };
         if let Err(error) = key.parse(value) {
@@ -182,12 +137,14 @@ fn reject(message: String) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_config::config_keys;
+
     use super::*;
 
     #[test]
-    fn group_configs_are_sorted_and_have_valid_defaults() {
-        assert!(GROUP_CONFIGS.windows(2).all(|pair| pair[0].name < pair[1].name));
-        let defaults = GROUP_CONFIGS.iter().filter_map(|key| Some((key.name, key.default?)));
+    fn the_defaults_of_a_group_are_within_the_limits_of_nodes() {
+        let defaults =
+            config_keys(Scope::Group).iter().filter_map(|key| Some((key.name, key.default?)));
         assert_eq!(check_group_configs(&defaults.collect(), &BTreeMap::new()), Ok(()));
     }
 

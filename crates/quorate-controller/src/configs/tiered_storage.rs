@@ -1,8 +1,7 @@
 //! Validates the configurations of tiered topics (KIP-405), whose segments brokers move to remote
 //! storage.
 
-use super::java;
-use super::topic_config_defs::{CLEANUP_POLICY, REMOTE_STORAGE_ENABLE};
+use quorate_config::{CLEANUP_POLICY, REMOTE_STORAGE_ENABLE, java};
 
 /// The node setting that allows tiered topics.
 pub(super) const REMOTE_LOG_STORAGE_SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";

@@ -4,12 +4,12 @@
 //! the topic's replicas. Only new values are checked, so that a topic that already has such a value
 //! can still be changed.
 
+use quorate_config::{MIN_INSYNC_REPLICAS, java};
 use quorate_metadata::{ConfigKind, ConfigResource};
 use quorate_types::ErrorCode;
 
 use super::config_change::NewConfigValues;
-use super::topic_config_defs::MIN_INSYNC_REPLICAS;
-use super::{group_configs, java};
+use super::group_configs;
 use crate::error::ApiError;
 
 /// The size of one entry of a time index. An index file must have room for one.

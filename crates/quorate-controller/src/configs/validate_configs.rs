@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::{
+    CORDONED_LOG_DIRS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS,
+    REMOTE_STORAGE_ENABLE, Scope, config_key, java,
+};
 use quorate_metadata::{
     ConfigKind, ConfigResource, MetadataImage, MetadataVersion, check_topic_name,
 };
 use quorate_types::{ErrorCode, NodeId};
 
 use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes};
-use super::topic_config_defs::{
-    CORDONED_LOG_DIRS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS,
-    REMOTE_STORAGE_ENABLE, topic_config_key,
-};
 use super::unloadable_values::reject_unloadable_values;
-use super::{client_metrics, group_configs, java, tiered_storage};
+use super::{client_metrics, group_configs, tiered_storage};
 use crate::command::RequestContext;
 use crate::controller::KafkaController;
 use crate::error::ApiError;
@@ -186,7 +186,7 @@ fn check_topic_configs(
 ) -> Result<(), ApiError> {
     let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidConfig, message));
     for (name, value) in all {
-        let Some(key) = topic_config_key(name) else {
+        let Some(key) = config_key(Scope::Topic, name) else {
             return reject(format!("Unknown topic config name: {name}"));
         };
         if let Err(error) = key.parse(value) {
@@ -197,7 +197,7 @@ fn check_topic_configs(
     // As in Kafka, the dynamic configurations of nodes do not count here.
     let in_force = |name: &str| {
         let own = all.get(name).map(|value| (*value).to_owned());
-        own.or_else(|| resolver.static_or_default_value(topic_config_key(name)?))
+        own.or_else(|| resolver.static_or_default_value(config_key(Scope::Topic, name)?))
     };
     let number = |name: &str| in_force(name).and_then(|value| java::parse_long(&value));
     let (min, max) = (number(MIN_COMPACTION_LAG_MS), number(MAX_COMPACTION_LAG_MS));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{ConfigKind, ConfigResource, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{
@@ -13,7 +14,7 @@ use quorate_types::{ErrorCode, NodeId, VersionRange};
 use super::supported_features::required_metadata_version;
 use crate::command::RequestContext;
 use crate::config::ControllerConfig;
-use crate::configs::{MIN_INSYNC_REPLICAS, static_min_insync_replicas};
+use crate::configs::static_min_insync_replicas;
 use crate::controller::{KafkaController, Proposal};
 use crate::error::ApiError;
 use crate::partitions::node_ids_to_wire;

@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_config::{ConfigKey, MIN_INSYNC_REPLICAS, Scope, config_keys};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{AclOperation, ConfigResource, check_topic_name};
 use quorate_placement::PlacementSpec;
@@ -27,7 +28,7 @@ use super::UniqueAndDuplicates;
 use super::replica_assignment::{InitialReplicaStates, place_partitions};
 use crate::authorizer::ClientAuthorizer;
 use crate::command::RequestContext;
-use crate::configs::{self, ConfigChange, MIN_INSYNC_REPLICAS, topic_config_keys};
+use crate::configs::{self, ConfigChange};
 use crate::controller::{KafkaController, Proposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::node_ids_from_wire;
@@ -332,9 +333,8 @@ fn effective_topic_configs(
     config: &BTreeMap<String, String>,
 ) -> Vec<CreatableTopicConfigs> {
     let resolver = controller.topic_config_resolver(proposal.state());
-    let shown =
-        |key: &&'static configs::ConfigKey| !key.is_internal || config.contains_key(key.name);
-    topic_config_keys()
+    let shown = |key: &&'static ConfigKey| !key.is_internal || config.contains_key(key.name);
+    config_keys(Scope::Topic)
         .iter()
         .filter(shown)
         .map(|key| {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_config::{Scope, config_key};
 use quorate_metadata::{BrokerRegistration, MetadataImage, Topic};
 use quorate_placement::{PlacementSpec, TopicDescriber, UsableBroker};
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
 use crate::cluster::ActiveBrokers;
-use crate::configs::topic_config_key;
 use crate::controller::{KafkaController, Proposal};
 use crate::error::ApiError;
 use crate::partitions::{
@@ -139,7 +139,7 @@ impl TopicDescriber for TopicToPlace<'_> {
     }
 
     fn config(&self, name: &str) -> Option<String> {
-        let key = topic_config_key(name)?;
+        let key = config_key(Scope::Topic, name)?;
         let new = self.new_configs.get(name).map(String::as_str);
         let own = new.or_else(|| self.image.configs().topic_config(self.name, name));
         let resolver = self.controller.topic_config_resolver(self.image);

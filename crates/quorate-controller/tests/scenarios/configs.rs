@@ -1,7 +1,8 @@
 //! Changing, validating and describing configurations.
 
+use quorate_config::ConfigType;
 use quorate_controller::authorizer::ClientAuthorizer;
-use quorate_controller::configs::{ConfigType, DescribeConfigsContext, NodeSetting};
+use quorate_controller::configs::{DescribeConfigsContext, NodeSetting};
 use quorate_controller::{DescribeClusterContext, describe_cluster, describe_configs};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_protocol::messages::controller_registration::{
@@ -404,6 +405,18 @@ fn a_throttled_rate_is_described_as_it_was_set_and_without_a_default() {
     let rate = node.configs.iter().find(|config| config.name == name).unwrap();
     assert_eq!((rate.value.as_deref(), rate.read_only), (Some("+7"), false));
     assert!(rate.synonyms.iter().all(|synonym| synonym.source == 2), "{rate:?}");
+}
+
+/// The expected value is that of Kafka 4.4.
+#[test]
+fn dynamic_config_providers_are_described_without_duplicates() {
+    let mut cluster = cluster_with_topic();
+    let name = "config.providers";
+    assert_eq!(cluster.alter_configs((BROKER, "1"), &[(0, name, Some("c, a, c"))]), NoError);
+
+    let node = describe_resource(&cluster, BROKER, "1", None);
+    let providers = node.configs.iter().find(|config| config.name == name).unwrap();
+    assert_eq!(providers.value.as_deref(), Some("c,a"));
 }
 
 #[test]

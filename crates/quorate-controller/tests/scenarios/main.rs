@@ -11,7 +11,6 @@ mod configs;
 mod conformance;
 mod elections;
 mod features;
-mod java;
 mod kafka_4_3;
 mod large_requests;
 mod loggers;

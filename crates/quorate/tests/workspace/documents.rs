@@ -19,6 +19,7 @@ const FOREIGN_NAMES: &[&str] = &[
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
     "NotEnoughReplicasException",
+    "SunX509",
     "repository",
 ];
 

@@ -9,12 +9,13 @@ use crate::tree;
 const LINES_MAX: usize = 700;
 
 /// The deterministic crates.
-const DETERMINISTIC_CRATES: [&str; 13] = [
+const DETERMINISTIC_CRATES: [&str; 14] = [
     "quorate-types",
     "quorate-protocol",
     "quorate-storage",
     "quorate-raft",
     "quorate-engine",
+    "quorate-config",
     "quorate-metadata",
     "quorate-placement",
     "quorate-controller",

@@ -1,8 +1,9 @@
 //! Types and accepted values of single configurations.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
-use super::java;
+use crate::java;
 
 /// The type of a configuration's values, with its number in DescribeConfigs responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +30,7 @@ pub enum ConfigType {
 
 /// The values of its type that a configuration accepts.
 #[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
 pub enum Validator {
     /// All values.
     Any,
@@ -38,15 +40,18 @@ pub enum Validator {
     Between(i64, i64),
     /// Numbers between the first two, or the third.
     BetweenOr(i64, i64, i64),
+    /// Floating-point numbers between these two, both included.
+    BetweenDoubles(f64, f64),
     /// One of these texts.
     OneOf(&'static [&'static str]),
+    /// One of these texts, in upper or lower case.
+    OneOfIgnoringCase(&'static [&'static str]),
     /// A list of these texts, or of any texts if there are none here. The list may be empty.
     /// Duplicates are dropped.
     Members(&'static [&'static str]),
-    /// A list of any texts, which must not be empty. Duplicates are dropped.
+    /// A text or a list that is not empty. Duplicates in a list are dropped.
     NonEmpty,
-    /// `*`, or a list of `partition:broker`. Kafka's brokers load fewer lists than its validator accepts;
-    /// new values that they cannot load are rejected too.
+    /// `*`, or a list of `partition:broker`. Kafka's brokers load fewer lists than this accepts.
     ThrottledReplicas,
     /// `earliest`, `latest` or `by_duration:` with a non-negative duration.
     OffsetReset,
@@ -101,7 +106,7 @@ impl ConfigType {
 
     /// Parses a value like Kafka, and returns it as Kafka shows it: trimmed, with plain digits, and
     /// with nothing but commas between members of a list.
-    pub fn parse(
+    pub(crate) fn parse(
         self,
         name: &str,
         value: &str,
@@ -149,22 +154,60 @@ fn invalid_config_value(name: &str, (value, reason): ValueAndReason) -> InvalidC
 }
 
 impl Validator {
-    /// Parses `any`, `non-empty`, `throttled-replicas`, `one-of a,b`, `members a,b`, `members` (without empty
-    /// ones), `1..`, `1..9` or `1..9|-1`.
-    pub(crate) fn parse(text: &'static str) -> Validator {
+    /// Parses the notation of `keys.txt`.
+    pub(crate) fn parse(config_type: ConfigType, text: &'static str) -> Option<Validator> {
         let (kind, list) = text.split_once(' ').unwrap_or((text, ""));
-        let names: Vec<&str> = list.split(',').filter(|name| !name.is_empty()).collect();
-        let (range, other) = text.split_once('|').unwrap_or((text, ""));
-        let (low, high) = range.split_once("..").unwrap_or_default();
-        match (kind, low.parse(), high.parse(), other.parse()) {
-            ("one-of", ..) => Validator::OneOf(names.leak()),
-            ("members", ..) => Validator::Members(names.leak()),
-            ("non-empty", ..) => Validator::NonEmpty,
-            ("throttled-replicas", ..) => Validator::ThrottledReplicas,
-            (_, Ok(low), Ok(high), Ok(other)) => Validator::BetweenOr(low, high, other),
-            (_, Ok(low), Ok(high), _) => Validator::Between(low, high),
-            (_, Ok(low), ..) => Validator::AtLeast(low),
-            _ => Validator::Any,
+        let names = || &*list.split_terminator(',').collect::<Vec<_>>().leak();
+        Some(match kind {
+            "any" => Validator::Any,
+            "non-empty" => Validator::NonEmpty,
+            "one-of" => Validator::OneOf(names()),
+            "one-of-ignoring-case" => Validator::OneOfIgnoringCase(names()),
+            "members" => Validator::Members(names()),
+            "throttled-replicas" => Validator::ThrottledReplicas,
+            "offset-reset" => Validator::OffsetReset,
+            _ => return Validator::parse_range(config_type, text),
+        })
+    }
+
+    /// Parses `1..`, `1..9` or `1..9|-1`.
+    fn parse_range(config_type: ConfigType, text: &str) -> Option<Validator> {
+        let (low, rest) = text.split_once("..")?;
+        if config_type == ConfigType::Double {
+            return Some(Validator::BetweenDoubles(low.parse().ok()?, rest.parse().ok()?));
+        }
+        let low = low.parse().ok()?;
+        Some(match rest.split_once('|') {
+            Some((high, or)) => Validator::BetweenOr(low, high.parse().ok()?, or.parse().ok()?),
+            None if rest.is_empty() => Validator::AtLeast(low),
+            None => Validator::Between(low, rest.parse().ok()?),
+        })
+    }
+
+    /// The accepted values of a type in words.
+    pub(crate) fn describe(self, config_type: ConfigType) -> String {
+        let between = |low: i64, high: i64| format!("a whole number from {low} to {high}");
+        match (self, config_type) {
+            // The limits of the other types of integers are too far away to be of interest.
+            (Validator::Any, ConfigType::Short) => between(i16::MIN.into(), i16::MAX.into()),
+            (Validator::AtLeast(low), ConfigType::Short) => between(low, i16::MAX.into()),
+            (Validator::AtLeast(low), _) => format!("a whole number from {low}"),
+            (Validator::Between(low, high), _) => between(low, high),
+            (Validator::BetweenOr(low, high, or), _) => format!("{}, or {or}", between(low, high)),
+            (Validator::BetweenDoubles(low, high), _) => format!("a number from {low} to {high}"),
+            (Validator::OneOf(texts) | Validator::OneOfIgnoringCase(texts), _) => {
+                format!("one of {}", texts.join(", "))
+            }
+            (Validator::Members([]), _) | (Validator::Any, ConfigType::List) => "a list".into(),
+            (Validator::Members(texts), _) => format!("a list of {}", texts.join(", ")),
+            (Validator::NonEmpty, ConfigType::List) => "a non-empty list".into(),
+            (Validator::NonEmpty, _) => "non-empty text".into(),
+            (Validator::ThrottledReplicas, _) => "*, or a list of partition:broker".into(),
+            (Validator::OffsetReset, _) => "earliest, latest, or by_duration:PnDTnHnMn.nS".into(),
+            (Validator::Any, ConfigType::Boolean) => "true or false".into(),
+            (Validator::Any, ConfigType::Int | ConfigType::Long) => "a whole number".into(),
+            (Validator::Any, ConfigType::Double) => "a number".into(),
+            (Validator::Any, _) => "text".into(),
         }
     }
 
@@ -184,14 +227,11 @@ impl Validator {
         Err((number.to_string(), reason))
     }
 
-    /// The bounds are small enough to be exact in a double.
     fn check_double(&self, number: f64) -> Result<String, ValueAndReason> {
         let shown = java::double_to_string(number);
         let reason = match *self {
-            Validator::AtLeast(low) | Validator::Between(low, _) if number < low as f64 => {
-                at_least_message(low)
-            }
-            Validator::Between(_, high) if number > high as f64 => at_most_message(high),
+            Validator::BetweenDoubles(low, _) if number < low => at_least_message(low),
+            Validator::BetweenDoubles(_, high) if number > high => at_most_message(high),
             _ => return Ok(shown),
         };
         Err((shown, reason))
@@ -200,6 +240,16 @@ impl Validator {
     fn check_string(&self, text: &str) -> Result<String, ValueAndReason> {
         match self {
             Validator::OneOf(texts) => check_one_of(texts, text)?,
+            Validator::OneOfIgnoringCase(texts)
+                if !texts.iter().any(|it| it.eq_ignore_ascii_case(text)) =>
+            {
+                let reason =
+                    format!("String must be one of (case insensitive): {}", texts.join(", "));
+                return Err((text.to_owned(), reason));
+            }
+            Validator::NonEmpty if text.is_empty() => {
+                return Err((String::new(), "String must be non-empty".to_owned()));
+            }
             Validator::OffsetReset if !is_offset_reset(text) => {
                 let reason = "The value must be either 'earliest', 'latest' or of the format \
                               'by_duration:<PnDTnHnMn.nS>'.";
@@ -247,11 +297,11 @@ impl Validator {
     }
 }
 
-fn at_least_message(low: i64) -> String {
+fn at_least_message(low: impl Display) -> String {
     format!("Value must be at least {low}")
 }
 
-fn at_most_message(high: i64) -> String {
+fn at_most_message(high: impl Display) -> String {
     format!("Value must be no more than {high}")
 }
 
@@ -279,10 +329,10 @@ fn is_offset_reset(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::configs::topic_config_defs::topic_config_key;
+    use crate::{Scope, config_key};
 
     fn is_valid_topic_config(name: &str, value: &str) -> bool {
-        let key = topic_config_key(name).unwrap();
+        let key = config_key(Scope::Topic, name).unwrap();
         key.parse(value).is_ok()
     }
 
@@ -339,7 +389,7 @@ mod tests {
             ("leader.replication.throttled.replicas", "*,", "*,"),
             ("leader.replication.throttled.replicas", "1:1, 1:1", "1:1,1:1"),
         ] {
-            let key = topic_config_key(name).unwrap();
+            let key = config_key(Scope::Topic, name).unwrap();
             assert_eq!(key.parse(value).as_deref(), Ok(shown), "{name}={value:?}");
         }
         for blank in ["\u{a0}", "\u{85}", "\u{2003}", "\u{3000}"] {
@@ -353,7 +403,7 @@ mod tests {
     #[test]
     fn errors_name_the_key_the_value_and_the_expected_values() {
         let message = |name: &str, value: &str| {
-            let key = topic_config_key(name).unwrap();
+            let key = config_key(Scope::Topic, name).unwrap();
             key.parse(value).unwrap_err().to_string()
         };
         let soon = "Invalid value soon for configuration retention.ms: Not a number of type LONG";

@@ -1,18 +1,6 @@
-//! The configurations that a broker or a controller can have, as Kafka 4.4 defines them.
-//!
-//! `broker-configs.txt` has one configuration a line, with tabs between the fields: name, type,
-//! update mode (and `internal`), accepted values, and the default if there is one.
+//! The keys of brokers and controllers: their other names, and which dynamic values take effect.
 
-use std::sync::LazyLock;
-
-use super::config_value::{ConfigType, Validator};
-use super::java;
-use super::topic_config_defs::{ConfigKey, topic_config_keys};
-
-static BROKER_CONFIGS: LazyLock<Vec<BrokerConfigKey>> = LazyLock::new(|| {
-    let lines = include_str!("broker-configs.txt").lines();
-    lines.filter_map(BrokerConfigKey::parse_definition).collect()
-});
+use crate::{ConfigKey, ConfigType, Scope, UpdateMode, Validator, config_key, config_keys, java};
 
 /// Configurations that exist in several units. The first one that is set counts.
 const UNIT_SYNONYMS: [&[&str]; 4] = [
@@ -35,84 +23,20 @@ const SASL_MECHANISM_CONFIGS: [&str; 5] = [
 const CLUSTER_WIDE_LISTENER_CONFIGS: [&str; 3] =
     ["max.connection.creation.rate", "max.connections", "num.network.threads"];
 
-/// One configuration of a node.
-#[derive(Debug, PartialEq)]
-pub(crate) struct BrokerConfigKey {
-    pub key: ConfigKey,
-    update_mode: UpdateMode,
+/// Every key that a properties file can have.
+pub fn file_keys() -> impl Iterator<Item = &'static ConfigKey> {
+    let of_nodes = config_keys(Scope::Node).iter();
+    of_nodes.filter(|key| !key.is_quota()).chain(config_keys(Scope::File))
 }
 
-/// How a configuration can be changed while nodes run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum UpdateMode {
-    /// Not at all: it is read from the configuration file at the start.
-    ReadOnly,
-    /// For one node, or for the whole cluster.
-    ClusterWide,
-    /// For one node.
-    PerBroker,
-    /// For one listener of one node.
-    PerListener,
-    /// Like [`UpdateMode::ClusterWide`], but not in the configuration file.
-    Quota,
+/// The key of a properties file with exactly this name.
+pub fn file_key(name: &str) -> Option<&'static ConfigKey> {
+    let of_node = node_key(name).filter(|key| !key.is_quota());
+    of_node.or_else(|| config_key(Scope::File, name))
 }
 
-impl BrokerConfigKey {
-    fn parse_definition(line: &'static str) -> Option<BrokerConfigKey> {
-        let mut fields = line.split('\t');
-        let name = fields.next()?;
-        let config_type = ConfigType::from_name(fields.next()?)?;
-        let mode = fields.next()?;
-        let update_mode = match mode.trim_end_matches(" internal") {
-            "cluster" => UpdateMode::ClusterWide,
-            "broker" => UpdateMode::PerBroker,
-            "listener" => UpdateMode::PerListener,
-            "quota" => UpdateMode::Quota,
-            _ => UpdateMode::ReadOnly,
-        };
-        let validator = match Validator::parse(fields.next()?) {
-            Validator::Any => topic_validator(name).unwrap_or(Validator::Any),
-            validator => validator,
-        };
-        let key = ConfigKey {
-            name,
-            config_type,
-            default: fields.next(),
-            validator,
-            is_internal: mode.ends_with(" internal"),
-            synonyms: &[],
-        };
-        Some(BrokerConfigKey { key, update_mode })
-    }
-
-    /// Whether it is a quota, which the configuration file cannot have.
-    pub(crate) fn is_quota(&self) -> bool {
-        self.update_mode == UpdateMode::Quota
-    }
-
-    /// Whether it can be changed while nodes run.
-    pub(crate) fn is_dynamic(&self) -> bool {
-        self.update_mode != UpdateMode::ReadOnly
-    }
-}
-
-/// The accepted values, if this is a default of a topic configuration that lists them.
-fn topic_validator(name: &str) -> Option<Validator> {
-    let is_default = |key: &&ConfigKey| key.synonyms.iter().any(|synonym| synonym.name == name);
-    let validator = topic_config_keys().iter().find(is_default)?.validator;
-    matches!(validator, Validator::OneOf(_) | Validator::Members(_)).then_some(validator)
-}
-
-/// Every configuration of a node, sorted by name.
-pub(crate) fn broker_config_keys() -> &'static [BrokerConfigKey] {
-    &BROKER_CONFIGS
-}
-
-/// The configuration with exactly this name.
-pub(crate) fn broker_config_key(name: &str) -> Option<&'static BrokerConfigKey> {
-    let configs = broker_config_keys();
-    let at = configs.binary_search_by(|config| config.key.name.cmp(name)).ok()?;
-    configs.get(at)
+fn node_key(name: &str) -> Option<&'static ConfigKey> {
+    config_key(Scope::Node, name)
 }
 
 /// The name without the listener and the SASL mechanism in front, as in
@@ -126,12 +50,12 @@ fn strip_listener_prefix(name: &str) -> Option<&str> {
 /// The type of a node's configuration, also for a single listener. `None` for unknown names, whose
 /// values might be secrets.
 pub fn broker_config_type(name: &str) -> Option<ConfigType> {
-    let known = broker_config_key(name).or_else(|| broker_config_key(strip_listener_prefix(name)?));
-    known.map(|config| config.key.config_type)
+    let known = node_key(name).or_else(|| node_key(strip_listener_prefix(name)?));
+    known.map(|config| config.config_type)
 }
 
 /// The names under which the value of a configuration can be set.
-pub(crate) fn broker_config_synonyms(name: &str) -> Vec<&str> {
+pub fn broker_config_synonyms(name: &str) -> Vec<&str> {
     if let Some(units) = UNIT_SYNONYMS.iter().find(|units| units.contains(&name))
         && name != "log.flush.scheduler.interval.ms"
     {
@@ -144,11 +68,9 @@ pub(crate) fn broker_config_synonyms(name: &str) -> Vec<&str> {
 
 /// Whether a dynamic value takes effect on nodes. Other values are stored as well, because only the
 /// broker that forwards a change checks it.
-pub(crate) fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) -> bool {
-    let is_valid = |config: &BrokerConfigKey| {
-        !config.is_dynamic() || is_valid_dynamic_value(&config.key, value)
-    };
-    if let Some(config) = broker_config_key(name) {
+pub fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) -> bool {
+    let is_valid = |key: &ConfigKey| !key.is_dynamic() || is_valid_dynamic_value(key, value);
+    if let Some(config) = node_key(name) {
         return match config.update_mode {
             UpdateMode::ReadOnly | UpdateMode::PerListener => false,
             UpdateMode::PerBroker if cluster_wide => false,
@@ -159,12 +81,20 @@ pub(crate) fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide:
         return true;
     };
     let is_allowed = !cluster_wide || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
-    is_allowed && broker_config_key(base).is_none_or(is_valid)
+    is_allowed && node_key(base).is_none_or(is_valid)
+}
+
+/// A value that a node uses, as the node describes it.
+pub fn described_value(key: &ConfigKey, value: &str) -> String {
+    // A dynamic value can take effect although the validator rejects it.
+    let by_type = || key.config_type.parse(key.name, value, &Validator::Any);
+    key.parse(value).or_else(|_| by_type()).unwrap_or_else(|_| value.to_owned())
 }
 
 /// A node ignores a dynamic list with duplicates, although it drops the duplicates of other lists.
 fn is_valid_dynamic_value(key: &ConfigKey, value: &str) -> bool {
-    let Ok(parsed) = key.parse(value) else {
+    let validator = if key.is_checked_if_dynamic { key.validator } else { Validator::Any };
+    let Ok(parsed) = key.config_type.parse(key.name, value, &validator) else {
         return false;
     };
     key.config_type != ConfigType::List
@@ -174,17 +104,6 @@ fn is_valid_dynamic_value(key: &ConfigKey, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_broker_config_has_a_valid_default() {
-        let lines: Vec<&str> = include_str!("broker-configs.txt").lines().collect();
-        assert_eq!(broker_config_keys().len(), lines.len());
-        assert!(broker_config_keys().windows(2).all(|pair| pair[0].key.name < pair[1].key.name));
-        for config in broker_config_keys() {
-            let key = &config.key;
-            assert!(key.default.is_none_or(|default| key.parse(default).is_ok()), "{}", key.name);
-        }
-    }
 
     /// The expected results are those of a stock controller.
     #[test]
@@ -201,6 +120,7 @@ mod tests {
             ("metric.reporters", "a, b", true, true),
             ("metric.reporters", " ,", false, false),
             ("metric.reporters", ",b", false, false),
+            ("log.roll.ms", "0", true, true),
             ("log.retention.ms", " 12 ", true, true),
             ("log.retention.ms", "abc", false, false),
             ("num.io.threads", "0", false, false),
@@ -220,6 +140,19 @@ mod tests {
                 "{name}={value}"
             );
             assert_eq!(dynamic_config_takes_effect(name, value, false), for_one, "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn values_that_only_a_file_cannot_have_are_described_like_others() {
+        for (name, value, described) in [
+            ("log.roll.ms", " +7 ", "7"),
+            ("log.roll.ms", " +0 ", "0"),
+            ("config.providers", "c, a, c", "c,a"),
+            ("config.providers", "c, ,a", "c,,a"),
+        ] {
+            assert!(dynamic_config_takes_effect(name, value, false), "{name}={value}");
+            assert_eq!(described_value(node_key(name).unwrap(), value), described);
         }
     }
 

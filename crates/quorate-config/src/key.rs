@@ -1,13 +1,7 @@
-//! The configurations that a topic can have, as Kafka 4.4 defines them.
-//!
-//! `topic-configs.txt` has one configuration a line, with tabs between the fields: name, type,
-//! accepted values, synonyms, and the default if there is one. All code that validates, resolves or
-//! describes a topic's configuration uses it.
+//! The definition of a configuration key.
 
-use std::sync::LazyLock;
-
-use super::config_value::{ConfigType, InvalidConfigValue, Validator};
-use super::java;
+use crate::java;
+use crate::validator::{ConfigType, InvalidConfigValue, Validator};
 
 /// A node setting that is a default of a topic configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +40,7 @@ impl ConfigUnit {
 
 /// The definition of a configuration.
 #[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
 pub struct ConfigKey {
     /// The name.
     pub name: &'static str,
@@ -59,27 +54,47 @@ pub struct ConfigKey {
     pub is_internal: bool,
     /// The node settings that are its defaults, in order of precedence.
     pub synonyms: &'static [ConfigSynonym],
+    /// How a key of nodes can be changed while they run. It has no meaning in other scopes.
+    pub update_mode: UpdateMode,
+    /// Whether a node applies the validator to a dynamic value, too.
+    pub(crate) is_checked_if_dynamic: bool,
+}
+
+/// How a key of nodes can be changed while they run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpdateMode {
+    /// Not at all: it is read from the properties file at the start.
+    ReadOnly,
+    /// For one node, or for the whole cluster.
+    ClusterWide,
+    /// For one node.
+    PerBroker,
+    /// For one listener of one node.
+    PerListener,
+    /// Like [`UpdateMode::ClusterWide`], but not in the properties file.
+    Quota,
 }
 
 impl ConfigKey {
-    /// A configuration without synonyms.
-    pub(crate) const fn new(
-        name: &'static str,
-        config_type: ConfigType,
-        default: &'static str,
-        validator: Validator,
-    ) -> ConfigKey {
-        ConfigKey {
-            name,
-            config_type,
-            default: Some(default),
-            validator,
-            is_internal: false,
-            synonyms: &[],
-        }
+    /// Whether this key of nodes can be changed while they run.
+    pub fn is_dynamic(&self) -> bool {
+        self.update_mode != UpdateMode::ReadOnly
+    }
+
+    /// Whether it is a quota of nodes, which a properties file cannot have.
+    pub fn is_quota(&self) -> bool {
+        self.update_mode == UpdateMode::Quota
+    }
+
+    /// The accepted values in words, such as `a whole number from 1`.
+    pub fn allowed_values(&self) -> String {
+        self.validator.describe(self.config_type)
     }
 
     /// Parses a value like Kafka, and returns it as Kafka shows it.
+    ///
+    /// # Errors
+    /// If the value does not have the type, or the validator does not accept it.
     pub fn parse(&self, value: &str) -> Result<String, InvalidConfigValue> {
         self.config_type.parse(self.name, value, &self.validator)
     }
@@ -101,68 +116,9 @@ pub const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 /// The log directories of a broker that accept no new replicas (KIP-1066).
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 
-static TOPIC_CONFIGS: LazyLock<Vec<ConfigKey>> = LazyLock::new(|| {
-    let lines = include_str!("topic-configs.txt").lines();
-    lines.filter_map(parse_topic_config_definition).collect()
-});
-
-/// Parses a line of the table. The definitions live as long as the process.
-fn parse_topic_config_definition(line: &'static str) -> Option<ConfigKey> {
-    let mut fields = line.split('\t');
-    let (name, config_type) = (fields.next()?, ConfigType::from_name(fields.next()?)?);
-    let validator = Validator::parse(fields.next()?);
-    let synonym = |text: &'static str| {
-        let (name, unit) = text.split_once(':').unwrap_or((text, ""));
-        let unit = match unit {
-            "minutes" => ConfigUnit::Minutes,
-            "hours" => ConfigUnit::Hours,
-            _ => ConfigUnit::Same,
-        };
-        ConfigSynonym { name, unit }
-    };
-    let synonyms: Vec<ConfigSynonym> = fields.next()?.split_whitespace().map(synonym).collect();
-    Some(ConfigKey {
-        name,
-        config_type,
-        default: fields.next(),
-        validator,
-        is_internal: name.starts_with("internal."),
-        synonyms: synonyms.leak(),
-    })
-}
-
-/// Every configuration of a topic, sorted by name.
-pub fn topic_config_keys() -> &'static [ConfigKey] {
-    &TOPIC_CONFIGS
-}
-
-/// The configuration with this name.
-pub fn topic_config_key(name: &str) -> Option<&'static ConfigKey> {
-    let at = TOPIC_CONFIGS.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    TOPIC_CONFIGS.get(at)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn topic_configs_are_found_by_name() {
-        assert!(TOPIC_CONFIGS.windows(2).all(|pair| pair[0].name < pair[1].name));
-        for key in topic_config_keys() {
-            assert_eq!(topic_config_key(key.name), Some(key));
-        }
-        assert_eq!(topic_config_key("no.such.config"), None);
-    }
-
-    #[test]
-    fn every_topic_config_has_a_valid_default() {
-        for key in topic_config_keys() {
-            if let Some(default) = key.default {
-                assert!(key.parse(default).is_ok(), "{}", key.name);
-            }
-        }
-    }
 
     #[test]
     fn node_settings_in_hours_are_milliseconds_for_a_topic() {
