@@ -11,7 +11,6 @@
 //! Unlike Java, Rust cannot represent an unpaired surrogate (`\ud83d` alone), which becomes U+FFFD.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 /// One assignment of a properties file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,15 +78,12 @@ pub(crate) fn escape_value(value: &str, into: &mut String) {
     }
 }
 
-/// Formats a time in milliseconds since 1970 like Java's `Date` in UTC.
+/// Formats a time in milliseconds since 1970 like Java's `Date` in UTC. A time outside the years 1970 to
+/// 9999 becomes the nearest one within them.
 pub(crate) fn java_date(millis: i64) -> String {
-    const MILLIS_MAX: i64 = 253_402_300_799_999; // in the year 9999
-    let since_1970 = Duration::from_millis(millis.clamp(0, MILLIS_MAX) as u64);
-    // `Mon, 30 Nov 2026 19:44:23 GMT`
-    let date = httpdate::fmt_http_date(UNIX_EPOCH + since_1970);
-    let (weekday, day, month) = (&date[..3], &date[5..7], &date[8..11]);
-    let (year, time) = (&date[12..16], &date[17..25]);
-    format!("{weekday} {month} {day} {time} UTC {year}")
+    let start = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
+    let time = start.saturating_add(jiff::SignedDuration::from_millis(millis.max(0)));
+    time.strftime("%a %b %d %H:%M:%S UTC %Y").to_string()
 }
 
 /// The logical lines except blank ones and comments, with the number of their first line.

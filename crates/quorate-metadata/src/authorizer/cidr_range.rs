@@ -2,36 +2,24 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
 /// A range of addresses, such as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CidrRange {
-    address: IpAddr,
-    prefix_length: u32,
-}
+pub struct CidrRange(IpNet);
 
 impl CidrRange {
     /// Parses a network. `None` for any other text, such as a single address.
     pub fn parse(text: &str) -> Option<CidrRange> {
-        let (address, prefix) = text.split_once('/')?;
-        let address: IpAddr = address.parse().ok()?;
-        let prefix = prefix.parse().ok()?;
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        (prefix <= bits).then_some(CidrRange { address, prefix_length: prefix })
+        // The parser of `IpNet` rejects a length such as `+8` or `008`, which a stored ACL can have.
+        let (address, prefix_length) = text.split_once('/')?;
+        let network = IpNet::new(address.parse().ok()?, prefix_length.parse().ok()?);
+        network.ok().map(CidrRange)
     }
 
     /// Whether the network contains the address. `false` if `host` is not an address.
     pub fn contains(self, host: &str) -> bool {
-        match (self.address, host.parse()) {
-            (IpAddr::V4(own), Ok(IpAddr::V4(other))) => {
-                let differing = u32::from(own) ^ u32::from(other);
-                differing.leading_zeros() >= self.prefix_length
-            }
-            (IpAddr::V6(own), Ok(IpAddr::V6(other))) => {
-                let differing = u128::from(own) ^ u128::from(other);
-                differing.leading_zeros() >= self.prefix_length
-            }
-            _ => false,
-        }
+        host.parse::<IpAddr>().is_ok_and(|address| self.0.contains(&address))
     }
 }
 
@@ -48,6 +36,7 @@ mod tests {
         for (host, network) in [
             ("10.1.2.3", "10.0.0.0/8"),
             ("10.1.2.3", "10.9.9.9/8"),
+            ("10.1.2.3", "10.0.0.0/+008"),
             ("192.168.1.129", "192.168.1.128/25"),
             ("192.168.1.7", "192.168.1.7/32"),
             ("8.8.8.8", "0.0.0.0/0"),
@@ -80,6 +69,7 @@ mod tests {
             "10.0.0/8",
             "::/129",
             "a/8",
+            "010.0.0.0/8",
             "10.0.0.0/-1",
             "10.0.0.0/8/8",
         ] {
