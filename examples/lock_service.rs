@@ -168,7 +168,7 @@ mod tests {
     }
 
     /// Until a lease expires, only a request of its owner changes it.
-    fn leases_are_respected(step: &Step<'_, Locks>) -> Result<(), String> {
+    fn leases_are_respected(step: &Step<'_, Locks>) -> Result<(), Box<dyn std::error::Error>> {
         let requester = match step.request {
             Some(Request::Acquire { owner, .. } | Request::Release { owner, .. }) => Some(owner),
             _ => None,
@@ -176,7 +176,7 @@ mod tests {
         for (name, lease) in step.before {
             let is_protected = lease.expires_at_ms > step.now_ms && requester != Some(&lease.owner);
             if is_protected && step.after.get(name) != Some(lease) {
-                return Err(format!("{} lost {name}", lease.owner));
+                return Err(format!("{} lost {name}", lease.owner).into());
             }
         }
         Ok(())
@@ -189,7 +189,7 @@ mod tests {
             .invariant(leases_are_respected)
             .eventually(Duration::from_secs(7), |locks| match locks.len() {
                 0 => Ok(()),
-                count => Err(format!("{count} locks have not expired")),
+                count => Err(format!("{count} locks have not expired").into()),
             });
         println!("{:?}", simulation.seeds(0..100).run().unwrap());
     }

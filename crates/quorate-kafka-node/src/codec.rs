@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_controller::KafkaController;
 use quorate_engine::DecodedBatch;
 use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
-use quorate_node::replica::{Codec, LoadedState};
+use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::records::VersionedRecord;
@@ -19,8 +19,8 @@ pub struct KafkaCodec;
 struct KafkaSnapshotContent(SnapshotBatches);
 
 impl SnapshotContent for KafkaSnapshotContent {
-    fn next_batch(&mut self) -> Result<Option<Bytes>, String> {
-        self.0.next_batch().map_err(|error| error.to_string())
+    fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError> {
+        self.0.next_batch().map_err(CodecError::new)
     }
 }
 
@@ -28,12 +28,12 @@ impl Codec for KafkaCodec {
     type Handler = KafkaController;
     type SnapshotLoader = SnapshotLoader;
 
-    fn encode_records(records: &[VersionedRecord]) -> Result<Vec<Bytes>, String> {
-        VersionedRecord::encode_frames(records).map_err(|error| error.to_string())
+    fn encode_records(records: &[VersionedRecord]) -> Result<Vec<Bytes>, CodecError> {
+        VersionedRecord::encode_frames(records).map_err(CodecError::new)
     }
 
-    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, String> {
-        decode_batch(batch).map_err(|error| error.to_string())
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, CodecError> {
+        decode_batch(batch).map_err(CodecError::new)
     }
 
     fn snapshot_content(
@@ -41,20 +41,18 @@ impl Codec for KafkaCodec {
         header: &SnapshotHeader,
         id: OffsetAndEpoch,
         now: WallTime,
-    ) -> Result<Box<dyn SnapshotContent>, String> {
-        match SnapshotBatches::new(state, header, id.epoch, now) {
-            Ok(file) => Ok(Box::new(KafkaSnapshotContent(file))),
-            Err(error) => Err(error.to_string()),
-        }
+    ) -> Result<Box<dyn SnapshotContent>, CodecError> {
+        let file = SnapshotBatches::new(state, header, id.epoch, now).map_err(CodecError::new)?;
+        Ok(Box::new(KafkaSnapshotContent(file)))
     }
 
     fn load_snapshot_chunk(
         loading: &mut Option<SnapshotLoader>,
         id: OffsetAndEpoch,
         chunk: Bytes,
-    ) -> Result<Option<LoadedState<MetadataImage>>, String> {
+    ) -> Result<Option<LoadedState<MetadataImage>>, CodecError> {
         let loaded = SnapshotLoader::load_chunk(loading, id, chunk);
-        let loaded = loaded.map_err(|error| format!("snapshot {id}: {error}"))?;
+        let loaded = loaded.map_err(|error| CodecError::in_snapshot(id, error))?;
         Ok(loaded.map(|snapshot| LoadedState {
             warning: snapshot.warning(),
             last_append_time: snapshot.header.last_contained_log_timestamp,

@@ -14,7 +14,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
-use quorate_node::replica::{Codec, decode_batches};
+use quorate_node::replica::{Codec, CodecError, decode_batches};
 use quorate_raft::{PersistentState, RecoveryError};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, OffsetAndEpoch, Rng};
@@ -146,7 +146,7 @@ impl ObserverNode {
                 CommittedRead::Snapshot { id, chunk } => self.load_snapshot(id, chunk),
             };
             if let Err(error) = loaded {
-                self.stop_node(Some(error));
+                self.stop_node(Some(error.to_string()));
                 break;
             }
             any = true;
@@ -154,15 +154,15 @@ impl ObserverNode {
         any
     }
 
-    fn load_batches(&mut self, batches: Vec<EncodedBatch>) -> Result<(), String> {
+    fn load_batches(&mut self, batches: Vec<EncodedBatch>) -> Result<(), CodecError> {
         let batches = decode_batches::<KafkaCodec>(batches)?;
         let loaded = self.loader.apply_committed(&batches);
-        loaded.map_err(|error| error.to_string())
+        loaded.map_err(CodecError::new)
     }
 
-    fn load_snapshot(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), String> {
+    fn load_snapshot(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), CodecError> {
         let loaded = SnapshotLoader::load_chunk(&mut self.snapshot_loader, id, chunk);
-        if let Some(snapshot) = loaded.map_err(|error| format!("snapshot {id}: {error}"))? {
+        if let Some(snapshot) = loaded.map_err(|error| CodecError::in_snapshot(id, error))? {
             if let Some(warning) = snapshot.warning() {
                 self.push_event(NodeEvent::Warning(warning));
             }

@@ -430,7 +430,7 @@ fn begin_and_complete(worker: &mut DiskWorker) {
 
 fn step(worker: &mut DiskWorker, step: SnapshotStep) -> Result<SnapshotProgress, String> {
     match worker.execute_jobs(vec![DiskJob::Snapshot { id: SNAPSHOT_ID, step }]).remove(0) {
-        DiskDone::Snapshot { id: SNAPSHOT_ID, result } => result,
+        DiskDone::Snapshot { id: SNAPSHOT_ID, result } => result.map_err(|error| error.to_string()),
         other => panic!("{other:?}"),
     }
 }
@@ -518,7 +518,7 @@ fn reads_of_deleted_records_return_nothing() {
     let mut worker = DiskWorker::new(log);
     let read = DiskJob::Read { token: 1, from: Offset(1), end: Offset(3), max_bytes: 1 << 20 };
     match worker.execute_jobs(vec![read]).remove(0) {
-        DiskDone::Read { result, .. } => assert_eq!(result, Ok(Vec::new())),
+        DiskDone::Read { result, .. } => assert!(result.unwrap().is_empty()),
         other => panic!("{other:?}"),
     }
 }

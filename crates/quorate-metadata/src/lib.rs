@@ -84,7 +84,7 @@ pub use snapshot::{
     LoadedSnapshot, SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
     SnapshotWriteError, UnsupportedMetadata, UnwritableMetadataError,
 };
-pub use topic_name::check_topic_name;
+pub use topic_name::{InvalidTopicName, check_topic_name};
 pub use topics::{
     BrokerCounts, DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId,
     PartitionLeaderChange, Selection, SelectionChunk, SelectionPosition, Topic, Topics,

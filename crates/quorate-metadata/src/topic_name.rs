@@ -4,6 +4,30 @@
 /// characters.
 const MAX_TOPIC_NAME_LENGTH: usize = 249;
 
+/// Why a topic cannot have a name, with Kafka's message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidTopicName {
+    /// The name is empty.
+    #[error("Topic name is invalid: the empty string is not allowed")]
+    Empty,
+    /// The name is `.` or `..`.
+    #[error("Topic name is invalid: '{0}' is not allowed")]
+    Reserved(String),
+    /// The name has more than 249 characters.
+    #[error(
+        "Topic name is invalid: the length of '{0}' is longer than the max allowed length \
+         {MAX_TOPIC_NAME_LENGTH}"
+    )]
+    TooLong(String),
+    /// The name has a character that is not allowed.
+    #[error(
+        "Topic name is invalid: '{0}' contains one or more characters other than ASCII \
+         alphanumerics, '.', '_' and '-'"
+    )]
+    InvalidCharacter(String),
+}
+
 /// Checks the name of a topic.
 ///
 /// ```
@@ -14,26 +38,20 @@ const MAX_TOPIC_NAME_LENGTH: usize = 249;
 /// ```
 ///
 /// # Errors
-/// Why the name is invalid, in Kafka's words.
-pub fn check_topic_name(name: &str) -> Result<(), String> {
+/// If the name is invalid.
+pub fn check_topic_name(name: &str) -> Result<(), InvalidTopicName> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    let reason = if name.is_empty() {
-        "the empty string is not allowed".to_owned()
+    if name.is_empty() {
+        Err(InvalidTopicName::Empty)
     } else if matches!(name, "." | "..") {
-        format!("'{name}' is not allowed")
+        Err(InvalidTopicName::Reserved(name.to_owned()))
     } else if name.chars().count() > MAX_TOPIC_NAME_LENGTH {
-        format!(
-            "the length of '{name}' is longer than the max allowed length {MAX_TOPIC_NAME_LENGTH}"
-        )
+        Err(InvalidTopicName::TooLong(name.to_owned()))
     } else if !name.bytes().all(is_allowed) {
-        format!(
-            "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and \
-             '-'"
-        )
+        Err(InvalidTopicName::InvalidCharacter(name.to_owned()))
     } else {
-        return Ok(());
-    };
-    Err(format!("Topic name is invalid: {reason}"))
+        Ok(())
+    }
 }
 
 #[cfg(test)]

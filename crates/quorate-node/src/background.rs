@@ -12,7 +12,7 @@ use quorate_protocol::batch::BatchView;
 use quorate_storage::{LogReader, MetadataLog, RetentionCleaner, StorageError};
 use quorate_types::Offset;
 
-use crate::disk::{DiskDone, DiskJob};
+use crate::disk::{DiskDone, DiskJob, DiskJobError};
 use crate::snapshot_files::SnapshotFileWriter;
 use crate::snapshots::SnapshotStep;
 
@@ -42,8 +42,7 @@ impl BackgroundWorker {
     pub fn execute_job(&self, job: DiskJob) -> Option<DiskDone> {
         match job {
             DiskJob::Read { token, from, end, max_bytes } => {
-                let result =
-                    self.read_batches(from, end, max_bytes).map_err(|error| error.to_string());
+                let result = self.read_batches(from, end, max_bytes).map_err(DiskJobError::from);
                 Some(DiskDone::Read { token, result })
             }
             DiskJob::ReadSnapshot { token, id, position, max_bytes } => {
@@ -51,7 +50,7 @@ impl BackgroundWorker {
                     .reader
                     .open_snapshot(id)
                     .and_then(|file| file.read_chunk(position, max_bytes as u64))
-                    .map_err(|error| error.to_string());
+                    .map_err(DiskJobError::from);
                 Some(DiskDone::ReadSnapshot { token, result })
             }
             DiskJob::Snapshot { id, step: SnapshotStep::NextBatch } => {
@@ -59,7 +58,7 @@ impl BackgroundWorker {
                 Some(DiskDone::Snapshot { id, result })
             }
             DiskJob::Clean { retention, now } => {
-                let result = self.cleaner.clean(&retention, now).map_err(|error| error.to_string());
+                let result = self.cleaner.clean(&retention, now).map_err(DiskJobError::from);
                 Some(DiskDone::Cleaned { result })
             }
             DiskJob::Write { .. } | DiskJob::Snapshot { .. } | DiskJob::WriteOnClose { .. } => None,

@@ -9,6 +9,7 @@
 //! on the log of an observer, and it can fetch lost records again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_raft::{DiskSeq, ElectionState};
@@ -20,6 +21,7 @@ use quorate_types::{
 
 use crate::background::BackgroundWorker;
 use crate::founding::Founding;
+use crate::replica::CodecError;
 use crate::snapshots::{SnapshotProgress, SnapshotStep};
 
 /// A request to the disk.
@@ -161,7 +163,7 @@ pub enum DiskDone {
         /// The failed write.
         seq: DiskSeq,
         /// The file and the error.
-        error: String,
+        error: DiskJobError,
     },
     /// A snapshot was installed and the log cleared; every write up to `upto` is durable.
     Installed {
@@ -183,28 +185,52 @@ pub enum DiskDone {
         /// The id of the read.
         token: u64,
         /// The batches, or the file that could not be read and the error.
-        result: Result<Vec<Bytes>, String>,
+        result: Result<Vec<Bytes>, DiskJobError>,
     },
     /// A chunk of a snapshot was read.
     ReadSnapshot {
         /// The id of the read.
         token: u64,
         /// The chunk, or the file that could not be read and the error.
-        result: Result<Bytes, String>,
+        result: Result<Bytes, DiskJobError>,
     },
     /// A step of writing a snapshot has finished.
     Snapshot {
         /// The snapshot.
         id: OffsetAndEpoch,
         /// The progress, or the error that ended it.
-        result: Result<SnapshotProgress, String>,
+        result: Result<SnapshotProgress, DiskJobError>,
     },
     /// The cleanup has finished.
     Cleaned {
         /// The earliest remaining snapshot, where the log now starts, if anything was deleted; or the
         /// error.
-        result: Result<Option<OffsetAndEpoch>, String>,
+        result: Result<Option<OffsetAndEpoch>, DiskJobError>,
     },
+}
+
+/// Why a [`DiskJob`] has failed. The causes are shared, because one failure can be reported twice.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum DiskJobError {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    Storage(Arc<StorageError>),
+    /// The content of a snapshot cannot be encoded.
+    #[error(transparent)]
+    Content(Arc<CodecError>),
+}
+
+impl From<StorageError> for DiskJobError {
+    fn from(error: StorageError) -> DiskJobError {
+        DiskJobError::Storage(Arc::new(error))
+    }
+}
+
+impl From<CodecError> for DiskJobError {
+    fn from(error: CodecError) -> DiskJobError {
+        DiskJobError::Content(Arc::new(error))
+    }
 }
 
 /// Executes disk jobs on one log.
@@ -270,7 +296,7 @@ impl DiskWorker {
                             done.push(installed);
                         }
                         Ok(None) => written = Some(seq),
-                        Err(error) => done.push(self.fail_write(seq, &error)),
+                        Err(error) => done.push(self.fail_write(seq, error)),
                     }
                 }
                 DiskJob::WriteOnClose { name, content } => {
@@ -369,13 +395,13 @@ impl DiskWorker {
     fn sync_log(&mut self, upto: DiskSeq) -> DiskDone {
         match self.log.sync() {
             Ok(_) => DiskDone::Durable { upto },
-            Err(error) => self.fail_write(upto, &error),
+            Err(error) => self.fail_write(upto, error),
         }
     }
 
-    fn fail_write(&mut self, seq: DiskSeq, error: &StorageError) -> DiskDone {
+    fn fail_write(&mut self, seq: DiskSeq, error: StorageError) -> DiskDone {
         self.has_failed = true;
-        DiskDone::Failed { seq, error: error.to_string() }
+        DiskDone::Failed { seq, error: error.into() }
     }
 
     fn apply_write(

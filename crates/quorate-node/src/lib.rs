@@ -64,6 +64,7 @@
 pub mod accepted_connections;
 pub mod background;
 pub mod batch_cache;
+mod codec_error;
 pub mod connection_pool;
 pub mod disk;
 pub mod events;

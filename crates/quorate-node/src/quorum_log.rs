@@ -97,7 +97,7 @@ mod tests {
     use crate::disk::{DiskJob, DiskWorker};
     use crate::io::{NodeInput, NodeOutput};
     use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent};
-    use crate::replica::{LoadedState, decode_batches};
+    use crate::replica::{CodecError, LoadedState, decode_batches};
     use crate::snapshots::{SnapshotConfig, SnapshotContent};
     use crate::startup;
 
@@ -137,11 +137,11 @@ mod tests {
         type Handler = BytesController;
         type SnapshotLoader = ();
 
-        fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, String> {
+        fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, CodecError> {
             Ok(records.to_vec())
         }
 
-        fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<Bytes>, String> {
+        fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<Bytes>, CodecError> {
             let (base, epoch, at) = (batch.base_offset(), batch.epoch(), batch.timestamp());
             if batch.is_control() {
                 return Ok(DecodedBatch::control(base, batch.end_offset(), epoch, at));
@@ -149,7 +149,7 @@ mod tests {
             let records = batch
                 .record_values()
                 .collect::<Result<Vec<Bytes>, _>>()
-                .map_err(|error| error.to_string())?;
+                .map_err(CodecError::new)?;
             Ok(DecodedBatch::data(base, epoch, at, records))
         }
 
@@ -158,15 +158,15 @@ mod tests {
             _: &SnapshotHeader,
             _: OffsetAndEpoch,
             _: WallTime,
-        ) -> Result<Box<dyn SnapshotContent>, String> {
-            Err("there are no snapshots".to_owned())
+        ) -> Result<Box<dyn SnapshotContent>, CodecError> {
+            Err(CodecError::new("there are no snapshots"))
         }
 
         fn load_snapshot_chunk(
             _: &mut Option<()>,
             _: OffsetAndEpoch,
             _: Bytes,
-        ) -> Result<Option<LoadedState<()>>, String> {
+        ) -> Result<Option<LoadedState<()>>, CodecError> {
             Ok(None)
         }
     }

@@ -22,6 +22,7 @@ use quorate_raft::{PersistentState, ReadId, RecoveryError};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
 use crate::batch_cache::EncodedBatch;
+pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;
 use crate::io::Now;
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
@@ -43,13 +44,13 @@ pub trait Codec {
     ///
     /// # Errors
     /// If a record cannot be encoded. Its command is rejected as too large.
-    fn encode_records(records: &[RecordOf<Self>]) -> Result<Vec<Bytes>, String>;
+    fn encode_records(records: &[RecordOf<Self>]) -> Result<Vec<Bytes>, CodecError>;
 
     /// Decodes a committed batch. A control batch has no records.
     ///
     /// # Errors
     /// If a record cannot be decoded. The node stops, because it cannot apply anything after it.
-    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<RecordOf<Self>>, String>;
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<RecordOf<Self>>, CodecError>;
 
     /// The content of a snapshot of `state`, whose end is `id`.
     ///
@@ -60,7 +61,7 @@ pub trait Codec {
         header: &SnapshotHeader,
         id: OffsetAndEpoch,
         now: WallTime,
-    ) -> Result<Box<dyn SnapshotContent>, String>;
+    ) -> Result<Box<dyn SnapshotContent>, CodecError>;
 
     /// Reads the next chunk of a snapshot file. Returns the state after the last chunk, which is empty.
     ///
@@ -70,7 +71,7 @@ pub trait Codec {
         loading: &mut Option<Self::SnapshotLoader>,
         id: OffsetAndEpoch,
         chunk: Bytes,
-    ) -> Result<Option<LoadedState<StateOf<Self>>>, String>;
+    ) -> Result<Option<LoadedState<StateOf<Self>>>, CodecError>;
 }
 
 /// The state that a codec stores.
@@ -332,15 +333,15 @@ impl<C: Codec> Replica<C> {
             CommittedRead::Snapshot { id, chunk } => self.load_snapshot_chunk(id, chunk),
         };
 
-        if let Err(reason) = applied {
-            self.events.push_back(ReplicaEvent::Fatal(reason));
+        if let Err(error) = applied {
+            self.events.push_back(ReplicaEvent::Fatal(error.to_string()));
         }
         true
     }
 
-    fn load_snapshot_chunk(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), String> {
+    fn load_snapshot_chunk(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), CodecError> {
         let loaded = catch_panic(|| C::load_snapshot_chunk(&mut self.snapshot_loader, id, chunk))
-            .unwrap_or_else(|panic| Err(format!("snapshot {id}: {panic}")))?;
+            .unwrap_or_else(|panic| Err(CodecError::in_snapshot(id, panic)))?;
         let Some(loaded) = loaded else {
             return Ok(());
         };
@@ -409,12 +410,12 @@ impl<C: Codec> Replica<C> {
 /// If a record cannot be decoded, or the codec panics.
 pub fn decode_batches<C: Codec>(
     batches: Vec<EncodedBatch>,
-) -> Result<Vec<DecodedBatch<RecordOf<C>>>, String> {
+) -> Result<Vec<DecodedBatch<RecordOf<C>>>, CodecError> {
     let decode = |batch: EncodedBatch| {
-        let view = BatchView::new(batch.bytes).map_err(|error| error.to_string())?;
+        let view = BatchView::new(batch.bytes).map_err(CodecError::new)?;
         C::decode_batch(&view)
     };
 
     catch_panic(|| batches.into_iter().map(decode).collect())
-        .unwrap_or_else(|panic| Err(format!("a record cannot be decoded: {panic}")))
+        .unwrap_or_else(|panic| Err(CodecError::DecoderPanicked(panic)))
 }

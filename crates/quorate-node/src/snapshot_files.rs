@@ -6,6 +6,7 @@
 use quorate_storage::{MetadataLog, PartialSnapshot, StorageError};
 use quorate_types::OffsetAndEpoch;
 
+use crate::disk::DiskJobError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress, SnapshotStep};
 
 /// Bytes between two syncs of the file. Larger syncs would delay those of the log.
@@ -31,20 +32,20 @@ impl SnapshotFileWriter {
         log: &mut MetadataLog,
         id: OffsetAndEpoch,
         step: SnapshotStep,
-    ) -> Result<SnapshotProgress, String> {
+    ) -> Result<SnapshotProgress, DiskJobError> {
         let done = match step {
             SnapshotStep::Begin(content) => self.begin_snapshot(log, id, content),
             SnapshotStep::NextBatch => return self.write_next_batch(id),
             SnapshotStep::Finish => self.finish_snapshot(log, id),
         };
-        done.map_err(|error| error.to_string())
+        done.map_err(DiskJobError::from)
     }
 
     /// Encodes and appends the next batch. It is durable once the file is complete.
     pub(crate) fn write_next_batch(
         &mut self,
         id: OffsetAndEpoch,
-    ) -> Result<SnapshotProgress, String> {
+    ) -> Result<SnapshotProgress, DiskJobError> {
         let writing = match &mut self.in_progress {
             Some(writing) if writing.file.id() == id => writing,
             _ => return Ok(SnapshotProgress::Obsolete),
@@ -102,21 +103,21 @@ impl SnapshotFileWriter {
 }
 
 impl SnapshotInProgress {
-    fn write_next_batch(&mut self) -> Result<SnapshotProgress, String> {
+    fn write_next_batch(&mut self) -> Result<SnapshotProgress, DiskJobError> {
         let batch = match &mut self.content {
             Some(content) => content.next_batch()?,
             None => None,
         };
         let Some(batch) = batch else {
-            self.file.sync().map_err(|error| error.to_string())?;
+            self.file.sync()?;
             // This may take a while, because it frees the parts that only this image uses.
             self.content = None;
             return Ok(SnapshotProgress::Complete);
         };
 
-        self.file.append(&batch).map_err(|error| error.to_string())?;
+        self.file.append(&batch)?;
         if self.file.unsynced_bytes() >= SYNC_INTERVAL_BYTES {
-            self.file.sync().map_err(|error| error.to_string())?;
+            self.file.sync()?;
         }
         Ok(SnapshotProgress::Written)
     }

@@ -18,8 +18,9 @@ use bytes::Bytes;
 use quorate_storage::Retention;
 use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
 
-use crate::disk::DiskJob;
+use crate::disk::{DiskJob, DiskJobError};
 use crate::io::Now;
+use crate::replica::CodecError;
 use crate::snapshot_trigger::SnapshotTrigger;
 
 /// The interval between two cleanups.
@@ -55,7 +56,7 @@ pub trait SnapshotContent: fmt::Debug + Send {
     ///
     /// # Errors
     /// If a record cannot be encoded. The snapshot is dropped.
-    fn next_batch(&mut self) -> Result<Option<Bytes>, String>;
+    fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError>;
 }
 
 /// A step of writing a snapshot.
@@ -158,8 +159,8 @@ impl SnapshotScheduler {
         &mut self,
         now: MonoTime,
         id: OffsetAndEpoch,
-        content: Result<Box<dyn SnapshotContent>, String>,
-    ) -> Result<DiskJob, String> {
+        content: Result<Box<dyn SnapshotContent>, CodecError>,
+    ) -> Result<DiskJob, DiskJobError> {
         // The schedule restarts even if the content is an error, which would otherwise be repeated
         // with every published state.
         self.trigger.on_snapshot_started(now);
@@ -172,8 +173,8 @@ impl SnapshotScheduler {
     pub(crate) fn on_snapshot_step_done(
         &mut self,
         id: OffsetAndEpoch,
-        result: Result<SnapshotProgress, String>,
-    ) -> Result<Option<DiskJob>, String> {
+        result: Result<SnapshotProgress, DiskJobError>,
+    ) -> Result<Option<DiskJob>, DiskJobError> {
         if let Ok(SnapshotProgress::Published { size }) = result {
             self.trigger.on_snapshot_written(size);
         }
@@ -270,7 +271,7 @@ mod tests {
     struct EmptyContent;
 
     impl SnapshotContent for EmptyContent {
-        fn next_batch(&mut self) -> Result<Option<Bytes>, String> {
+        fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError> {
             Ok(None)
         }
     }
@@ -279,6 +280,10 @@ mod tests {
         let content = Box::new(EmptyContent);
         let job = snapshots.begin_snapshot(MonoTime(7), SNAPSHOT_ID, Ok(content)).unwrap();
         assert!(matches!(job, DiskJob::Snapshot { id: SNAPSHOT_ID, .. }));
+    }
+
+    fn disk_full() -> DiskJobError {
+        CodecError::new("no space left").into()
     }
 
     fn new_scheduler() -> SnapshotScheduler {
@@ -295,11 +300,11 @@ mod tests {
         begin_snapshot(&mut snapshots);
         snapshots.on_batch_appended(Offset(9), 100);
         assert!(!snapshots.on_state_published(MonoTime(2), Offset(9)), "one is being written");
-        let failed = snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err("no space left".to_owned()));
-        assert_eq!(failed.unwrap_err(), "no space left");
+        let failed = snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full()));
+        assert_eq!(failed.unwrap_err().to_string(), "no space left");
         assert!(snapshots.on_state_published(MonoTime(3), Offset(9)), "because of the new batch");
         begin_snapshot(&mut snapshots);
-        snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err("no space left".to_owned())).unwrap_err();
+        snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full())).unwrap_err();
         assert!(
             !snapshots.on_state_published(MonoTime(4), Offset(9)),
             "nothing was appended since"

@@ -4,6 +4,29 @@ use std::collections::BTreeMap;
 
 use crate::{Credentials, Secret};
 
+/// Why a client's message does not authenticate it. The text is Kafka's, and is sent to the client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PlainError {
+    /// The message has this number of parts instead of three. More than four count as four.
+    #[error("Invalid SASL/PLAIN response: expected 3 tokens, got {0}")]
+    TokenCount(usize),
+    /// The user is empty.
+    #[error("Authentication failed: username not specified")]
+    NoUsername,
+    /// The password is empty.
+    #[error("Authentication failed: password not specified")]
+    NoPassword,
+    /// The user is unknown or the password is wrong. The client must not learn which.
+    #[error("Authentication failed: Invalid username or password")]
+    InvalidCredentials,
+    /// The client wants to act as another user.
+    #[error(
+        "Authentication failed: Client requested an authorization id that is different from username"
+    )]
+    OtherAuthorizationId,
+}
+
 /// The client's message.
 pub fn client_message(credentials: &Credentials) -> Vec<u8> {
     let password = credentials.password.expose();
@@ -13,37 +36,30 @@ pub fn client_message(credentials: &Credentials) -> Vec<u8> {
 /// Verifies a client's message and returns the user.
 ///
 /// # Errors
-/// The error message for the client, with Kafka's text.
+/// If the message is malformed, or its credentials are wrong.
 pub fn verify_client_message(
     message: &[u8],
     users: &BTreeMap<String, Secret>,
-) -> Result<String, String> {
+) -> Result<String, PlainError> {
     let text = String::from_utf8_lossy(message);
     let tokens: Vec<&str> = text.splitn(5, '\0').collect();
     let [authorization_id, user, password] = tokens[..] else {
-        return Err(format!(
-            "Invalid SASL/PLAIN response: expected 3 tokens, got {}",
-            tokens.len().min(4)
-        ));
+        return Err(PlainError::TokenCount(tokens.len().min(4)));
     };
     if user.is_empty() {
-        return Err("Authentication failed: username not specified".into());
+        return Err(PlainError::NoUsername);
     }
     if password.is_empty() {
-        return Err("Authentication failed: password not specified".into());
+        return Err(PlainError::NoPassword);
     }
     // Unknown users take the same time as wrong passwords.
     let no_password = Secret::new("");
     let expected = users.get(user).unwrap_or(&no_password);
     if !crate::is_same_password(expected, password) {
-        return Err("Authentication failed: Invalid username or password".into());
+        return Err(PlainError::InvalidCredentials);
     }
     if !authorization_id.is_empty() && authorization_id != user {
-        return Err(
-            "Authentication failed: Client requested an authorization id that is different from \
-             username"
-                .into(),
-        );
+        return Err(PlainError::OtherAuthorizationId);
     }
     Ok(user.to_owned())
 }
@@ -86,7 +102,7 @@ mod tests {
             (b"\0alice\0\xff", "Invalid username or password"),
             (b"bob\0alice\0secret", "different from username"),
         ] {
-            let error = verify_client_message(message, &users()).unwrap_err();
+            let error = verify_client_message(message, &users()).unwrap_err().to_string();
             assert!(error.contains(expected), "{expected}\nin\n{error}");
         }
     }

@@ -408,7 +408,7 @@ impl Exchange {
                     config.map_or(&no_users, |config| &config.users),
                 ) {
                     Ok(user) => MechanismStep::Authenticated(User::new(user), Vec::new()),
-                    Err(reason) => MechanismStep::Failed(reason),
+                    Err(error) => MechanismStep::Failed(error.to_string()),
                 }
             }
             Exchange::Start(mechanism @ Mechanism::Scram(hash)) => {

@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
 use quorate_runtime::{Clock, os_seeded_rng};
@@ -63,7 +64,7 @@ pub enum BackupError {
     },
     /// A record cannot be read or written, for example because it is from a later version of the service.
     #[error("{0}")]
-    Record(String),
+    Record(CodecError),
     /// The directory is not empty.
     #[error("{directory} is not empty; a backup is restored only to an empty directory")]
     NotEmpty {
@@ -192,7 +193,7 @@ fn load_state<S: StateMachine>(
 
 fn apply_records<S: StateMachine>(
     full: &mut FullState<S>,
-    records: impl Iterator<Item = Result<LogRecord<S::Record>, String>>,
+    records: impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>>,
 ) -> Result<(), BackupError> {
     for record in records {
         full.apply(&record.map_err(BackupError::Record)?);

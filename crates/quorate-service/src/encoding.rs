@@ -9,7 +9,7 @@ use std::{fmt, mem};
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_engine::DecodedBatch;
-use quorate_node::replica::{Codec, LoadedState};
+use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
@@ -25,12 +25,12 @@ impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
-    fn encode_records(records: &[LogRecord<S::Record>]) -> Result<Vec<Bytes>, String> {
+    fn encode_records(records: &[LogRecord<S::Record>]) -> Result<Vec<Bytes>, CodecError> {
         catch_panic(|| records.iter().map(encode_log_record::<S>).collect())
-            .map_err(|panic| panic.to_string())?
+            .map_err(CodecError::new)?
     }
 
-    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord<S::Record>>, String> {
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord<S::Record>>, CodecError> {
         Ok(DecodedBatch {
             base: batch.base_offset(),
             end: batch.end_offset(),
@@ -48,7 +48,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         header: &SnapshotHeader,
         id: OffsetAndEpoch,
         now: WallTime,
-    ) -> Result<Box<dyn SnapshotContent>, String> {
+    ) -> Result<Box<dyn SnapshotContent>, CodecError> {
         Ok(Box::new(SnapshotEncoder::new(None, full, header, id.epoch, now)?))
     }
 
@@ -56,8 +56,8 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         loading: &mut Option<SnapshotDecoder<S>>,
         id: OffsetAndEpoch,
         chunk: Bytes,
-    ) -> Result<Option<LoadedState<FullState<S>>>, String> {
-        let failed = |error: &dyn fmt::Display| format!("snapshot {id}: {error}");
+    ) -> Result<Option<LoadedState<FullState<S>>>, CodecError> {
+        let failed = |error: CodecError| CodecError::in_snapshot(id, error);
         let current = loading.take().filter(|loading| loading.id == id);
         let mut current = current.unwrap_or_else(|| SnapshotDecoder {
             id,
@@ -68,7 +68,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         });
         if chunk.is_empty() {
             if !current.reader.is_complete() {
-                return Err(failed(&"the file ends before its footer"));
+                return Err(CodecError::in_snapshot(id, "the file ends before its footer"));
             }
             return Ok(Some(LoadedState {
                 state: current.full_state,
@@ -77,19 +77,19 @@ impl<S: StateMachine> Codec for ServiceController<S> {
             }));
         }
         current.reader.feed(chunk);
-        while let Some(entry) = current.reader.next_entry().map_err(|error| failed(&error))? {
+        while let Some(entry) =
+            current.reader.next_entry().map_err(|error| CodecError::in_snapshot(id, error))?
+        {
             match entry {
                 SnapshotEntry::Header(header) => {
                     current.last_append_time = header.last_contained_log_timestamp
                 }
                 SnapshotEntry::Data(batch) => {
                     for record in current.records.decode::<S>(&batch) {
-                        current.full_state.apply(&record.map_err(|error| failed(&error))?);
+                        current.full_state.apply(&record.map_err(failed)?);
                     }
                 }
-                SnapshotEntry::Footer => {
-                    current.records.finish().map_err(|error| failed(&error))?
-                }
+                SnapshotEntry::Footer => current.records.finish().map_err(failed)?,
             }
         }
         *loading = Some(current);
@@ -105,12 +105,12 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, String> {
+fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, CodecError> {
     let mut bytes = Vec::new();
     match record {
         LogRecord::Change(change) => {
             bytes.put_u8(CHANGE);
-            bytes.extend(S::encode_record(change).map_err(|error| error.to_string())?);
+            bytes.extend(S::encode_record(change).map_err(CodecError::new)?);
         }
         LogRecord::Completed { request, at_ms, completion } => {
             let (kind, response) = match completion {
@@ -156,11 +156,12 @@ fn decode_log_record<S: StateMachine>(
     }
 }
 
-fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, String> {
+fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, CodecError> {
     decode_log_record::<S>(value).map_err(|error| {
         let text = &value[..value.len().min(200)];
         let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
-        format!("this version of {} cannot read the record {text}: {error}", S::name())
+        let name = S::name();
+        CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
     })
 }
 
@@ -189,17 +190,17 @@ impl RecordDecoder {
     pub(crate) fn decode<S: StateMachine>(
         &mut self,
         batch: &BatchView,
-    ) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
+    ) -> impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>> {
         batch.record_values().filter_map(|value| match value {
             Ok(value) => self.decode_next::<S>(&value).transpose(),
-            Err(error) => Some(Err(error.to_string())),
+            Err(error) => Some(Err(CodecError::new(error))),
         })
     }
 
     fn decode_next<S: StateMachine>(
         &mut self,
         value: &[u8],
-    ) -> Result<Option<LogRecord<S::Record>>, String> {
+    ) -> Result<Option<LogRecord<S::Record>>, CodecError> {
         match value {
             [FRAGMENT, fragment @ ..] => {
                 self.fragments.extend_from_slice(fragment);
@@ -217,9 +218,9 @@ impl RecordDecoder {
     }
 
     /// Checks that the last record is complete.
-    pub(crate) fn finish(&self) -> Result<(), String> {
+    pub(crate) fn finish(&self) -> Result<(), CodecError> {
         if !self.fragments.is_empty() {
-            return Err("the last fragment of a large record is missing".to_owned());
+            return Err(CodecError::new("the last fragment of a large record is missing"));
         }
         Ok(())
     }
@@ -228,13 +229,13 @@ impl RecordDecoder {
 /// The records of a data batch of the log.
 pub(crate) fn log_records<S: StateMachine>(
     batch: &BatchView,
-) -> impl Iterator<Item = Result<LogRecord<S::Record>, String>> {
-    batch.record_values().map(|value| decode_value::<S>(&value.map_err(|error| error.to_string())?))
+) -> impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>> {
+    batch.record_values().map(|value| decode_value::<S>(&value.map_err(CodecError::new)?))
 }
 
 pub(crate) fn decode_records<S: StateMachine>(
     batch: &BatchView,
-) -> Result<Vec<LogRecord<S::Record>>, String> {
+) -> Result<Vec<LogRecord<S::Record>>, CodecError> {
     log_records::<S>(batch).collect()
 }
 
@@ -252,7 +253,7 @@ pub(crate) struct SnapshotEncoder {
     header_batch: Option<Bytes>,
     /// `None` after the footer.
     writer: Option<SnapshotWriter>,
-    records: Box<dyn Iterator<Item = Result<Bytes, String>> + Send>,
+    records: Box<dyn Iterator<Item = Result<Bytes, CodecError>> + Send>,
     /// A record that did not fit the last batch.
     pending_record: Option<Bytes>,
     now: WallTime,
@@ -272,10 +273,9 @@ impl SnapshotEncoder {
         header: &SnapshotHeader,
         epoch: Epoch,
         now: WallTime,
-    ) -> Result<SnapshotEncoder, String> {
-        let (writer, first) =
-            SnapshotWriter::new(epoch, header, now).map_err(|error| error.to_string())?;
-        let changes = catch_panic(|| S::snapshot(full.state)).map_err(|panic| panic.to_string())?;
+    ) -> Result<SnapshotEncoder, CodecError> {
+        let (writer, first) = SnapshotWriter::new(epoch, header, now).map_err(CodecError::new)?;
+        let changes = catch_panic(|| S::snapshot(full.state)).map_err(CodecError::new)?;
         let completed = full.completed_requests.into_iter();
         let completed = completed.map(|(request, completion, at_ms)| LogRecord::Completed {
             request,
@@ -285,8 +285,10 @@ impl SnapshotEncoder {
         let records = first_record.into_iter();
         let records = records.chain(changes.map(LogRecord::Change)).chain(completed);
         let values = records.flat_map(|record| {
-            let encoded = encode_log_record::<S>(&record);
-            let error = encoded.as_ref().err().cloned();
+            let (encoded, error) = match encode_log_record::<S>(&record) {
+                Ok(encoded) => (Some(encoded), None),
+                Err(error) => (None, Some(error)),
+            };
             encoded.into_iter().flat_map(split_record).map(Ok).chain(error.map(Err))
         });
         Ok(SnapshotEncoder {
@@ -298,17 +300,17 @@ impl SnapshotEncoder {
         })
     }
 
-    fn next_record(&mut self) -> Result<Option<Bytes>, String> {
+    fn next_record(&mut self) -> Result<Option<Bytes>, CodecError> {
         if let Some(record) = self.pending_record.take() {
             return Ok(Some(record));
         }
-        let next = catch_panic(|| self.records.next()).map_err(|panic| panic.to_string())?;
+        let next = catch_panic(|| self.records.next()).map_err(CodecError::new)?;
         next.transpose()
     }
 }
 
 impl SnapshotContent for SnapshotEncoder {
-    fn next_batch(&mut self) -> Result<Option<Bytes>, String> {
+    fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError> {
         if let Some(first) = self.header_batch.take() {
             return Ok(Some(first));
         }
@@ -332,6 +334,6 @@ impl SnapshotContent for SnapshotEncoder {
                 batch
             }
         };
-        batch.map(Some).map_err(|error| error.to_string())
+        batch.map(Some).map_err(CodecError::new)
     }
 }

@@ -114,7 +114,7 @@ impl<S: StateMachine> StartingReplica<S> {
             // The founding is the only write before Raft starts.
             NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
             NodeInput::Disk(DiskDone::Failed { error, .. }) => {
-                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error) })
+                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error.to_string()) })
             }
             NodeInput::Shutdown => self.outputs.push_back(NodeOutput::Stopped { fault: None }),
             input => self.pool.handle(now.mono, input),

@@ -10,6 +10,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::Address;
 use quorate_node::metrics::{NODE_METRICS, PrometheusText, write_metrics};
 use quorate_node::quorum::QuorumConfig;
+use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup;
 use quorate_raft::Config;
@@ -357,7 +358,7 @@ impl<S: StateMachine> Service<S> {
         let path = path.as_ref().to_owned();
         let write = move || backup::write_backup(full, end, &path).map(|()| end);
         let written = tokio::task::spawn_blocking(write).await;
-        written.unwrap_or_else(|panic| Err(BackupError::Record(panic.to_string())))
+        written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }
 
     /// The committed state that this replica knows, and its offset. It may be older than what others have

@@ -1,5 +1,7 @@
 //! The simulator checks what `tick` does, what holds in the end, and requests that depend on the state.
 
+use std::error::Error;
+
 use quorate_service::Simulation;
 use quorate_service::prelude::*;
 use quorate_service::simulation::{Failure, Step};
@@ -90,18 +92,18 @@ fn simulation(bug: Bug) -> Simulation<Sessions> {
     })
 }
 
-fn no_session_ends_early(step: &Step<'_, Sessions>) -> Result<(), String> {
+fn no_session_ends_early(step: &Step<'_, Sessions>) -> Result<(), Box<dyn Error>> {
     for (id, deadline) in step.before {
         if *deadline > step.now_ms && !step.after.contains_key(id) {
-            return Err(format!("session {id} has ended early"));
+            return Err(format!("session {id} has ended early").into());
         }
     }
     Ok(())
 }
 
-fn a_tick_leaves_no_expired_session(step: &Step<'_, Sessions>) -> Result<(), String> {
+fn a_tick_leaves_no_expired_session(step: &Step<'_, Sessions>) -> Result<(), Box<dyn Error>> {
     if step.request.is_none() && step.after.values().any(|deadline| *deadline <= step.now_ms) {
-        return Err("an expired session is left".to_owned());
+        return Err("an expired session is left".into());
     }
     Ok(())
 }
@@ -110,7 +112,7 @@ fn all_sessions_expire(simulation: Simulation<Sessions>) -> Simulation<Sessions>
     let within = Duration::from_millis(TTL_MS as u64) + TICK_INTERVAL;
     simulation.eventually(within, |sessions| match sessions.len() {
         0 => Ok(()),
-        count => Err(format!("{count} sessions are left")),
+        count => Err(format!("{count} sessions are left").into()),
     })
 }
 

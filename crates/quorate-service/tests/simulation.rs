@@ -122,7 +122,7 @@ fn a_snapshot_that_loses_the_state_is_found_in_every_run() {
 fn a_broken_invariant_is_shown_with_its_history() {
     let grows = simulation(false).invariant(|step| match step.after >= step.before {
         true => Ok(()),
-        false => Err(format!("{} became {}", step.before, step.after)),
+        false => Err(format!("{} became {}", step.before, step.after).into()),
     });
     let failure = grows.run().unwrap_err();
     assert!(failure.violation.contains("became"), "{failure}");

@@ -1,5 +1,6 @@
 //! What runs on the simulated machines: the nodes of Kafka, of a service, or others.
 
+use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,7 +49,7 @@ pub trait SimulatedCluster: Sized {
         disk: Option<(&MemVfs, &RecoveredState)>,
         rng: &mut Rng,
         now: Now,
-    ) -> Result<Self::Process, String>;
+    ) -> Result<Self::Process, Box<dyn Error>>;
 
     /// A process reported an event.
     ///

@@ -58,17 +58,20 @@ impl fmt::Display for Interruption {
     }
 }
 
-impl FromStr for Interruption {
-    type Err = String;
+/// A text that is not an [`Interruption`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not the number of an event with `:kill`, `:power-loss` or `:late`")]
+pub struct ParseInterruptionError(String);
 
-    fn from_str(text: &str) -> Result<Interruption, String> {
+impl FromStr for Interruption {
+    type Err = ParseInterruptionError;
+
+    fn from_str(text: &str) -> Result<Interruption, ParseInterruptionError> {
         let parsed = text.split_once(':').and_then(|(event, name)| {
             let kind = InterruptionKind::ALL.into_iter().find(|kind| kind.name() == name)?;
             Some(Interruption { event: event.parse().ok()?, kind })
         });
-        parsed.ok_or_else(|| {
-            format!("`{text}` is not the number of an event with `:kill`, `:power-loss` or `:late`")
-        })
+        parsed.ok_or_else(|| ParseInterruptionError(text.to_owned()))
     }
 }
 

@@ -15,6 +15,7 @@ use quorate_types::{MonoTime, NodeId};
 use crate::cluster::Process;
 use crate::cpu_costs::CpuCosts;
 use crate::disk::SimDisk;
+use crate::reference_log::LogReadError;
 
 /// The log directory of every machine.
 pub const DIRECTORY: &str = "/data";
@@ -125,13 +126,15 @@ impl<P: Process> Machine<P> {
     ///
     /// # Errors
     /// If the disk cannot be recovered.
-    pub fn open_log(&self, config: LogConfig) -> Result<Option<(DiskWorker, StateOnDisk)>, String> {
+    pub fn open_log(
+        &self,
+        config: LogConfig,
+    ) -> Result<Option<(DiskWorker, StateOnDisk)>, LogReadError> {
         if self.role == MachineRole::Client {
             return Ok(None);
         }
         let vfs = Arc::new(self.disk.vfs().clone());
-        let (log, recovered) = MetadataLog::open(vfs, Path::new(DIRECTORY), config)
-            .map_err(|error| error.to_string())?;
+        let (log, recovered) = MetadataLog::open(vfs, Path::new(DIRECTORY), config)?;
         let reader = log.reader();
         let mut batches: Vec<BatchView> = Vec::new();
         loop {
@@ -139,9 +142,9 @@ impl<P: Process> Machine<P> {
             if from >= reader.end() {
                 break;
             }
-            let more = reader.read(from, 1 << 20).map_err(|error| error.to_string())?;
+            let more = reader.read(from, 1 << 20)?;
             if more.is_empty() {
-                return Err(format!("no batch can be read at {from}"));
+                return Err(LogReadError::NoBatch(from));
             }
             batches.extend(more);
         }

@@ -1,10 +1,34 @@
 //! A node's log, reconstructed from its disk jobs, independent of the node's own state.
 
 use bytes::Bytes;
-use quorate_protocol::batch::BatchView;
+use quorate_protocol::batch::{BatchError, BatchView};
+use quorate_storage::StorageError;
 use quorate_types::{Epoch, Offset};
 
 use crate::history::hash_bytes;
+
+/// Why the simulator cannot reconstruct the log of a node, from its disk or from its disk jobs.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogReadError {
+    /// The files cannot be recovered or read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// Bytes are not a batch.
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    /// A read before the end of the log returns nothing.
+    #[error("no batch can be read at {0}")]
+    NoBatch(Offset),
+    /// A batch does not start at the end of the log.
+    #[error("a batch at {base} does not continue a log that ends at {end}")]
+    Gap {
+        /// The first offset of the batch.
+        base: Offset,
+        /// The end of the log.
+        end: Offset,
+    },
+}
 
 /// One batch of a log.
 #[derive(Debug, Clone)]
@@ -35,12 +59,15 @@ impl ReferenceLog {
         ReferenceLog { start: (start, prefix_hash), batches: Vec::new() }
     }
 
-    /// Appends a batch; fails if it does not continue the log.
-    pub fn push(&mut self, bytes: &Bytes) -> Result<(), String> {
-        let view = BatchView::new(bytes.clone()).map_err(|error| error.to_string())?;
+    /// Appends a batch.
+    ///
+    /// # Errors
+    /// If it is invalid or does not continue the log.
+    pub fn push(&mut self, bytes: &Bytes) -> Result<(), LogReadError> {
+        let view = BatchView::new(bytes.clone())?;
         let (base, end) = (view.base_offset(), self.end());
         if base != end {
-            return Err(format!("a batch at {base} does not continue a log that ends at {end}"));
+            return Err(LogReadError::Gap { base, end });
         }
         let before = self.batches.last().map_or(self.start.1, |entry| entry.prefix_hash);
         self.batches.push(ReferenceBatch {

@@ -4,6 +4,7 @@
 //! pass. The invariants check all outputs. What runs on the machines is a [`SimulatedCluster`].
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
@@ -218,11 +219,12 @@ impl<C: SimulatedCluster> Simulation<C> {
         let Some(machine) = self.machines.get_mut(&id) else {
             return Ok(());
         };
-        let failed = |error: String| {
+        let failed = |error: Box<dyn Error>| {
             InvariantViolation::new("nodes restart after any crash", format!("{id}: {error}"))
         };
         machine.boot();
-        let opened = machine.open_log(self.cluster.log_config()).map_err(failed)?;
+        let opened =
+            machine.open_log(self.cluster.log_config()).map_err(|error| failed(error.into()))?;
         let disk = opened.as_ref().map(|(_, found)| (machine.disk.vfs(), &found.recovered));
         let process = self.cluster.new_process(id, disk, &mut self.rng, now);
         machine.process = Some(process.map_err(failed)?);

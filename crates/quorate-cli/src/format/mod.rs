@@ -204,8 +204,7 @@ impl Format {
 fn parse_initial_voters(list: &str, listener: &str) -> anyhow::Result<VoterSet> {
     let mut voters = VoterSet::default();
     for text in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-        let (id, address, directory) =
-            parse_initial_controller(text).map_err(anyhow::Error::msg)?;
+        let (id, address, directory) = parse_initial_controller(text)?;
         if voters.contains_id(id) {
             bail!("--initial-controllers: {id} is listed twice");
         }

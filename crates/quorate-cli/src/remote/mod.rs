@@ -189,7 +189,7 @@ impl ClientArgs {
 }
 
 /// Reads `host:port`.
-fn parse_server(text: &str) -> Result<String, String> {
+fn parse_server(text: &str) -> Result<String, settings::AddressError> {
     settings::parse_address(text).map(|_| text.trim().to_owned())
 }
 

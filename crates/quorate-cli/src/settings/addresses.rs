@@ -3,9 +3,38 @@
 use quorate::node::io::Address;
 use quorate::types::{DirectoryId, Endpoint, NodeId};
 
+/// Why a text is not a listener, an address or a voter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AddressError {
+    /// The text has another form.
+    #[error("{text} is not of the form {expected}")]
+    Malformed {
+        /// The text.
+        text: String,
+        /// The form that it must have.
+        expected: &'static str,
+    },
+    /// The id in this voter is negative.
+    #[error("{0}: the id of a controller must not be negative")]
+    NegativeId(String),
+    /// No directory can have the id.
+    #[error("{text}: the directory id {directory} is reserved")]
+    ReservedDirectory {
+        /// The text.
+        text: String,
+        /// The id in it.
+        directory: DirectoryId,
+    },
+}
+
+fn malformed(text: &str, expected: &'static str) -> AddressError {
+    AddressError::Malformed { text: text.to_owned(), expected }
+}
+
 /// Parses `NAME://host:port`. The host is empty for all interfaces, and the port is 0 if the system chooses it.
-pub fn parse_listener(text: &str) -> Result<Endpoint, String> {
-    let form = || format!("{text} is not of the form NAME://host:port");
+pub fn parse_listener(text: &str) -> Result<Endpoint, AddressError> {
+    let form = || malformed(text, "NAME://host:port");
     let (name, address) = text.rsplit_once("://").ok_or_else(form)?;
     let (host, port) = split_host_and_port(address).ok_or_else(form)?;
     if name.trim().is_empty() {
@@ -15,15 +44,15 @@ pub fn parse_listener(text: &str) -> Result<Endpoint, String> {
 }
 
 /// Parses `host:port`.
-pub fn parse_address(text: &str) -> Result<Address, String> {
+pub fn parse_address(text: &str) -> Result<Address, AddressError> {
     match split_host_and_port(text) {
         Some((host, port)) if !host.is_empty() && port > 0 => Ok(Address::new(host, port)),
-        _ => Err(format!("{text} is not of the form host:port")),
+        _ => Err(malformed(text, "host:port")),
     }
 }
 
 /// Parses the `host:port` of a controller, which may start with `NAME://`. Without a host it is localhost.
-pub fn parse_controller(text: &str) -> Result<Address, String> {
+pub fn parse_controller(text: &str) -> Result<Address, AddressError> {
     let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._".contains(letter);
     let address = match text.split_once("://") {
         Some((name, address)) if name.chars().all(is_valid) => address,
@@ -32,28 +61,26 @@ pub fn parse_controller(text: &str) -> Result<Address, String> {
     match split_host_and_port(address) {
         Some((host, port)) if host.is_empty() => Ok(Address::new("localhost", port)),
         Some((host, port)) => Ok(Address::new(host, port)),
-        None => Err(format!("{text} is not of the form host:port")),
+        None => Err(malformed(text, "host:port")),
     }
 }
 
 /// Parses `id@host:port`.
-pub fn parse_voter(text: &str) -> Result<(NodeId, Address), String> {
-    let form = || format!("{text} is not of the form id@host:port");
+pub fn parse_voter(text: &str) -> Result<(NodeId, Address), AddressError> {
+    let form = || malformed(text, "id@host:port");
     let (id, rest) = text.split_once('@').ok_or_else(form)?;
     let id: i32 = id.parse().map_err(|_| form())?;
     if id < 0 {
-        return Err(format!("{text}: the id of a controller must not be negative"));
+        return Err(AddressError::NegativeId(text.to_owned()));
     }
     Ok((NodeId(id), parse_controller(rest).map_err(|_| form())?))
 }
 
 /// Parses `id@host:port:directory`.
-pub fn parse_initial_controller(text: &str) -> Result<(NodeId, Address, DirectoryId), String> {
-    let form = || {
-        format!(
-            "{text} is not of the form ID@HOST:PORT:DIRECTORY, with a directory id from random-uuid"
-        )
-    };
+pub fn parse_initial_controller(
+    text: &str,
+) -> Result<(NodeId, Address, DirectoryId), AddressError> {
+    let form = || malformed(text, "ID@HOST:PORT:DIRECTORY, with a directory id from random-uuid");
     let (address, directory) = text.rsplit_once(':').ok_or_else(form)?;
     if address.contains("://") {
         return Err(form());
@@ -61,7 +88,7 @@ pub fn parse_initial_controller(text: &str) -> Result<(NodeId, Address, Director
     let (id, address) = parse_voter(address).map_err(|_| form())?;
     let directory = DirectoryId(directory.parse().map_err(|_| form())?);
     if directory.is_reserved() {
-        return Err(format!("{text}: the directory id {directory} is reserved"));
+        return Err(AddressError::ReservedDirectory { text: text.to_owned(), directory });
     }
     Ok((id, address, directory))
 }

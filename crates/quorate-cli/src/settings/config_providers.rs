@@ -14,6 +14,28 @@ use super::Settings;
 
 const PROVIDERS: &str = "config.providers";
 
+/// Why a config provider cannot look up a reference.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProviderError {
+    /// A reference to an environment variable has a path.
+    #[error("{path}:{key}: an environment variable has no path; write ${{NAME:VARIABLE}}")]
+    VariableWithPath {
+        /// The path in the reference.
+        path: String,
+        /// The variable.
+        key: String,
+    },
+    /// A file cannot be read or parsed.
+    #[error("{file} cannot be read: {reason}")]
+    UnreadableFile {
+        /// The file.
+        file: PathBuf,
+        /// The error of the system, or the invalid line.
+        reason: String,
+    },
+}
+
 /// The config providers of a configuration.
 pub struct ConfigProviders(BTreeMap<String, ConfigProvider>);
 
@@ -90,7 +112,7 @@ impl ConfigProviders {
     ///
     /// # Errors
     /// A file that cannot be read. A missing or forbidden value is not an error.
-    pub fn replace_references(&self, value: &str) -> Result<ResolvedValue, String> {
+    pub fn replace_references(&self, value: &str) -> Result<ResolvedValue, ProviderError> {
         let mut resolved = ResolvedValue { text: String::new(), unresolved_references: Vec::new() };
         let mut rest = value;
         while let Some((before, reference, after)) = next_reference(rest) {
@@ -109,7 +131,7 @@ impl ConfigProviders {
         Ok(resolved)
     }
 
-    fn look_up_reference(&self, reference: &str) -> Result<Option<String>, String> {
+    fn look_up_reference(&self, reference: &str) -> Result<Option<String>, ProviderError> {
         let Some((name, rest)) = reference.split_once(':') else {
             return Ok(None);
         };
@@ -122,11 +144,11 @@ impl ConfigProviders {
 }
 
 impl ConfigProvider {
-    fn look_up_value(&self, path: &str, key: &str) -> Result<Option<String>, String> {
+    fn look_up_value(&self, path: &str, key: &str) -> Result<Option<String>, ProviderError> {
         match self {
-            ConfigProvider::Environment(_) if !path.is_empty() => Err(format!(
-                "{path}:{key}: an environment variable has no path; write ${{NAME:VARIABLE}}"
-            )),
+            ConfigProvider::Environment(_) if !path.is_empty() => {
+                Err(ProviderError::VariableWithPath { path: path.to_owned(), key: key.to_owned() })
+            }
             ConfigProvider::Environment(allowed) => {
                 let is_allowed = allowed.as_ref().is_none_or(|names| names.is_match(key));
                 Ok(std::env::var(key).ok().filter(|_| is_allowed))
@@ -144,8 +166,8 @@ impl ConfigProvider {
 }
 
 /// The value of a key in a properties file, which is read as UTF-8.
-fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, String> {
-    let failed = |problem: String| format!("{} cannot be read: {problem}", file.display());
+fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError> {
+    let failed = |reason| ProviderError::UnreadableFile { file: file.to_owned(), reason };
     let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
     let properties = properties::parse_properties_text(&text)
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
@@ -154,13 +176,14 @@ fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, String> {
 }
 
 /// The contents of a file in a directory. The key must be a file name, not a path.
-fn value_in_directory(directory: &Path, key: &str) -> Result<Option<String>, String> {
+fn value_in_directory(directory: &Path, key: &str) -> Result<Option<String>, ProviderError> {
     let file = directory.join(key);
     if file.file_name() != Some(OsStr::new(key)) || !file.is_file() {
         return Ok(None);
     }
     let text = fs::read_to_string(&file);
-    text.map(Some).map_err(|error| format!("{} cannot be read: {error}", file.display()))
+    text.map(Some)
+        .map_err(|error| ProviderError::UnreadableFile { file, reason: error.to_string() })
 }
 
 /// Compiles a pattern that must match the whole name.
@@ -251,7 +274,7 @@ mod tests {
         providers: &ConfigProviders,
         directory: &Path,
         value: &str,
-    ) -> Result<ResolvedValue, String> {
+    ) -> Result<ResolvedValue, ProviderError> {
         providers.replace_references(&value.replace("DIR", directory.to_str().unwrap()))
     }
 
@@ -306,7 +329,7 @@ mod tests {
             ("${dir:DIR:latin1}", "latin1 cannot be read"),
             ("${env:DIR:PATH}", "an environment variable has no path"),
         ] {
-            let error = resolve(&providers, directory, value).err().unwrap();
+            let error = resolve(&providers, directory, value).err().unwrap().to_string();
             assert!(error.contains(problem), "{problem}\nin\n{error}");
         }
     }

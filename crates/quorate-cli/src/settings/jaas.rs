@@ -15,6 +15,30 @@ pub struct LoginModule {
     pub options: BTreeMap<String, String>,
 }
 
+/// Why a text is not one login module. The messages quote nothing, because the text contains passwords.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JaasError {
+    /// The text does not start with the name of a class.
+    #[error("the login module is missing")]
+    NoModule,
+    /// The class is not followed by `required` or another flag.
+    #[error("the login module must be followed by required")]
+    NoFlag,
+    /// An option has no name or no value.
+    #[error("options must have the form name=\"value\"")]
+    InvalidOption,
+    /// The module does not end.
+    #[error("it must end with a semicolon")]
+    NoSemicolon,
+    /// There is text after the first module.
+    #[error("it must contain only one login module")]
+    SeveralModules,
+    /// A quoted value does not end in its line.
+    #[error("a quotation mark is not closed")]
+    UnclosedQuote,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 enum JaasToken {
     Word(String),
@@ -23,15 +47,15 @@ enum JaasToken {
 }
 
 /// Parses a text that contains one module.
-pub fn parse_jaas(text: &str) -> Result<LoginModule, &'static str> {
+pub fn parse_jaas(text: &str) -> Result<LoginModule, JaasError> {
     let mut tokens = tokenize_jaas(text)?.into_iter().peekable();
     let Some(JaasToken::Word(class)) = tokens.next() else {
-        return Err("the login module is missing");
+        return Err(JaasError::NoModule);
     };
     const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
         Some(JaasToken::Word(flag)) if FLAGS.contains(&&*flag.to_lowercase()) => {}
-        _ => return Err("the login module must be followed by required"),
+        _ => return Err(JaasError::NoFlag),
     }
     let mut options = BTreeMap::new();
     loop {
@@ -41,19 +65,19 @@ pub fn parse_jaas(text: &str) -> Result<LoginModule, &'static str> {
                 (Some(JaasToken::Equals), Some(JaasToken::Word(value))) => {
                     options.insert(name, value);
                 }
-                _ => return Err("options must have the form name=\"value\""),
+                _ => return Err(JaasError::InvalidOption),
             },
-            Some(JaasToken::Equals) => return Err("options must have the form name=\"value\""),
-            None => return Err("it must end with a semicolon"),
+            Some(JaasToken::Equals) => return Err(JaasError::InvalidOption),
+            None => return Err(JaasError::NoSemicolon),
         }
     }
     match tokens.peek() {
         None => Ok(LoginModule { class, options }),
-        Some(_) => Err("it must contain only one login module"),
+        Some(_) => Err(JaasError::SeveralModules),
     }
 }
 
-fn tokenize_jaas(text: &str) -> Result<Vec<JaasToken>, &'static str> {
+fn tokenize_jaas(text: &str) -> Result<Vec<JaasToken>, JaasError> {
     let mut letters = text.chars().peekable();
     let mut tokens = Vec::new();
     while let Some(letter) = letters.next() {
@@ -76,14 +100,13 @@ fn tokenize_jaas(text: &str) -> Result<Vec<JaasToken>, &'static str> {
     Ok(tokens)
 }
 
-fn read_quoted(quote: char, letters: &mut Peekable<Chars<'_>>) -> Result<String, &'static str> {
-    const UNCLOSED_QUOTE: &str = "a quotation mark is not closed";
+fn read_quoted(quote: char, letters: &mut Peekable<Chars<'_>>) -> Result<String, JaasError> {
     let mut word = String::new();
     loop {
-        match letters.next().ok_or(UNCLOSED_QUOTE)? {
+        match letters.next().ok_or(JaasError::UnclosedQuote)? {
             letter if letter == quote => return Ok(word),
-            '\n' | '\r' => return Err(UNCLOSED_QUOTE),
-            '\\' => match letters.next().ok_or(UNCLOSED_QUOTE)? {
+            '\n' | '\r' => return Err(JaasError::UnclosedQuote),
+            '\\' => match letters.next().ok_or(JaasError::UnclosedQuote)? {
                 'n' => word.push('\n'),
                 't' => word.push('\t'),
                 'r' => word.push('\r'),
@@ -164,7 +187,7 @@ mod tests {
             ("a.B required c=\"d;", "not closed"),
             ("a.B required; e.F required;", "only one login module"),
         ] {
-            let error = parse_jaas(text).unwrap_err();
+            let error = parse_jaas(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

@@ -34,7 +34,7 @@ use quorate::storage::properties;
 use self::config_providers::ConfigProviders;
 use crate::output;
 
-pub use addresses::{parse_address, parse_initial_controller};
+pub use addresses::{AddressError, parse_address, parse_initial_controller};
 pub use controller::{ControllerSettings, voter_at};
 pub use quotas::{DynamicConfigs, is_dynamic_key, read_quotas};
 pub use security::SecuritySettings;
@@ -164,7 +164,7 @@ impl Settings {
     pub fn parse_list<T>(
         &self,
         name: &str,
-        parse: impl Fn(&str) -> Result<T, String>,
+        parse: impl Fn(&str) -> Result<T, AddressError>,
     ) -> anyhow::Result<Vec<T>> {
         let members = self.list_value(name).into_iter();
         members

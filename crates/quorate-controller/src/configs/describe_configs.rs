@@ -129,7 +129,7 @@ fn describe_topic_configs(
     name: &str,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     check_topic_name(name)
-        .map_err(|message| ApiError::new(ErrorCode::InvalidTopicException, message))?;
+        .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))?;
     if context.image.topics().by_name(name).is_none() {
         return Err(ErrorCode::UnknownTopicOrPartition.into());
     }

@@ -164,7 +164,7 @@ fn check_resource_name(resource: &ConfigResource) -> Result<(), ApiError> {
     match resource.kind {
         ConfigKind::TOPIC if name.is_empty() => reject("Default topic resources are not allowed."),
         ConfigKind::TOPIC => check_topic_name(name)
-            .map_err(|message| ApiError::new(ErrorCode::InvalidTopicException, message)),
+            .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string())),
         ConfigKind::BROKER if name.is_empty() => Ok(()),
         ConfigKind::BROKER => match name.parse::<i32>() {
             Ok(0..) => Ok(()),

@@ -7,8 +7,9 @@ pub use supported_features::{
     SUPPORTED_FEATURES, SupportedFeature, default_feature_levels, supported_features,
 };
 pub use update_features::{
-    DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
-    check_feature_support, invalid_feature_update, take_kraft_version_update,
+    DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,
+    UPGRADE_TO_OLDER_MESSAGE, check_feature_support, invalid_feature_update,
+    take_kraft_version_update,
 };
 pub(crate) use update_features::{unify_min_insync_replicas, update_features};
 

@@ -167,7 +167,7 @@ fn check_feature_update(
         return reject("A feature version cannot be less than 0.");
     }
     check_feature_support(controller.config(), image, &context.voters, name, level)
-        .or_else(|reason| reject(&reason))?;
+        .or_else(|error| reject(&error.to_string()))?;
     if name == Features::KRAFT {
         return reject("This feature is finalized by the quorum, not by the controller.");
     }
@@ -249,27 +249,52 @@ fn check_metadata_version(
     Ok(())
 }
 
+/// Why the level of a feature cannot be finalized, with Kafka's message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeatureSupportError {
+    /// A node does not have the feature.
+    #[error("{role} {id} does not support this feature.")]
+    UnknownFeature {
+        /// `Local controller`, `Controller` or `Broker`.
+        role: &'static str,
+        /// The node.
+        id: NodeId,
+    },
+    /// A node supports only other levels.
+    #[error("{role} {id} only supports versions {}-{}", supported.min, supported.max)]
+    UnsupportedLevel {
+        /// `Local controller`, `Controller` or `Broker`.
+        role: &'static str,
+        /// The node.
+        id: NodeId,
+        /// Its levels.
+        supported: VersionRange,
+    },
+    /// The levels of a voter are not known.
+    #[error("controller {0} has not registered, and may not support this feature")]
+    UnregisteredVoter(NodeId),
+}
+
 /// Checks that this controller and all other nodes support the level. Each of the `voters` must
 /// have registered.
 ///
 /// # Errors
-/// The reason, as a sentence that names the node.
+/// For the first node that does not support it, or may not.
 pub fn check_feature_support(
     config: &ControllerConfig,
     image: &MetadataImage,
     voters: &[NodeId],
     name: &str,
     level: i16,
-) -> Result<(), String> {
+) -> Result<(), FeatureSupportError> {
     const UNSUPPORTED: VersionRange = VersionRange { min: 0, max: 0 };
-    let covers = |features: &BTreeMap<String, VersionRange>, who: &str, id: NodeId| {
+    let covers = |features: &BTreeMap<String, VersionRange>, role: &'static str, id: NodeId| {
         let range = features.get(name).copied().unwrap_or(UNSUPPORTED);
         match range {
             range if range.contains(level) => Ok(()),
-            UNSUPPORTED => Err(format!("{who} {id} does not support this feature.")),
-            VersionRange { min, max } => {
-                Err(format!("{who} {id} only supports versions {min}-{max}"))
-            }
+            UNSUPPORTED => Err(FeatureSupportError::UnknownFeature { role, id }),
+            supported => Err(FeatureSupportError::UnsupportedLevel { role, id, supported }),
         }
     };
     let own = &config.supported_features;
@@ -285,9 +310,7 @@ pub fn check_feature_support(
     }
     let unregistered = |id: &&NodeId| **id != config.node_id && image.controller(**id).is_none();
     match voters.iter().find(unregistered) {
-        Some(id) => {
-            Err(format!("controller {id} has not registered, and may not support this feature"))
-        }
+        Some(id) => Err(FeatureSupportError::UnregisteredVoter(*id)),
         None => Ok(()),
     }
 }

@@ -156,8 +156,8 @@ fn find_name_errors(
         let error = if existing.by_name(name).is_some() {
             let message = format!("Topic '{name}' already exists.");
             Some(ApiError::new(ErrorCode::TopicAlreadyExists, message))
-        } else if let Err(message) = check_topic_name(name) {
-            Some(ApiError::new(ErrorCode::InvalidTopicException, message))
+        } else if let Err(error) = check_topic_name(name) {
+            Some(ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))
         } else {
             existing.find_name_collision(name).map(|other| {
                 let message = format!("Topic '{name}' collides with existing topic: {other}");

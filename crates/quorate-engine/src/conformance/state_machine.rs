@@ -48,6 +48,7 @@
 //! ```
 
 use std::cell::Cell;
+use std::error::Error;
 use std::fmt::{self, Debug};
 
 use quorate_types::{Epoch, Rng, WallTime};
@@ -94,7 +95,7 @@ impl StateProperty {
 }
 
 type NewRecords<M> = Box<dyn Fn(&mut Rng) -> Vec<<M as ReplicatedState>::Record>>;
-type Reload<S> = Box<dyn Fn(&S) -> Result<S, String>>;
+type Reload<S> = Box<dyn Fn(&S) -> Result<S, Box<dyn Error>>>;
 
 /// The logs to apply, and what the state machine promises.
 pub struct StateSuite<M: ReplicatedState> {
@@ -130,7 +131,7 @@ impl<M: ReplicatedState> StateSuite<M> {
     #[must_use]
     pub fn with_snapshots(
         mut self,
-        reload: impl Fn(&M::State) -> Result<M::State, String> + 'static,
+        reload: impl Fn(&M::State) -> Result<M::State, Box<dyn Error>> + 'static,
     ) -> Self {
         self.reload = Some(Box::new(reload));
         self

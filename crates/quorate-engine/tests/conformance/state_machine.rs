@@ -122,7 +122,7 @@ fn suite<const FAULT: u8>() -> StateSuite<Sum<FAULT>> {
         let mut loaded = state.clone();
         match FAULT {
             SNAPSHOT_LOSES_THE_SUM => loaded.sum.set(0),
-            SNAPSHOT_CANNOT_BE_LOADED => return Err("the file has no footer".to_owned()),
+            SNAPSHOT_CANNOT_BE_LOADED => return Err("the file has no footer".into()),
             SNAPSHOT_LOSES_A_COUNTER => loaded.count = 0,
             _ => {}
         }

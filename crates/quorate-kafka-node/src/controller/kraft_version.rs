@@ -173,7 +173,7 @@ impl ControllerNode {
         }
         let (config, image) = (self.config(), self.replica.engine.state());
         check_feature_support(config, image, &self.voter_ids(), &update.feature, to.0)
-            .or_else(|reason| reject(&reason))?;
+            .or_else(|error| reject(&error.to_string()))?;
         if to < from {
             return reject(if is_upgrade {
                 UPGRADE_TO_OLDER_MESSAGE

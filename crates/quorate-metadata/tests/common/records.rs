@@ -1,5 +1,7 @@
 //! Builders of records and images.
 
+use std::error::Error;
+
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     InvalidRecordKind, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotRecords, Topic,
@@ -83,12 +85,11 @@ pub fn image_after(
 }
 
 /// The image after it was written as the records of a snapshot and loaded again.
-pub fn reload_from_snapshot(image: &MetadataImage) -> Result<MetadataImage, String> {
+pub fn reload_from_snapshot(image: &MetadataImage) -> Result<MetadataImage, Box<dyn Error>> {
     let mut loaded = MetadataImage::default();
-    let records = SnapshotRecords::new(image.clone()).map_err(|error| error.to_string())?;
+    let records = SnapshotRecords::new(image.clone())?;
     for record in records.flatten() {
-        let applied = MetadataStateMachine::apply(&mut loaded, &record, Offset(7));
-        applied.map_err(|error| error.to_string())?;
+        MetadataStateMachine::apply(&mut loaded, &record, Offset(7))?;
     }
     Ok(loaded)
 }

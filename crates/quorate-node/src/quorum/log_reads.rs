@@ -11,7 +11,7 @@ use quorate_types::{Epoch, Offset};
 use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
-use crate::disk::DiskJob;
+use crate::disk::{DiskJob, DiskJobError};
 use crate::io::{NodeOutput, Now};
 
 impl Quorum {
@@ -53,7 +53,7 @@ impl Quorum {
         &mut self,
         now: Now,
         token: u64,
-        result: Result<Vec<Bytes>, String>,
+        result: Result<Vec<Bytes>, DiskJobError>,
     ) {
         let read = self.disk_reads.finish_read(token);
         let batches = match result {
@@ -62,7 +62,7 @@ impl Quorum {
             Err(_) if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
             // The disk has lost written batches, so this node must stop.
             Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(error));
+                self.events.push_back(QuorumEvent::Fatal(error.to_string()));
                 return;
             }
         };

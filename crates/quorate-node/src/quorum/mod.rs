@@ -356,7 +356,7 @@ impl Quorum {
                 self.batch_cache.evict_durable_batches(self.raft.durable_end());
             }
             DiskDone::Failed { seq, error } => {
-                self.events.push_back(QuorumEvent::Fatal(error));
+                self.events.push_back(QuorumEvent::Fatal(error.to_string()));
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
             DiskDone::Installed { upto, id, size, voters, version, epochs } => {

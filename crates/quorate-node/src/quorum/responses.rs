@@ -17,7 +17,7 @@ use super::conversions::{
 use super::log_reads::drop_later_epochs;
 use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
-use crate::disk::DiskJob;
+use crate::disk::{DiskJob, DiskJobError};
 use crate::io::{NodeOutput, Now};
 
 /// The leader's endpoint in a response, if it is known. Each message has its own type for it.
@@ -192,7 +192,7 @@ impl Quorum {
         &mut self,
         to: RequestId,
         raft_response: rpc::FetchSnapshotResponse,
-        chunk: Result<Bytes, String>,
+        chunk: Result<Bytes, DiskJobError>,
     ) {
         let Some(request) = self.pending_requests.remove(&to) else {
             return;

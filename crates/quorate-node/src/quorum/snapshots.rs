@@ -10,8 +10,9 @@ use quorate_types::{KRaftVersion, Offset, OffsetAndEpoch};
 use super::disk_reads::PendingRead;
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
-use crate::disk::DiskJob;
+use crate::disk::{DiskJob, DiskJobError};
 use crate::io::{NodeOutput, Now};
+use crate::replica::CodecError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress};
 
 /// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few milliseconds.
@@ -41,7 +42,7 @@ impl Quorum {
             &S,
             &SnapshotHeader,
             OffsetAndEpoch,
-        ) -> Result<Box<dyn SnapshotContent>, String>,
+        ) -> Result<Box<dyn SnapshotContent>, CodecError>,
     ) {
         if !self.snapshot_scheduler.on_state_published(now.mono, end) {
             return;
@@ -76,7 +77,7 @@ impl Quorum {
         &mut self,
         now: Now,
         id: OffsetAndEpoch,
-        result: Result<SnapshotProgress, String>,
+        result: Result<SnapshotProgress, DiskJobError>,
     ) {
         if let Ok(SnapshotProgress::Published { size }) = result {
             self.counts.last_snapshot = (size, now.mono);
@@ -130,7 +131,7 @@ impl Quorum {
         &mut self,
         now: Now,
         id: OffsetAndEpoch,
-        chunk: Result<Bytes, String>,
+        chunk: Result<Bytes, DiskJobError>,
     ) {
         // Raft may have requested a later snapshot meanwhile.
         let Some(loading) = self.snapshot_load.as_mut().filter(|loading| loading.id == id) else {
@@ -144,7 +145,7 @@ impl Quorum {
                 loading.chunk = Some(chunk);
                 self.events.push_back(QuorumEvent::ReadReady);
             }
-            Err(error) => self.events.push_back(QuorumEvent::Fatal(error)),
+            Err(error) => self.events.push_back(QuorumEvent::Fatal(error.to_string())),
         }
     }
 
@@ -165,7 +166,7 @@ impl Quorum {
     pub(super) fn on_snapshots_cleaned(
         &mut self,
         now: Now,
-        result: Result<Option<OffsetAndEpoch>, String>,
+        result: Result<Option<OffsetAndEpoch>, DiskJobError>,
     ) {
         match result {
             Ok(None) => {}
@@ -183,7 +184,7 @@ impl Quorum {
     }
 
     /// Runs the next step of a snapshot, if there is one, or reports why it ended.
-    fn continue_snapshot(&mut self, next: Result<Option<DiskJob>, String>) {
+    fn continue_snapshot(&mut self, next: Result<Option<DiskJob>, DiskJobError>) {
         match next {
             Ok(job) => self.outputs.extend(job.map(NodeOutput::Disk)),
             Err(error) => {

@@ -1,6 +1,7 @@
 //! The replicas of a service as the processes of a simulation.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,13 +108,11 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         disk: Option<(&MemVfs, &RecoveredState)>,
         rng: &mut Rng,
         now: Now,
-    ) -> Result<ReplicaNode<S>, String> {
+    ) -> Result<ReplicaNode<S>, Box<dyn Error>> {
         let (vfs, recovered) = disk.ok_or("a replica has a disk")?;
-        let (_, address) = self.peers.replica(id.0).map_err(|error| error.to_string())?;
-        let status = read_status::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, recovered);
-        let status = status.map_err(|error| error.to_string())?;
-        let state = startup::initial_raft_state(recovered, None, true);
-        let state = state.map_err(|error| error.to_string())?;
+        let (_, address) = self.peers.replica(id.0)?;
+        let status = read_status::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, recovered)?;
+        let state = startup::initial_raft_state(recovered, None, true)?;
         let (publisher, committed) = watch::channel(CommittedState::empty());
         self.committed_states.insert(id, committed);
         let handled = Arc::clone(&self.handled_requests);
@@ -129,8 +128,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             committed_state: publisher,
             on_handled: Some(Box::new(on_handled)),
         };
-        ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)
-            .map_err(|error| error.to_string())
+        Ok(ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)?)
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: NodeEvent) -> CheckResult {

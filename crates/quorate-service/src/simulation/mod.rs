@@ -30,6 +30,7 @@ mod model;
 mod state_checks;
 mod world;
 
+use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
@@ -47,8 +48,8 @@ const FAULTS_PER_RUN: usize = 8;
 type NewService<S> = Box<dyn Fn() -> S>;
 type NewRequest<S> =
     Box<dyn Fn(&mut Rng, &<S as StateMachine>::State) -> <S as StateMachine>::Request>;
-type Invariant<S> = Box<dyn Fn(&Step<'_, S>) -> Result<(), String>>;
-type Condition<S> = Box<dyn Fn(&<S as StateMachine>::State) -> Result<(), String>>;
+type Invariant<S> = Box<dyn Fn(&Step<'_, S>) -> Result<(), Box<dyn Error>>>;
+type Condition<S> = Box<dyn Fn(&<S as StateMachine>::State) -> Result<(), Box<dyn Error>>>;
 
 /// A condition that must hold some time after the last request and fault.
 struct Eventually<S: StateMachine> {
@@ -204,7 +205,7 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     #[must_use]
     pub fn invariant(
         mut self,
-        invariant: impl Fn(&Step<'_, S>) -> Result<(), String> + 'static,
+        invariant: impl Fn(&Step<'_, S>) -> Result<(), Box<dyn Error>> + 'static,
     ) -> Self {
         self.invariants.push(Box::new(invariant));
         self
@@ -219,7 +220,7 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     pub fn eventually(
         mut self,
         within: Duration,
-        condition: impl Fn(&S::State) -> Result<(), String> + 'static,
+        condition: impl Fn(&S::State) -> Result<(), Box<dyn Error>> + 'static,
     ) -> Self {
         self.conditions.push(Eventually { within, condition: Box::new(condition) });
         self

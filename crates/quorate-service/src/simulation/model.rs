@@ -51,7 +51,8 @@ impl<S: StateMachine> Model<S> {
     fn apply_batch(&mut self, batch: &BatchView) -> Result<(), String> {
         let base = batch.base_offset().0;
         let mut state = self.state(base);
-        for (end, record) in (base + 1..).zip(decode_records::<S>(batch)?) {
+        let records = decode_records::<S>(batch).map_err(|error| error.to_string())?;
+        for (end, record) in (base + 1..).zip(records) {
             if let LogRecord::Change(change) = &record {
                 S::apply(&mut state, change);
                 self.states.insert(end, state.clone());

@@ -1,5 +1,6 @@
 //! The checks of the states of a run: snapshots, the invariants of the user, and what must hold in the end.
 
+use std::error::Error;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -69,8 +70,8 @@ fn check_step<S: StateMachine<State: PartialEq + Debug>>(
 }
 
 /// Runs a check of the user, which may fail with an assertion.
-fn run_check(check: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-    catch_panic(check).unwrap_or_else(|panic| Err(panic.to_string()))
+fn run_check(check: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
+    catch_panic(check)?
 }
 
 /// Checks that every replica has caught up, and has the state of the log.

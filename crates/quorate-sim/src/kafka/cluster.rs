@@ -1,6 +1,7 @@
 //! Kafka's nodes in the simulation: controllers, brokers and clients.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
@@ -170,36 +171,32 @@ impl SimulatedCluster for KafkaCluster {
         disk: Option<(&MemVfs, &RecoveredState)>,
         rng: &mut Rng,
         now: Now,
-    ) -> Result<KafkaProcess, String> {
+    ) -> Result<KafkaProcess, Box<dyn Error>> {
         let spec = &self.spec;
         let Some((vfs, recovered)) = disk else {
             let client = new_client(id, spec, rng.fork());
             return Ok(KafkaProcess::Client(Box::new(client)));
         };
         let dir = Path::new(DIRECTORY);
-        let properties = MetaProperties::read(vfs, dir).map_err(|error| error.to_string())?;
-        properties.check_owner(dir, &spec.cluster_id, id).map_err(|error| error.to_string())?;
+        let properties = MetaProperties::read(vfs, dir)?;
+        properties.check_owner(dir, &spec.cluster_id, id)?;
         self.invariants.on_start(id);
         let static_voters = (!spec.dynamic).then(|| spec.initial_voters());
         let mut controllers = spec.controllers.iter();
         let is_controller = controllers.any(|(controller, _)| *controller == id);
-        let state = initial_raft_state(recovered, static_voters, is_controller)
-            .map_err(|error| error.to_string())?;
+        let state = initial_raft_state(recovered, static_voters, is_controller)?;
         let local = ReplicaKey::new(id, properties.directory);
         let mut quorum = quorum_config(spec, local, is_controller);
         quorum.raft.auto_join = properties.directory != Some(spec.directory(id));
         if is_controller {
             let config = controller_config(id, spec, vfs, quorum, rng)?;
-            let node = ControllerNode::new(config, state, rng.fork(), now);
-            let node = node.map_err(|error| error.to_string())?;
+            let node = ControllerNode::new(config, state, rng.fork(), now)?;
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
         let mut config = broker_config(spec, local, quorum, rng);
-        config.lifecycle.previous_broker_epoch =
-            take_previous_broker_epoch(vfs, dir).map_err(|error| error.to_string())?;
+        config.lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, dir)?;
         self.incarnations.insert(id, config.lifecycle.incarnation);
-        let node = BrokerNode::new(config, state, rng.fork(), now);
-        let node = node.map_err(|error| error.to_string())?;
+        let node = BrokerNode::new(config, state, rng.fork(), now)?;
         Ok(KafkaProcess::Broker(Box::new(node)))
     }
 
@@ -234,12 +231,11 @@ fn controller_config(
     vfs: &MemVfs,
     quorum: QuorumConfig,
     rng: &mut Rng,
-) -> Result<ControllerNodeConfig, String> {
+) -> Result<ControllerNodeConfig, Box<dyn Error>> {
     let mut settings = ControllerConfig::new(id, spec.cluster_id.clone());
     settings.broker_session_timeout = spec.session_timeout;
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
-    let bootstrap =
-        bootstrap_records(vfs, Path::new(DIRECTORY)).map_err(|error| error.to_string())?;
+    let bootstrap = bootstrap_records(vfs, Path::new(DIRECTORY))?;
     if let Some(records) = bootstrap {
         settings.bootstrap_records = records;
     }

@@ -1,5 +1,5 @@
-//! Rules for source files: a maximum length, documentation, no unsafe code, and no clocks, threads, I/O or random
-//! order in the deterministic crates.
+//! Rules for source files: a maximum length, documentation, no unsafe code, no text as a public error, and no
+//! clocks, threads, I/O or random order in the deterministic crates.
 
 use std::path::{Path, PathBuf};
 
@@ -95,6 +95,124 @@ fn violations(file: &str, source: &str) -> Vec<String> {
         }
     }
     found
+}
+
+/// The declarations that other modules rely on, each in one line and with the number of its first line: `pub`
+/// functions, fields and aliases, the items of `pub` traits and enums, and the errors of conversions.
+fn public_declarations(source: &str) -> Vec<(usize, String)> {
+    let mut declarations = Vec::new();
+    let mut in_public_item = false;
+    let mut lines = code_lines(source).into_iter();
+    while let Some((number, line)) = lines.next() {
+        if !line.starts_with(' ') && !line.is_empty() && !matches!(line, "where" | "{") {
+            in_public_item = line.starts_with("pub trait ") || line.starts_with("pub enum ");
+        }
+
+        let code = line.trim();
+        let is_public = code.starts_with("pub ") || code.starts_with("type Err");
+        if !is_public && !in_public_item {
+            continue;
+        }
+
+        // A signature continues up to its body, and an alias up to its semicolon.
+        let mut declaration = code.to_owned();
+        if contains_identifier(code, "fn") || contains_identifier(code, "type") {
+            while !declaration.ends_with(['{', ';', '}'])
+                && let Some((_, next)) = lines.next()
+            {
+                declaration.push_str(next.trim());
+            }
+        }
+        declarations.push((number, declaration));
+    }
+    declarations
+}
+
+/// The second argument of each `Result<…>` in a declaration.
+fn error_types(declaration: &str) -> Vec<String> {
+    let mut types = Vec::new();
+    // The `>` of an arrow closes nothing.
+    let declaration = declaration.replace("->", "");
+    for (at, start) in declaration.match_indices("Result<") {
+        let mut arguments = vec![String::new()];
+        let mut depth = 0;
+        for character in declaration[at + start.len()..].chars() {
+            match character {
+                '>' if depth == 0 => break,
+                ',' if depth == 0 => {
+                    arguments.push(String::new());
+                    continue;
+                }
+                '<' | '(' | '[' => depth += 1,
+                '>' | ')' | ']' => depth -= 1,
+                _ => {}
+            }
+            arguments.last_mut().expect("there is a first argument").push(character);
+        }
+        types.extend(arguments.into_iter().nth(1));
+    }
+
+    if let Some((_, assigned)) = declaration.split_once('=')
+        && declaration.starts_with("type Err")
+    {
+        types.push(assigned.trim_end_matches(';').to_owned());
+    }
+    types
+}
+
+/// The lines where a public declaration has text as its error.
+fn text_errors(source: &str) -> Vec<usize> {
+    let is_text = |error: &String| matches!(error.trim(), "String" | "&str" | "&'static str");
+    let declarations = public_declarations(source).into_iter();
+    declarations
+        .filter(|(_, declaration)| error_types(declaration).iter().any(is_text))
+        .map(|(number, _)| number)
+        .collect()
+}
+
+#[test]
+fn no_public_error_is_a_string() {
+    let mut found = Vec::new();
+    for (_, path) in tree::crates() {
+        let src = path.join("src");
+        for file in tree::rust_files(&src) {
+            if is_test_file(file.strip_prefix(&src).unwrap_or(&file)) {
+                continue;
+            }
+            for number in text_errors(&tree::read(&file)) {
+                found.push(format!("{}:{number}", tree::relative_path(&file)));
+            }
+        }
+    }
+    assert!(found.is_empty(), "callers need an error type, not text:\n{}", found.join("\n"));
+}
+
+#[test]
+fn text_errors_are_found_in_all_public_declarations() {
+    let source = "\
+pub fn one() -> Result<(), String> {
+    let private: Result<(), String> = Ok(());
+}
+pub async fn long(
+    check: impl Fn(u8) -> Result<(u8, u8), &'static str>,
+) {
+}
+pub trait Codec {
+    fn decode(&self)
+    -> Result<Box<dyn Fn() -> u8>, String>;
+}
+impl FromStr for Id {
+    type Err = String;
+}
+pub enum Done {
+    Read { result: Result<Vec<u8>, String> },
+}
+pub type Checked = Result<(), String>;
+pub(crate) fn internal() -> Result<(), String> {}
+pub fn map() -> Result<BTreeMap<u8, String>, ParseError> {}
+pub fn text() -> io::Result<String> {}
+";
+    assert_eq!(text_errors(source), [1, 4, 9, 13, 16, 18]);
 }
 
 #[test]

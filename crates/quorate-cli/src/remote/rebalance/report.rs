@@ -266,14 +266,19 @@ pub fn format_bytes(bytes: u64) -> String {
     ByteSize(bytes).display().si().to_string()
 }
 
+/// A text that is not a size.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write it as a positive number with a unit, such as 500kB, 50MB or 50MiB")]
+pub struct InvalidSize;
+
 /// Reads a size such as `50MB`, `50MiB`, `1.5 GB` or `1000`.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, InvalidSize> {
     // `ByteSize` needs a unit after a fraction.
     let text = text.trim();
     let unit = if text.ends_with(char::is_alphabetic) { "" } else { "B" };
     match format!("{text}{unit}").parse() {
         Ok(ByteSize(bytes @ 1..1_000_000_000_000_000_000)) => Ok(bytes),
-        _ => Err("write it as a positive number with a unit, such as 500kB, 50MB or 50MiB".into()),
+        _ => Err(InvalidSize),
     }
 }
 
