@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
 
 /// The output in the selected format.
@@ -13,9 +14,10 @@ pub struct Output {
 }
 
 impl Output {
-    /// JSON or text output.
+    /// JSON or text output. Text has colors on a terminal, unless `NO_COLOR` is set.
     pub fn new(json: bool) -> Output {
-        Output { json, color: !json && io::stdout().is_terminal() }
+        let is_color_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Output { json, color: !json && !is_color_refused && io::stdout().is_terminal() }
     }
 
     /// Whether the lines are JSON.
@@ -32,7 +34,8 @@ impl Output {
             }
             self.print_line(&object.to_string());
         } else {
-            self.print_line(&format!("{} {text}", self.dim(&format_time(at))));
+            let time = self.styled(Style::new().dimmed(), &format_time(at));
+            self.print_line(&format!("{time} {text}"));
         }
     }
 
@@ -45,19 +48,20 @@ impl Output {
 
     /// Prints a heading if the format is text.
     pub fn print_heading(&self, text: &str) {
-        let bold = if self.color { format!("\x1b[1m{text}\x1b[0m") } else { text.to_owned() };
+        let bold = self.styled(Style::new().bold(), text);
         self.print_text(&format!("\n{bold}"));
     }
 
     /// Prints the result of a check if the format is text. JSON contains only the total.
     pub fn print_check(&self, passed: bool, text: &str) {
-        let (mark, color) = if passed { ("ok  ", "32") } else { ("FAIL", "31") };
-        let mark = if self.color { format!("\x1b[{color}m{mark}\x1b[0m") } else { mark.to_owned() };
+        let (mark, color) =
+            if passed { ("ok  ", AnsiColor::Green) } else { ("FAIL", AnsiColor::Red) };
+        let mark = self.styled(color.on_default(), mark);
         self.print_text(&format!("  {mark} {text}"));
     }
 
-    fn dim(&self, text: &str) -> String {
-        if self.color { format!("\x1b[2m{text}\x1b[0m") } else { text.to_owned() }
+    fn styled(&self, style: Style, text: &str) -> String {
+        if self.color { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 
     /// Prints a line. Errors are ignored, since the cluster can run without a reader.

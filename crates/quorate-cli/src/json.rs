@@ -1,14 +1,15 @@
-//! JSON in one line, as Kafka's tools print it.
+//! Prints values as JSON: in one line as Kafka's tools do, or indented.
+//!
+//! The fields of an object are printed in the order of their struct. Indented objects have them sorted by name.
 
 use std::io;
 
-use quorate::protocol::json::serde_core::Serialize;
-use serde_json::Value;
+use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, Serializer};
 
 use crate::output::escape_invisible;
 
-/// The JSON of a value.
+/// The JSON of a value in one line.
 pub fn to_json<T: Serialize + ?Sized>(value: &T) -> String {
     let mut json = Vec::new();
     // Writing into memory does not fail.
@@ -16,12 +17,9 @@ pub fn to_json<T: Serialize + ?Sized>(value: &T) -> String {
     escape_invisible(&String::from_utf8_lossy(&json)).into_owned()
 }
 
-/// An object with these fields in this order.
-pub fn json_object(fields: &[(&str, Value)]) -> String {
-    let fields = fields.iter();
-    let fields: Vec<String> =
-        fields.map(|(name, value)| format!("\"{name}\":{}", to_json(value))).collect();
-    format!("{{{}}}", fields.join(","))
+/// The JSON of a value, indented.
+pub fn to_indented_json<T: Serialize + ?Sized>(value: &T) -> String {
+    serde_json::to_string_pretty(value).expect("the keys of all maps are strings")
 }
 
 /// Writes doubles and control characters as Java does.

@@ -8,6 +8,10 @@ use std::fmt::{Display, Write as _};
 use std::io::{self, ErrorKind, Write as _};
 use std::process::exit;
 
+use serde::Serialize;
+
+use crate::json::to_indented_json;
+
 /// Whether a terminal interprets a character instead of showing it: control characters except tabs, and
 /// Unicode characters that have no width or change the direction of text.
 fn is_invisible(character: char) -> bool {
@@ -52,6 +56,11 @@ pub fn print_error(text: impl Display) {
     let text = format!("quorate: {text}\n");
     // There is no other place to report that stderr cannot be written.
     let _ = io::stderr().write_all(escape_invisible_lines(&text).as_bytes());
+}
+
+/// Prints a value as indented JSON.
+pub fn print_json<T: Serialize + ?Sized>(value: &T) {
+    print_line(format_args!("{}", to_indented_json(value)));
 }
 
 /// Prints a text.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use quorate::protocol::batch::BatchView;
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{BatchReader, file_names};
+use serde::Serialize;
 
 use crate::json;
 use crate::output::{self, error_with_causes, escape_invisible};
@@ -196,21 +197,40 @@ fn batch_text(position: u64, batch: &BatchView) -> String {
     )
 }
 
+/// The line of a batch in JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BatchJson<'a> {
+    file: &'a str,
+    kind: &'static str,
+    base_offset: i64,
+    last_offset: i64,
+    count: usize,
+    epoch: i32,
+    is_control: bool,
+    timestamp: i64,
+    position: u64,
+    size: usize,
+    compression: &'static str,
+    crc: u32,
+    is_valid: bool,
+}
+
 fn batch_json(file: &str, position: u64, batch: &BatchView) -> String {
     let header = DumpedBatchHeader::of(batch);
-    json::json_object(&[
-        ("file", file.into()),
-        ("kind", "batch".into()),
-        ("baseOffset", batch.base_offset().0.into()),
-        ("lastOffset", header.last_offset.into()),
-        ("count", batch.record_count().into()),
-        ("epoch", batch.epoch().0.into()),
-        ("isControl", batch.is_control().into()),
-        ("timestamp", header.max_timestamp.into()),
-        ("position", position.into()),
-        ("size", batch.size().into()),
-        ("compression", header.compression.into()),
-        ("crc", batch.header().crc.into()),
-        ("isValid", header.is_valid.into()),
-    ])
+    json::to_json(&BatchJson {
+        file,
+        kind: "batch",
+        base_offset: batch.base_offset().0,
+        last_offset: header.last_offset,
+        count: batch.record_count(),
+        epoch: batch.epoch().0,
+        is_control: batch.is_control(),
+        timestamp: header.max_timestamp,
+        position,
+        size: batch.size(),
+        compression: header.compression,
+        crc: batch.header().crc,
+        is_valid: header.is_valid,
+    })
 }

@@ -9,19 +9,60 @@ use quorate::protocol::control::{
     KRaftVersionRecord, LeaderChangeMessage, SnapshotFooterRecord, SnapshotHeaderRecord,
     VotersRecord,
 };
-use quorate::protocol::json::{ToJson, Versioned};
+use quorate::protocol::json::Versioned;
 use quorate::protocol::records::VersionedRecord;
+use serde::{Serialize, Serializer};
 
 use crate::json;
 
-/// A decoded record.
+/// A decoded record. As JSON it is the payload that Kafka's tool prints.
+#[derive(Serialize)]
 struct DecodedRecord {
     /// The type in the text output of a control record, including its colon.
+    #[serde(skip)]
     text_type_name: &'static str,
     /// The type in JSON.
+    #[serde(rename = "type")]
     json_type_name: String,
     version: i16,
-    data: String,
+    data: RecordBody,
+}
+
+/// The fields of a metadata record or a control record.
+enum RecordBody {
+    Metadata(VersionedRecord),
+    LeaderChange(LeaderChangeMessage),
+    SnapshotHeader(SnapshotHeaderRecord),
+    SnapshotFooter(SnapshotFooterRecord),
+    KRaftVersion(KRaftVersionRecord),
+    Voters(VotersRecord),
+}
+
+impl Serialize for RecordBody {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            RecordBody::Metadata(it) => Versioned(&it.data, it.version).serialize(serializer),
+            RecordBody::LeaderChange(it) => Versioned(it, 0).serialize(serializer),
+            RecordBody::SnapshotHeader(it) => Versioned(it, 0).serialize(serializer),
+            RecordBody::SnapshotFooter(it) => Versioned(it, 0).serialize(serializer),
+            RecordBody::KRaftVersion(it) => Versioned(it, 0).serialize(serializer),
+            RecordBody::Voters(it) => Versioned(it, 0).serialize(serializer),
+        }
+    }
+}
+
+/// The line of a record in JSON. It has either the fields of the record or an error.
+#[derive(Serialize)]
+struct RecordJson<'a> {
+    file: &'a str,
+    kind: &'static str,
+    offset: i64,
+    epoch: i32,
+    timestamp: i64,
+    #[serde(flatten)]
+    record: Option<&'a DecodedRecord>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a String>,
 }
 
 /// Prints the records of a batch. Returns false if one of them cannot be decoded.
@@ -82,12 +123,9 @@ fn record_prefix(offset: i64, batch: &BatchView, record: &RawRecord) -> String {
 fn record_suffix(offset: i64, batch: &BatchView, content: Result<DecodedRecord, String>) -> String {
     match content {
         Ok(content) if batch.is_control() => {
-            format!(" {} {}", content.text_type_name, content.data)
+            format!(" {} {}", content.text_type_name, json::to_json(&content.data))
         }
-        Ok(content) => format!(
-            " payload: {{\"type\":\"{}\",\"version\":{},\"data\":{}}}",
-            content.json_type_name, content.version, content.data
-        ),
+        Ok(content) => format!(" payload: {}", json::to_json(&content)),
         Err(problem) => format!(" payload: Error at {offset}, skipping. {problem}"),
     }
 }
@@ -98,26 +136,15 @@ fn record_json(
     batch: &BatchView,
     content: Result<DecodedRecord, String>,
 ) -> String {
-    let mut fields = vec![
-        ("file", file.into()),
-        ("kind", "record".into()),
-        ("offset", offset.into()),
-        ("epoch", batch.epoch().0.into()),
-        ("timestamp", batch.timestamp().0.into()),
-    ];
-    match content {
-        Ok(content) => {
-            fields.push(("type", content.json_type_name.into()));
-            fields.push(("version", content.version.into()));
-            let fields = json::json_object(&fields);
-            let fields = fields.trim_end_matches('}');
-            format!("{fields},\"data\":{}}}", content.data)
-        }
-        Err(error) => {
-            fields.push(("error", error.into()));
-            json::json_object(&fields)
-        }
-    }
+    json::to_json(&RecordJson {
+        file,
+        kind: "record",
+        offset,
+        epoch: batch.epoch().0,
+        timestamp: batch.timestamp().0,
+        record: content.as_ref().ok(),
+        error: content.as_ref().err(),
+    })
 }
 
 fn decode_metadata_record(value: &Bytes) -> Result<DecodedRecord, DecodeError> {
@@ -126,7 +153,7 @@ fn decode_metadata_record(value: &Bytes) -> Result<DecodedRecord, DecodeError> {
         text_type_name: "",
         json_type_name: record_type_name(record.data.name()),
         version: record.version,
-        data: json::to_json(&Versioned(&record.data, record.version)),
+        data: RecordBody::Metadata(record),
     })
 }
 
@@ -134,36 +161,24 @@ fn decode_control_record(record: &RawRecord) -> Result<DecodedRecord, DecodeErro
     let key = record.key.clone().unwrap_or_default();
     // Rejects unknown and incomplete records.
     quorate::protocol::control::decode_control_record(&key, &record.value)?;
+
     let value = &record.value;
-    match key.last() {
-        Some(2) => {
-            decode_control_body::<LeaderChangeMessage>("LeaderChange:", "LEADER_CHANGE", value)
-        }
+    let (text_type_name, json_type_name, data) = match key.last() {
+        Some(2) => ("LeaderChange:", "LEADER_CHANGE", RecordBody::LeaderChange(decode(value)?)),
         Some(3) => {
-            decode_control_body::<SnapshotHeaderRecord>("SnapshotHeader", "SNAPSHOT_HEADER", value)
+            ("SnapshotHeader", "SNAPSHOT_HEADER", RecordBody::SnapshotHeader(decode(value)?))
         }
         Some(4) => {
-            decode_control_body::<SnapshotFooterRecord>("SnapshotFooter", "SNAPSHOT_FOOTER", value)
+            ("SnapshotFooter", "SNAPSHOT_FOOTER", RecordBody::SnapshotFooter(decode(value)?))
         }
-        Some(5) => {
-            decode_control_body::<KRaftVersionRecord>("KRaftVersion", "KRAFT_VERSION", value)
-        }
-        _ => decode_control_body::<VotersRecord>("KRaftVoters", "KRAFT_VOTERS", value),
-    }
+        Some(5) => ("KRaftVersion", "KRAFT_VERSION", RecordBody::KRaftVersion(decode(value)?)),
+        _ => ("KRaftVoters", "KRAFT_VOTERS", RecordBody::Voters(decode(value)?)),
+    };
+    Ok(DecodedRecord { text_type_name, json_type_name: json_type_name.into(), version: 0, data })
 }
 
-fn decode_control_body<M: Message + ToJson>(
-    label: &'static str,
-    kind: &str,
-    value: &Bytes,
-) -> Result<DecodedRecord, DecodeError> {
-    let message = M::decode(0, &mut Reader::from_shared(value))?;
-    Ok(DecodedRecord {
-        text_type_name: label,
-        json_type_name: kind.into(),
-        version: 0,
-        data: json::to_json(&Versioned(&message, 0)),
-    })
+fn decode<M: Message>(value: &Bytes) -> Result<M, DecodeError> {
+    M::decode(0, &mut Reader::from_shared(value))
 }
 
 /// `FeatureLevelRecord` as `FEATURE_LEVEL_RECORD`.

@@ -8,7 +8,7 @@ use quorate::protocol::messages::describe_quorum::{
 };
 use quorate::protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use quorate::types::{Endpoint, ErrorCode};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::voters::{AddVoter, RemoveVoter};
 use super::{ClientArgs, error_text, format_table};
@@ -52,22 +52,56 @@ impl Quorum {
                 let state = QuorumInfo::request_quorum_info(&query.client)?;
                 let cluster = query.client.describe_cluster()?.cluster_id;
                 match query.json {
-                    true => output::print_line(format_args!("{:#}", state.status_json(&cluster))),
+                    true => output::print_json(&state.status_json(&cluster)),
                     false => output::print_text(state.status_text(&cluster)),
                 }
             }
             Command::Replication(query) => {
                 let state = QuorumInfo::request_quorum_info(&query.client)?;
                 match query.json {
-                    true => {
-                        output::print_line(format_args!("{:#}", Value::from(state.replicas_json())))
-                    }
+                    true => output::print_json(&state.replicas_json()),
                     false => output::print_text(state.replicas_text()),
                 }
             }
         }
         Ok(true)
     }
+}
+
+/// The output of `quorum status --json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusJson<'a> {
+    cluster_id: &'a str,
+    high_watermark: i64,
+    leader_epoch: i32,
+    leader_id: i32,
+    max_follower_lag: Option<i64>,
+    max_follower_lag_time_ms: Option<i64>,
+    observers: Vec<MemberJson>,
+    voters: Vec<MemberJson>,
+}
+
+/// A voter or an observer in the status.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct MemberJson {
+    directory_id: Option<String>,
+    endpoints: Vec<String>,
+    id: i32,
+}
+
+/// A replica in the output of `quorum replication --json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReplicationJson {
+    directory_id: Option<String>,
+    id: i32,
+    lag: Option<i64>,
+    last_caught_up_timestamp: i64,
+    last_fetch_timestamp: i64,
+    log_end_offset: i64,
+    status: &'static str,
 }
 
 /// The state of the quorum.
@@ -179,28 +213,26 @@ impl QuorumInfo {
         )
     }
 
-    fn status_json(&self, cluster: &str) -> Value {
+    fn status_json<'a>(&self, cluster: &'a str) -> StatusJson<'a> {
         let (lag, behind) = self.max_follower_lags();
-        let list = |replicas: &[ReplicaState]| -> Vec<Value> {
-            let shown = replicas.iter().map(|replica| {
-                json!({
-                    "id": replica.replica_id,
-                    "directoryId": replica_directory_id(replica),
-                    "endpoints": self.node_endpoints(replica.replica_id),
-                })
+        let list = |replicas: &[ReplicaState]| -> Vec<MemberJson> {
+            let shown = replicas.iter().map(|replica| MemberJson {
+                id: replica.replica_id,
+                directory_id: replica_directory_id(replica),
+                endpoints: self.node_endpoints(replica.replica_id),
             });
             shown.collect()
         };
-        json!({
-            "clusterId": cluster,
-            "leaderId": self.partition.leader_id,
-            "leaderEpoch": self.partition.leader_epoch,
-            "highWatermark": self.partition.high_watermark,
-            "maxFollowerLag": lag,
-            "maxFollowerLagTimeMs": behind,
-            "voters": list(&self.partition.current_voters),
-            "observers": list(&self.partition.observers),
-        })
+        StatusJson {
+            cluster_id: cluster,
+            leader_id: self.partition.leader_id,
+            leader_epoch: self.partition.leader_epoch,
+            high_watermark: self.partition.high_watermark,
+            max_follower_lag: lag,
+            max_follower_lag_time_ms: behind,
+            voters: list(&self.partition.current_voters),
+            observers: list(&self.partition.observers),
+        }
     }
 
     fn replicas_text(&self) -> String {
@@ -228,17 +260,15 @@ impl QuorumInfo {
         format_table(&rows)
     }
 
-    fn replicas_json(&self) -> Vec<Value> {
-        let shown = self.replicas().map(|(replica, status)| {
-            json!({
-                "id": replica.replica_id,
-                "directoryId": replica_directory_id(replica),
-                "logEndOffset": replica.log_end_offset,
-                "lag": self.lag(replica),
-                "lastFetchTimestamp": replica.last_fetch_timestamp,
-                "lastCaughtUpTimestamp": replica.last_caught_up_timestamp,
-                "status": status,
-            })
+    fn replicas_json(&self) -> Vec<ReplicationJson> {
+        let shown = self.replicas().map(|(replica, status)| ReplicationJson {
+            id: replica.replica_id,
+            directory_id: replica_directory_id(replica),
+            log_end_offset: replica.log_end_offset,
+            lag: self.lag(replica),
+            last_fetch_timestamp: replica.last_fetch_timestamp,
+            last_caught_up_timestamp: replica.last_caught_up_timestamp,
+            status,
         });
         shown.collect()
     }

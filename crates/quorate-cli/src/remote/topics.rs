@@ -11,7 +11,7 @@ use quorate::protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest, MetadataRequest,
 };
 use quorate::types::ErrorCode;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{ClientArgs, error_text, format_table, is_retriable};
 use crate::output;
@@ -145,7 +145,7 @@ impl ListTopics {
             .map(|(name, _)| name)
             .collect();
         match self.json {
-            true => output::print_line(format_args!("{:#}", json!(names))),
+            true => output::print_json(&names),
             false => names.iter().for_each(|name| output::print_line(format_args!("{name}"))),
         }
         Ok(true)
@@ -171,10 +171,7 @@ impl DescribeTopics {
         let is_success = topics.iter().all(known);
         let shown: Vec<_> = topics.into_iter().filter(known).collect();
         match self.json {
-            true => output::print_line(format_args!(
-                "{:#}",
-                Value::from_iter(shown.iter().map(topic_json))
-            )),
+            true => output::print_json(&Vec::from_iter(shown.iter().map(topic_json))),
             false => shown.iter().for_each(|topic| output::print_text(topic_text(topic))),
         }
         Ok(is_success)
@@ -250,25 +247,47 @@ fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
     head + &format_table(&rows)
 }
 
-fn topic_json(topic: &DescribeTopicPartitionsResponseTopic) -> Value {
-    let partitions = topic.partitions.iter().map(|partition| {
-        json!({
-            "partition": partition.partition_index,
-            "leader": (partition.leader_id >= 0).then_some(partition.leader_id),
-            "leaderEpoch": partition.leader_epoch,
-            "replicas": partition.replica_nodes,
-            "isr": partition.isr_nodes,
-            "eligibleLeaderReplicas": partition.eligible_leader_replicas,
-            "lastKnownElr": partition.last_known_elr,
-            "offlineReplicas": partition.offline_replicas,
-        })
+/// A topic in the output of `topics describe --json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TopicJson<'a> {
+    id: String,
+    is_internal: bool,
+    name: Option<&'a str>,
+    partitions: Vec<PartitionJson<'a>>,
+}
+
+/// A partition of that topic.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PartitionJson<'a> {
+    eligible_leader_replicas: Option<&'a [i32]>,
+    isr: &'a [i32],
+    last_known_elr: Option<&'a [i32]>,
+    leader: Option<i32>,
+    leader_epoch: i32,
+    offline_replicas: &'a [i32],
+    partition: i32,
+    replicas: &'a [i32],
+}
+
+fn topic_json(topic: &DescribeTopicPartitionsResponseTopic) -> TopicJson<'_> {
+    let partitions = topic.partitions.iter().map(|partition| PartitionJson {
+        partition: partition.partition_index,
+        leader: (partition.leader_id >= 0).then_some(partition.leader_id),
+        leader_epoch: partition.leader_epoch,
+        replicas: &partition.replica_nodes,
+        isr: &partition.isr_nodes,
+        eligible_leader_replicas: partition.eligible_leader_replicas.as_deref(),
+        last_known_elr: partition.last_known_elr.as_deref(),
+        offline_replicas: &partition.offline_replicas,
     });
-    json!({
-        "name": topic.name,
-        "id": topic.topic_id.to_string(),
-        "isInternal": topic.is_internal,
-        "partitions": Value::from_iter(partitions),
-    })
+    TopicJson {
+        name: topic.name.as_deref(),
+        id: topic.topic_id.to_string(),
+        is_internal: topic.is_internal,
+        partitions: partitions.collect(),
+    }
 }
 
 /// The result for a topic.
@@ -277,6 +296,15 @@ struct TopicOutcome {
     id: Option<String>,
     /// The outcome, or the error.
     result: Result<&'static str, String>,
+}
+
+/// A [`TopicOutcome`] in JSON.
+#[derive(Serialize)]
+struct OutcomeJson<'a> {
+    error: Option<&'a String>,
+    id: Option<&'a str>,
+    name: &'a str,
+    outcome: Option<&'static str>,
 }
 
 /// Prints the results. Returns `false` if there was an error.
@@ -288,15 +316,13 @@ fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
         }
     }
     if as_json {
-        let items = outcomes.iter().map(|it| {
-            json!({
-                "name": it.name,
-                "id": it.id,
-                "outcome": it.result.as_ref().ok(),
-                "error": it.result.as_ref().err(),
-            })
+        let items = outcomes.iter().map(|it| OutcomeJson {
+            name: &it.name,
+            id: it.id.as_deref(),
+            outcome: it.result.as_ref().ok().copied(),
+            error: it.result.as_ref().err(),
         });
-        output::print_line(format_args!("{:#}", Value::from_iter(items)));
+        output::print_json(&Vec::from_iter(items));
     }
     outcomes.iter().all(|it| it.result.is_ok())
 }

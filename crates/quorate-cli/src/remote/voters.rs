@@ -14,7 +14,7 @@ use quorate::raft::rpc::VoterChangeResponse;
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, Uuid};
-use serde_json::json;
+use serde::Serialize;
 
 use super::{ClientArgs, error_text, reject_retriable_error};
 use crate::output;
@@ -146,6 +146,16 @@ fn may_have_been_handled(error: &ClientError) -> bool {
     }
 }
 
+/// An [`Outcome`] in JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OutcomeJson<'a> {
+    directory_id: String,
+    error: Option<String>,
+    id: i32,
+    outcome: &'a str,
+}
+
 impl Outcome {
     /// The outcome from the result of the last attempt, and from whether any attempt may take effect.
     fn new(
@@ -182,13 +192,9 @@ impl Outcome {
         };
 
         if as_json {
-            let json = json!({
-                "id": voter,
-                "directoryId": directory.to_string(),
-                "outcome": outcome,
-                "error": error,
-            });
-            output::print_line(format_args!("{json:#}"));
+            let json =
+                OutcomeJson { id: voter, directory_id: directory.to_string(), outcome, error };
+            output::print_json(&json);
         } else if let Some(error) = error {
             output::print_error(error);
         } else {

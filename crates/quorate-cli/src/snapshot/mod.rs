@@ -46,7 +46,7 @@ impl Snapshot {
         let end = Offset(show.at.unwrap_or(i64::MAX));
         let found = StoredMetadata::read_until(&OsVfs, &show.dir, end)?;
         match show.json {
-            true => output::print_line(format_args!("{:#}", report::snapshot_json(&found))),
+            true => output::print_json(&report::snapshot_json(&found)),
             false => output::print_text(report::snapshot_text(&found)),
         }
         for problem in &found.problems {

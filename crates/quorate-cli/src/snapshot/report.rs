@@ -1,11 +1,12 @@
 //! Formats a metadata image as text and as JSON.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use quorate::metadata::directory::StoredMetadata;
 use quorate::metadata::{BrokerRegistration, MetadataImage, RegisteredListener, Topic};
 use quorate::types::{Endpoint, NodeId};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::remote::format_table;
 
@@ -106,68 +107,140 @@ fn other_section_counts(image: &MetadataImage) -> Vec<String> {
     counted.into_iter().chain([next]).collect()
 }
 
-/// The whole report as JSON. Secrets are left out.
-pub fn snapshot_json(found: &StoredMetadata) -> Value {
+/// The whole report in JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SnapshotJson<'a> {
+    brokers: Vec<BrokerJson<'a>>,
+    controllers: Vec<ControllerJson>,
+    counts: CountsJson,
+    end: i64,
+    epoch: i32,
+    features: BTreeMap<&'a str, i16>,
+    next_producer_id: Option<i64>,
+    snapshot: Option<SnapshotIdJson>,
+    topics: Vec<TopicJson<'a>>,
+    voters: Option<Vec<i32>>,
+}
+
+/// The snapshot that was loaded before the log.
+#[derive(Serialize)]
+struct SnapshotIdJson {
+    end: i64,
+    epoch: i32,
+}
+
+/// The number of entries in the sections that are not shown in detail.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CountsJson {
+    acls: usize,
+    client_quotas: usize,
+    configs: usize,
+    delegation_tokens: usize,
+    scram_credentials: usize,
+}
+
+/// A registered controller.
+#[derive(Serialize)]
+struct ControllerJson {
+    endpoints: Vec<String>,
+    id: i32,
+}
+
+/// A registered broker, and the number of its partitions.
+#[derive(Serialize)]
+struct BrokerJson<'a> {
+    endpoints: Vec<String>,
+    epoch: i64,
+    id: i32,
+    leads: usize,
+    rack: Option<&'a str>,
+    replicas: usize,
+    state: &'static str,
+}
+
+/// A topic.
+#[derive(Serialize)]
+struct TopicJson<'a> {
+    configs: BTreeMap<&'a str, &'a str>,
+    id: String,
+    name: String,
+    partitions: Vec<PartitionJson>,
+}
+
+/// A partition of a topic.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PartitionJson {
+    eligible_leader_replicas: Vec<i32>,
+    isr: Vec<i32>,
+    leader: Option<i32>,
+    leader_epoch: i32,
+    partition: i32,
+    partition_epoch: i32,
+    replicas: Vec<i32>,
+}
+
+/// The whole report for JSON. Secrets are left out.
+pub fn snapshot_json(found: &StoredMetadata) -> SnapshotJson<'_> {
     let image = &found.image;
-    let features: serde_json::Map<String, Value> =
-        image.features().iter().map(|(name, level)| (name.to_owned(), level.into())).collect();
-    let controllers = image.controllers().map(
-        |controller| json!({ "id": controller.id.0, "endpoints": endpoint_texts(&controller.endpoints) }),
-    );
-    json!({
-        "end": found.end.offset.0,
-        "epoch": found.end.epoch.0,
-        "snapshot": found.snapshot_id.map(|id| json!({ "end": id.offset.0, "epoch": id.epoch.0 })),
-        "features": features,
-        "voters": found.voters.as_ref().map(|voters| voters.ids().map(|id| id.0).collect::<Vec<_>>()),
-        "controllers": Value::from_iter(controllers),
-        "brokers": Value::from_iter(image.brokers().map(|broker| broker_json(image, broker))),
-        "topics": Value::from_iter(image.topics().iter().map(|topic| topic_json(image, topic))),
-        "counts": {
-            "configs": image.configs().iter().count(),
-            "acls": image.acls().len(),
-            "scramCredentials": image.scram().iter().count(),
-            "clientQuotas": image.client_quotas().entities().count(),
-            "delegationTokens": image.delegation_tokens().iter().count(),
-        },
-        "nextProducerId": image.producer_ids().next,
-    })
-}
-
-fn broker_json(image: &MetadataImage, broker: &BrokerRegistration) -> Value {
-    let counts = image.topics().broker_counts(broker.id);
-    json!({
-        "id": broker.id.0,
-        "epoch": broker.epoch.0,
-        "state": broker_state(broker),
-        "rack": broker.rack.as_deref(),
-        "endpoints": endpoint_texts(&broker.endpoints),
-        "leads": counts.leaders,
-        "replicas": counts.replicas,
-    })
-}
-
-fn topic_json(image: &MetadataImage, topic: Topic<'_>) -> Value {
-    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
-    let partitions = topic.partitions().map(|(index, partition)| {
-        json!({
-            "partition": index,
-            "leader": partition.leader.map(|leader| leader.0),
-            "leaderEpoch": partition.leader_epoch.0,
-            "partitionEpoch": partition.partition_epoch.0,
-            "replicas": ids(&partition.replicas),
-            "isr": ids(&partition.isr),
-            "eligibleLeaderReplicas": ids(&partition.elr),
-        })
+    let controllers = image.controllers().map(|controller| ControllerJson {
+        id: controller.id.0,
+        endpoints: endpoint_texts(&controller.endpoints),
     });
-    let configs: serde_json::Map<String, Value> =
-        topic_configs(image, topic).map(|(name, value)| (name.to_owned(), value.into())).collect();
-    json!({
-        "name": topic.name().as_ref(),
-        "id": topic.id().to_string(),
-        "configs": configs,
-        "partitions": Value::from_iter(partitions),
-    })
+    SnapshotJson {
+        end: found.end.offset.0,
+        epoch: found.end.epoch.0,
+        snapshot: found
+            .snapshot_id
+            .map(|id| SnapshotIdJson { end: id.offset.0, epoch: id.epoch.0 }),
+        features: image.features().iter().collect(),
+        voters: found.voters.as_ref().map(|voters| voters.ids().map(|id| id.0).collect()),
+        controllers: controllers.collect(),
+        brokers: image.brokers().map(|broker| broker_json(image, broker)).collect(),
+        topics: image.topics().iter().map(|topic| topic_json(image, topic)).collect(),
+        counts: CountsJson {
+            configs: image.configs().iter().count(),
+            acls: image.acls().len(),
+            scram_credentials: image.scram().iter().count(),
+            client_quotas: image.client_quotas().entities().count(),
+            delegation_tokens: image.delegation_tokens().iter().count(),
+        },
+        next_producer_id: image.producer_ids().next,
+    }
+}
+
+fn broker_json<'a>(image: &MetadataImage, broker: &'a BrokerRegistration) -> BrokerJson<'a> {
+    let counts = image.topics().broker_counts(broker.id);
+    BrokerJson {
+        id: broker.id.0,
+        epoch: broker.epoch.0,
+        state: broker_state(broker),
+        rack: broker.rack.as_deref(),
+        endpoints: endpoint_texts(&broker.endpoints),
+        leads: counts.leaders,
+        replicas: counts.replicas,
+    }
+}
+
+fn topic_json<'a>(image: &'a MetadataImage, topic: Topic<'_>) -> TopicJson<'a> {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    let partitions = topic.partitions().map(|(index, partition)| PartitionJson {
+        partition: index,
+        leader: partition.leader.map(|leader| leader.0),
+        leader_epoch: partition.leader_epoch.0,
+        partition_epoch: partition.partition_epoch.0,
+        replicas: ids(&partition.replicas),
+        isr: ids(&partition.isr),
+        eligible_leader_replicas: ids(&partition.elr),
+    });
+    TopicJson {
+        name: topic.name().to_string(),
+        id: topic.id().to_string(),
+        configs: topic_configs(image, topic).collect(),
+        partitions: partitions.collect(),
+    }
 }
 
 fn broker_state(broker: &BrokerRegistration) -> &'static str {

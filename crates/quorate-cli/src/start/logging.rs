@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -122,14 +123,36 @@ impl LogFormat {
                 format!("{}\n", escape_invisible(&line))
             }
             LogFormat::Json => {
-                let mut line = vec![("time", time.into()), ("level", level.as_str().into())];
-                line.extend(fields.name.map(|name| ("event", name.into())));
-                line.push(("message", fields.message.into()));
-                line.extend(fields.others);
-                format!("{}\n", json::json_object(&line))
+                let line = JsonLine {
+                    time,
+                    level: level.as_str(),
+                    event: fields.name,
+                    message: fields.message,
+                    others: fields.others,
+                };
+                format!("{}\n", json::to_json(&line))
             }
         }
     }
+}
+
+/// A line of [`LogFormat::Json`].
+#[derive(Serialize)]
+struct JsonLine {
+    time: String,
+    level: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event: Option<String>,
+    message: String,
+    #[serde(flatten, serialize_with = "serialize_in_order")]
+    others: Vec<(&'static str, Value)>,
+}
+
+fn serialize_in_order<S: Serializer>(
+    fields: &[(&'static str, Value)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(fields.iter().map(|(name, value)| (name, value)))
 }
 
 struct LogLineFormat {

@@ -2,9 +2,42 @@
 
 use std::fmt;
 
-use serde_json::json;
+use serde::Serialize;
 
 use super::run::{RunOptions, RunReport};
+
+/// A [`RunReport`] in JSON.
+#[derive(Serialize)]
+struct RunJson {
+    acknowledged: usize,
+    clock_jumps: u64,
+    committed: i64,
+    crashes: u64,
+    disk_failures: u64,
+    epochs: usize,
+    events: u64,
+    fetched_snapshots: u64,
+    forged: u64,
+    history: String,
+    history_conflicts: u64,
+    invariant: Option<&'static str>,
+    metadata_responses: u64,
+    mistakes: u64,
+    network_partitions: u64,
+    ok: bool,
+    raft_exceeded: bool,
+    recovered_ms: Option<u64>,
+    replay: Option<String>,
+    resets: u64,
+    seed: u64,
+    shutdowns: u64,
+    slow_disks: u64,
+    snapshots: u64,
+    unknown_outcomes: u64,
+    violation: Option<String>,
+    virtual_ms: u64,
+    voter_changes: u64,
+}
 
 impl RunReport {
     /// The command that repeats this run and prints its trace.
@@ -24,37 +57,37 @@ impl RunReport {
     pub fn json(&self, options: RunOptions) -> String {
         let counts = self.counts;
         let violation = self.violation.as_ref();
-        json!({
-            "seed": self.seed,
-            "ok": violation.is_none(),
-            "invariant": violation.map(|violation| violation.invariant),
-            "violation": violation.map(|violation| violation.detail.clone()),
-            "replay": violation.map(|_| self.replay_command(options)),
-            "history": format!("{:016x}", self.history_hash),
-            "virtual_ms": self.time.as_millis() as u64,
-            "recovered_ms": self.recovered_after.map(|time| time.as_millis() as u64),
-            "committed": self.committed_end.0,
-            "epochs": self.epochs,
-            "acknowledged": self.acknowledged,
-            "voter_changes": self.requests.voter_changes,
-            "metadata_responses": self.requests.metadata_responses,
-            "unknown_outcomes": self.requests.unknown_outcomes,
-            "events": counts.events,
-            "crashes": counts.crashes,
-            "disk_failures": counts.disk_failures,
-            "shutdowns": counts.shutdowns,
-            "network_partitions": counts.network_partitions,
-            "resets": counts.connection_resets,
-            "snapshots": counts.snapshots,
-            "fetched_snapshots": counts.fetched_snapshots,
-            "slow_disks": counts.slow_disks,
-            "clock_jumps": counts.clock_jumps,
-            "forged": self.requests.forged,
-            "mistakes": self.mistakes,
-            "raft_exceeded": self.is_raft_exceeded,
-            "history_conflicts": counts.history_conflicts,
-        })
-        .to_string()
+        let report = RunJson {
+            seed: self.seed,
+            ok: violation.is_none(),
+            invariant: violation.map(|violation| violation.invariant),
+            violation: violation.map(|violation| violation.detail.clone()),
+            replay: violation.map(|_| self.replay_command(options)),
+            history: format!("{:016x}", self.history_hash),
+            virtual_ms: self.time.as_millis() as u64,
+            recovered_ms: self.recovered_after.map(|time| time.as_millis() as u64),
+            committed: self.committed_end.0,
+            epochs: self.epochs,
+            acknowledged: self.acknowledged,
+            voter_changes: self.requests.voter_changes,
+            metadata_responses: self.requests.metadata_responses,
+            unknown_outcomes: self.requests.unknown_outcomes,
+            events: counts.events,
+            crashes: counts.crashes,
+            disk_failures: counts.disk_failures,
+            shutdowns: counts.shutdowns,
+            network_partitions: counts.network_partitions,
+            resets: counts.connection_resets,
+            snapshots: counts.snapshots,
+            fetched_snapshots: counts.fetched_snapshots,
+            slow_disks: counts.slow_disks,
+            clock_jumps: counts.clock_jumps,
+            forged: self.requests.forged,
+            mistakes: self.mistakes,
+            raft_exceeded: self.is_raft_exceeded,
+            history_conflicts: counts.history_conflicts,
+        };
+        serde_json::to_string(&report).expect("it contains only numbers and text")
     }
 }
 

@@ -33,6 +33,7 @@ use self::execute::PlanExecution;
 use self::plan::{PlanOptions, RebalancePlan};
 use self::volumes::Volumes;
 use super::ClientArgs;
+use crate::json::to_indented_json;
 use crate::output;
 
 /// Balance a cluster with the fewest moves of replicas.
@@ -116,11 +117,11 @@ impl Rebalance {
         let volumes = Volumes::new(&cluster, &plan, self.separate_disks);
         let fits = volumes.check_plan(batch_size);
         if let (Some(path), Ok(())) = (&self.output, &fits) {
-            let text = plan.to_json(&cluster).to_string();
+            let text = serde_json::to_string(&plan.reassignment_file(&cluster))?;
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
         }
         let text = match self.json {
-            true => format!("{:#}", report::plan_json(&cluster, &plan, &options)),
+            true => to_indented_json(&report::plan_json(&cluster, &plan, &options)),
             false => report::plan_text(&cluster, &plan, &options),
         };
         // `print_line` exits with code 0 if nobody reads, which would promise that the plan fits and has run.

@@ -9,7 +9,7 @@ use quorate::placement::rebalance::{
 };
 use quorate::types::NodeId;
 use regex::Regex;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::cluster::{ClusterLayout, Partition};
 
@@ -311,7 +311,7 @@ impl RebalancePlan {
     }
 
     /// The changes in the format of `kafka-reassign-partitions`.
-    pub fn to_json(&self, cluster: &ClusterLayout) -> Value {
+    pub fn reassignment_file<'a>(&'a self, cluster: &'a ClusterLayout) -> ReassignmentFile<'a> {
         let partitions = self.changed_partitions.iter().map(|at| {
             let partition = &cluster.partitions[*at];
             let directories = self.replicas[*at].iter().map(|id| {
@@ -319,15 +319,31 @@ impl RebalancePlan {
                 directory
                     .map_or("any", |directory| &cluster.brokers[id].directories[*directory].path)
             });
-            json!({
-                "topic": cluster.topics[partition.topic],
-                "partition": partition.index,
-                "replicas": self.replicas[*at],
-                "log_dirs": Value::from_iter(directories),
-            })
+            ReassignedPartition {
+                topic: &cluster.topics[partition.topic],
+                partition: partition.index,
+                replicas: &self.replicas[*at],
+                log_dirs: directories.collect(),
+            }
         });
-        json!({ "version": 1, "partitions": Value::from_iter(partitions) })
+        ReassignmentFile { version: 1, partitions: partitions.collect() }
     }
+}
+
+/// The JSON that `kafka-reassign-partitions` reads.
+#[derive(Serialize)]
+pub struct ReassignmentFile<'a> {
+    partitions: Vec<ReassignedPartition<'a>>,
+    version: i32,
+}
+
+/// The new replicas of a partition, and their directories.
+#[derive(Serialize)]
+struct ReassignedPartition<'a> {
+    log_dirs: Vec<&'a str>,
+    partition: i32,
+    replicas: &'a [i32],
+    topic: &'a str,
 }
 
 /// The new brokers of each partition.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
 use quorate::placement::rebalance::Measure;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::super::format_table;
 use super::cluster::{Broker, ClusterLayout};
-use super::plan::{PlanOptions, RebalancePlan, join_ids};
+use super::plan::{PlanOptions, ReassignmentFile, RebalancePlan, join_ids};
 use super::removal::RemainingReplicas;
 use super::throttle::ThrottleRates;
 
@@ -16,11 +16,11 @@ use super::throttle::ThrottleRates;
 const BAR_WIDTH: u64 = 20;
 
 /// What a broker has.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize)]
 struct BrokerLoad {
-    replicas: u64,
-    leaders: u64,
     bytes: u64,
+    leaders: u64,
+    replicas: u64,
 }
 
 /// What all brokers have before and after.
@@ -233,32 +233,52 @@ pub fn name_partitions(names: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// The same as JSON, with the plan.
-pub fn plan_json(
-    cluster: &ClusterLayout,
-    plan: &RebalancePlan,
+/// The output of `rebalance --json`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PlanJson<'a> {
+    brokers: Vec<BrokerJson<'a>>,
+    moved_between_directories: usize,
+    moved_bytes: u64,
+    moved_leaders: usize,
+    moved_replicas: usize,
+    notes: Vec<String>,
+    plan: ReassignmentFile<'a>,
+    replicas: usize,
+}
+
+/// The load of a broker before and after the plan.
+#[derive(Serialize)]
+struct BrokerJson<'a> {
+    after: BrokerLoad,
+    before: BrokerLoad,
+    id: i32,
+    rack: Option<&'a str>,
+}
+
+/// The report for JSON, with the plan.
+pub fn plan_json<'a>(
+    cluster: &'a ClusterLayout,
+    plan: &'a RebalancePlan,
     options: &PlanOptions<'_>,
-) -> Value {
-    let load = |load: &BrokerLoad| json!({ "replicas": load.replicas, "leaders": load.leaders, "bytes": load.bytes });
-    let brokers = broker_loads(cluster, plan).into_iter().map(|(id, [before, after])| {
-        json!({
-            "id": id,
-            "rack": cluster.brokers.get(&id).and_then(|broker| broker.rack.as_ref()),
-            "before": load(&before),
-            "after": load(&after),
-        })
+) -> PlanJson<'a> {
+    let brokers = broker_loads(cluster, plan).into_iter().map(|(id, [before, after])| BrokerJson {
+        id,
+        rack: cluster.brokers.get(&id).and_then(|broker| broker.rack.as_deref()),
+        before,
+        after,
     });
     let summary = PlanSummary::new(cluster, plan);
-    json!({
-        "brokers": Value::from_iter(brokers),
-        "replicas": summary.replicas,
-        "movedReplicas": summary.moved_replicas,
-        "movedBytes": summary.moved_bytes,
-        "movedBetweenDirectories": summary.moved_between_directories,
-        "movedLeaders": summary.moved_leaders,
-        "notes": notes(cluster, plan, options),
-        "plan": plan.to_json(cluster),
-    })
+    PlanJson {
+        brokers: brokers.collect(),
+        replicas: summary.replicas,
+        moved_replicas: summary.moved_replicas,
+        moved_bytes: summary.moved_bytes,
+        moved_between_directories: summary.moved_between_directories,
+        moved_leaders: summary.moved_leaders,
+        notes: notes(cluster, plan, options),
+        plan: plan.reassignment_file(cluster),
+    }
 }
 
 /// A size with a unit, such as `1.5 GB`.

@@ -110,7 +110,7 @@ fn a_balanced_cluster_does_not_change() -> anyhow::Result<()> {
     assert!(plan.changed_partitions.is_empty());
     assert_eq!(plan.without_preferred_leader, [1, 3, 5, 7, 9, 11]);
     let expected = json!({ "version": 1, "partitions": [] });
-    assert_eq!(plan.to_json(&cluster), expected);
+    assert_eq!(json!(plan.reassignment_file(&cluster)), expected);
     Ok(())
 }
 
@@ -122,7 +122,7 @@ fn new_replicas_are_distributed_among_directories() -> anyhow::Result<()> {
     let directories: Vec<usize> = on_new.map(|(_, directory)| *directory).collect();
     assert_eq!(directories.len(), 8);
     assert_eq!(directories.iter().sum::<usize>(), 4);
-    let json = plan.to_json(&cluster);
+    let json = json!(plan.reassignment_file(&cluster));
     let entries = json["partitions"].as_array().into_iter().flatten();
     for entry in entries {
         let replicas = entry["replicas"].as_array().into_iter().flatten();

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use clap::Args;
 use quorate_sim::model_checker::{self, SearchScope};
-use serde_json::json;
+use serde::Serialize;
 
 #[derive(Args)]
 pub struct ModelCheckArgs {
@@ -24,6 +24,19 @@ pub struct ModelCheckArgs {
     json: bool,
 }
 
+/// The result of a search in JSON.
+#[derive(Serialize)]
+struct SearchJson<'a> {
+    complete: bool,
+    depth: u32,
+    history: Option<&'a str>,
+    scope: String,
+    seconds: f64,
+    states: usize,
+    steps: u64,
+    violation: Option<String>,
+}
+
 #[expect(clippy::disallowed_methods, reason = "measures the duration of a search")]
 pub fn run_model_checker(args: &ModelCheckArgs) -> Result<ExitCode, Box<dyn Error>> {
     if let Some(file) = &args.replay {
@@ -37,17 +50,19 @@ pub fn run_model_checker(args: &ModelCheckArgs) -> Result<ExitCode, Box<dyn Erro
     let seconds = start.elapsed().as_secs_f64();
     let failure = report.failure.as_ref();
     if args.json {
-        let line = json!({
-            "scope": scope.to_string(),
-            "complete": report.is_complete,
-            "states": report.states,
-            "steps": report.steps,
-            "depth": report.depth,
-            "seconds": seconds,
-            "violation": failure.and_then(|history| history.violation.as_ref()).map(|v| v.to_string()),
-            "history": failure.map(|history| &history.text),
-        });
-        println!("{line}");
+        let line = SearchJson {
+            scope: scope.to_string(),
+            complete: report.is_complete,
+            states: report.states,
+            steps: report.steps,
+            depth: report.depth,
+            seconds,
+            violation: failure
+                .and_then(|history| history.violation.as_ref())
+                .map(|v| v.to_string()),
+            history: failure.map(|history| history.text.as_str()),
+        };
+        println!("{}", serde_json::to_string(&line)?);
     } else {
         if let Some(history) = failure {
             print!("{history}");

@@ -9,7 +9,7 @@ use clap::Args;
 use parking_lot::Mutex;
 use quorate_sim::interruption::{Interruption, InterruptionKind};
 use quorate_sim::kafka::{RunOptions, RunReport, run as run_seed};
-use serde_json::json;
+use serde::Serialize;
 
 /// The number of histories between two lines of progress.
 const PROGRESS_INTERVAL: u64 = 2_000;
@@ -152,20 +152,30 @@ fn cpu_seconds() -> Option<f64> {
     Some(ticks / 100.0)
 }
 
+/// The totals of all seeds in JSON.
+#[derive(Serialize)]
+struct SummaryJson {
+    events_per_s: u64,
+    histories: u64,
+    histories_per_cpu_s: Option<f64>,
+    seconds: f64,
+    violations: u64,
+}
+
 fn print_summary(totals: &SeedTotals, seconds: f64, cpu_seconds: Option<f64>, as_json: bool) {
     let SeedTotals { histories, violations, events } = totals;
     let events_per_s = (*events as f64 / seconds).round();
     let histories_per_cpu_s =
         cpu_seconds.map(|cpu| (*histories as f64 / cpu * 10.0).round() / 10.0);
     if as_json {
-        let line = json!({
-            "histories": histories,
-            "violations": violations,
-            "events_per_s": events_per_s as u64,
-            "histories_per_cpu_s": histories_per_cpu_s,
-            "seconds": seconds,
-        });
-        println!("{line}");
+        let line = SummaryJson {
+            histories: *histories,
+            violations: *violations,
+            events_per_s: events_per_s as u64,
+            histories_per_cpu_s,
+            seconds,
+        };
+        println!("{}", serde_json::to_string(&line).expect("it contains only numbers"));
     } else if *histories > 1 {
         println!(
             "{histories} histories, {violations} violations, {events_per_s} events/s in {seconds:.1} s"
