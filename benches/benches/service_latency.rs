@@ -67,7 +67,7 @@ struct Locks;
 /// The owner of a lock, the end of its lease in milliseconds, and its fencing token.
 type Lease = (String, i64, i64);
 
-impl ReplicatedState for Locks {
+impl StateMachine for Locks {
     type State = OrdMap<String, Lease>;
     type Record = (String, Lease);
     /// The lock, its owner, and the duration of the lease in milliseconds.
