@@ -11,7 +11,7 @@ use quorate_metadata::{Delta, Loader, MetadataImage, SnapshotLoader};
 use quorate_node::batch_cache::EncodedBatch;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, CodecError, decode_batches};
@@ -107,7 +107,7 @@ impl ObserverNode {
         self.events.push_back(event.into());
     }
 
-    fn stop_node(&mut self, fault: Option<String>) {
+    fn stop_node(&mut self, fault: Option<NodeFailure>) {
         self.outputs.push_back(NodeOutput::Stopped { fault });
     }
 
@@ -146,7 +146,7 @@ impl ObserverNode {
                 CommittedRead::Snapshot { id, chunk } => self.load_snapshot(id, chunk),
             };
             if let Err(error) = loaded {
-                self.stop_node(Some(error.to_string()));
+                self.stop_node(Some(NodeFailure::other(error)));
                 break;
             }
             any = true;

@@ -6,16 +6,18 @@
 //! [background](DiskJob::is_background), which have an order of their own.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::messages::ApiKey;
 pub use quorate_types::{Address, InvalidAddress};
-use quorate_types::{MonoTime, WallTime};
+use quorate_types::{Epoch, MonoTime, WallTime};
 
 use crate::disk::{DiskDone, DiskJob};
 use crate::events::NodeEvent;
 use crate::metrics::EventLoopMetrics;
+use crate::quorum::HistoryConflict;
 
 /// Identifies a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -170,8 +172,41 @@ pub enum NodeOutput {
     /// The node has stopped. No more outputs follow.
     Stopped {
         /// The error that stopped it, if there was one.
-        fault: Option<String>,
+        fault: Option<NodeFailure>,
     },
+}
+
+/// An error that stops a node. Its text is for the operator.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeFailure {
+    /// The log of the leader and that of this node are two different histories. A restart does not help.
+    #[error(
+        "the log of the leader at {leader} (epoch {leader_epoch}) is another history than the log \
+         of this node: {conflict}; a majority of the voters was formatted again, emptied or started \
+         from old copies, or this directory is from before that; this node stops and has not \
+         changed its log; copy its directory to a safe place, because it may have the only copy \
+         of acknowledged changes; to give them up and follow that leader, start this node with \
+         a new directory"
+    )]
+    HistoryConflict {
+        /// The address of the leader.
+        leader: Address,
+        /// Its epoch.
+        leader_epoch: Epoch,
+        /// The evidence.
+        conflict: HistoryConflict,
+    },
+    /// Any other error, such as a failed write or a committed record that cannot be applied.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl NodeFailure {
+    /// A failure with the text of any error.
+    pub fn other(error: impl fmt::Display) -> NodeFailure {
+        NodeFailure::Other(error.to_string())
+    }
 }
 
 /// The current time on both clocks.

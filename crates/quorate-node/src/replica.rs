@@ -24,7 +24,7 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTi
 use crate::batch_cache::EncodedBatch;
 pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;
-use crate::io::Now;
+use crate::io::{NodeFailure, Now};
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use crate::quorum_log::QuorumLog;
 use crate::snapshots::SnapshotContent;
@@ -144,7 +144,7 @@ pub enum ReplicaEvent<C: CommandHandler> {
     /// The engine has reported an error.
     EngineError(EngineError<C::Error>),
     /// An error that stops the node.
-    Fatal(String),
+    Fatal(NodeFailure),
     /// The shutdown is complete.
     Stopped,
 }
@@ -334,7 +334,7 @@ impl<C: Codec> Replica<C> {
         };
 
         if let Err(error) = applied {
-            self.events.push_back(ReplicaEvent::Fatal(error.to_string()));
+            self.events.push_back(ReplicaEvent::Fatal(NodeFailure::other(error)));
         }
         true
     }

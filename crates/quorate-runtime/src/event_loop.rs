@@ -209,8 +209,8 @@ impl<N: Node> EventLoop<N> {
                 }
                 NodeOutput::Stopped { fault: None } => return Some(ExitReason::Stopped),
                 NodeOutput::Stopped { fault: Some(fault) } => {
-                    (self.on_event)(NodeEvent::Warning(fault.clone()).into());
-                    return Some(ExitReason::Failed(fault));
+                    (self.on_event)(NodeEvent::Warning(fault.to_string()).into());
+                    return Some(ExitReason::Failed(fault.to_string()));
                 }
             }
         }

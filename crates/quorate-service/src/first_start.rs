@@ -13,7 +13,7 @@ use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::disk::{DiskDone, DiskJob, DiskWrite};
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{Answer, Discovery, DiscoveryOutput, Founding, StatusRequest};
-use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::Reader;
@@ -113,9 +113,9 @@ impl<S: StateMachine> StartingReplica<S> {
             }
             // The founding is the only write before Raft starts.
             NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
-            NodeInput::Disk(DiskDone::Failed { error, .. }) => {
-                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error.to_string()) })
-            }
+            NodeInput::Disk(DiskDone::Failed { error, .. }) => self
+                .outputs
+                .push_back(NodeOutput::Stopped { fault: Some(NodeFailure::other(error)) }),
             NodeInput::Shutdown => self.outputs.push_back(NodeOutput::Stopped { fault: None }),
             input => self.pool.handle(now.mono, input),
         }
@@ -203,7 +203,8 @@ impl<S: StateMachine> StartingReplica<S> {
                 Some(replica)
             }
             Err(error) => {
-                self.outputs.push_back(NodeOutput::Stopped { fault: Some(error.to_string()) });
+                self.outputs
+                    .push_back(NodeOutput::Stopped { fault: Some(NodeFailure::other(error)) });
                 None
             }
         }

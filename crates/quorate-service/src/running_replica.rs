@@ -9,7 +9,7 @@ use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
-use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -353,7 +353,7 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
                 // The state would be wrong from now on.
                 ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
-                    let fault = Some(error.to_string());
+                    let fault = Some(NodeFailure::other(error));
                     self.outputs.push_back(NodeOutput::Stopped { fault });
                 }
                 ReplicaEvent::EngineError(error) => {

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::io::{ConnId, Node, Now};
+use quorate_node::io::{ConnId, Node, NodeOutput, Now};
 use quorate_node::quorum::Quorum;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, RecoveredState};
@@ -31,8 +31,9 @@ pub trait SimulatedCluster: Sized {
     /// The processes.
     type Process: Process;
 
-    /// The configuration of the replicas' logs.
-    fn log_config(&self) -> LogConfig {
+    /// The configuration of a replica's log.
+    fn log_config(&self, id: NodeId) -> LogConfig {
+        let _ = id;
         LogConfig::default()
     }
 
@@ -70,6 +71,16 @@ pub trait SimulatedCluster: Sized {
         Ok(())
     }
 
+    /// An output of a process is about to be executed. Returns the output to execute in its place, if any.
+    fn intercept_output(
+        simulation: &mut Simulation<Self>,
+        id: NodeId,
+        output: NodeOutput,
+    ) -> Option<NodeOutput> {
+        let _ = (simulation, id);
+        Some(output)
+    }
+
     /// A process has handled its inputs, and its outputs were executed.
     ///
     /// # Errors
@@ -79,8 +90,9 @@ pub trait SimulatedCluster: Sized {
         Ok(())
     }
 
-    /// A process sends a frame over a connection that is not in the network, because
-    /// [`Input::Accepted`](quorate_node::io::Input::Accepted) came from the cluster itself.
+    /// The process `id` has sent a frame to a client that is no machine, but part of the cluster itself. `conn` is the
+    /// client's socket if it has one in the network. Otherwise it is the connection that the cluster has passed in
+    /// [`NodeInput::Accepted`](quorate_node::io::NodeInput::Accepted).
     fn on_frame_to_cluster(&mut self, id: NodeId, conn: ConnId, frame: Bytes) {
         let _ = (id, conn, frame);
     }

@@ -58,6 +58,11 @@ pub struct SimDisk {
 }
 
 impl SimDisk {
+    /// A disk that has these files.
+    pub fn with_files(vfs: MemVfs) -> SimDisk {
+        SimDisk { vfs, ..SimDisk::default() }
+    }
+
     /// The files.
     pub fn vfs(&self) -> &MemVfs {
         &self.vfs

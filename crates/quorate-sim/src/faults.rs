@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_node::io::NodeInput;
+use quorate_storage::vfs::MemVfs;
 use quorate_types::NodeId;
 
 use crate::cluster::SimulatedCluster;
@@ -68,12 +69,12 @@ impl<C: SimulatedCluster> Simulation<C> {
         });
     }
 
-    /// Kills the process of a machine and gives it a disk without files.
-    pub fn replace_disk(&mut self, id: NodeId) {
+    /// Kills the process of a machine and gives it a disk with other files.
+    pub fn replace_disk(&mut self, id: NodeId, files: MemVfs) {
         self.crash(id, CrashKind::Killed);
         self.invariants.on_disk_replaced(id);
         if let Some(machine) = self.machines.get_mut(&id) {
-            machine.disk = SimDisk::default();
+            machine.disk = SimDisk::with_files(files);
         }
     }
 

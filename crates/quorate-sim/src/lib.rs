@@ -12,7 +12,8 @@
 //! - [`history`] is the trace and its hash.
 //! - [`model_checker`] runs Raft alone, with every order of events within a small scope.
 //! - `kafka`, with the feature of that name, has Kafka's nodes, clients and invariants. It is also the program
-//!   `quorate-sim`, whose `run --seed N --trace` repeats a failure.
+//!   `quorate-sim`, whose `run --seed N --trace` repeats a failure. `kafka::test_cluster` lets a test control such a
+//!   cluster step by step.
 //!
 //! Where POSIX and TCP allow several behaviours, the simulator chooses among the worst ones.
 //!

@@ -253,6 +253,13 @@ impl SimNetwork {
         }
     }
 
+    /// Loses all frames on the connections of a machine from now on. Neither side is notified.
+    pub fn forget_connections(&mut self, machine: NodeId) {
+        self.connections.retain(|_, connection| {
+            connection.initiator.machine != machine && connection.acceptor.machine != machine
+        });
+    }
+
     /// The open sockets of a process.
     pub fn sockets_of(&self, machine: NodeId, pid: u64) -> Vec<Socket> {
         let sockets = self.sockets.keys();

@@ -43,6 +43,15 @@ pub enum QueuedEvent {
         /// The event.
         event: NetworkEvent,
     },
+    /// A process learns that a connection which it has closed itself is gone.
+    CloseCompleted {
+        /// The machine.
+        machine: NodeId,
+        /// Its process id.
+        pid: u64,
+        /// The id of the connection in that process.
+        conn: ConnId,
+    },
     /// Host names have been resolved.
     Resolved {
         /// The machine.

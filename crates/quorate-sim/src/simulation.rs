@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{AcceptedPeer, Address, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{AcceptedPeer, Address, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, Rng, WallTime};
 
@@ -27,7 +27,7 @@ use crate::trace;
 use crate::violation::{CheckResult, InvariantViolation};
 
 /// The wall clock at the start.
-const FIRST_WALL_MS: i64 = 1_700_000_000_000;
+pub(crate) const FIRST_WALL_MS: i64 = 1_700_000_000_000;
 
 /// After how long TCP sends again what was not acknowledged.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -187,6 +187,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             }
             QueuedEvent::Connect { from: machine, .. }
             | QueuedEvent::ConnectFailed { from: machine, .. }
+            | QueuedEvent::CloseCompleted { machine, .. }
             | QueuedEvent::Resolved { machine, .. }
             | QueuedEvent::EndInterruption { machine } => StepNeeds::Process(machine),
         })
@@ -224,7 +225,7 @@ impl<C: SimulatedCluster> Simulation<C> {
         };
         machine.boot();
         let opened =
-            machine.open_log(self.cluster.log_config()).map_err(|error| failed(error.into()))?;
+            machine.open_log(self.cluster.log_config(id)).map_err(|error| failed(error.into()))?;
         let disk = opened.as_ref().map(|(_, found)| (machine.disk.vfs(), &found.recovered));
         let process = self.cluster.new_process(id, disk, &mut self.rng, now);
         machine.process = Some(process.map_err(failed)?);
@@ -253,6 +254,9 @@ impl<C: SimulatedCluster> Simulation<C> {
             }
             QueuedEvent::Arrive { connection, side, event } => {
                 self.deliver_event(connection, side, event)
+            }
+            QueuedEvent::CloseCompleted { machine, pid, conn } => {
+                self.send_input(machine, pid, NodeInput::Closed { conn })
             }
             QueuedEvent::Resolved { machine, pid, lookup, hosts } => {
                 self.send_input(machine, pid, NodeInput::Resolved { lookup, hosts })
@@ -316,6 +320,9 @@ impl<C: SimulatedCluster> Simulation<C> {
                 NetworkEvent::Frame(frame) => {
                     if let Some(from) = self.net.machine(connection, side.other()) {
                         self.invariants.on_frame_received(machine, from, self.now);
+                        if !self.machines.contains_key(&machine) {
+                            self.cluster.on_frame_to_cluster(from, conn, frame.clone());
+                        }
                     }
                     let hash = hash_bytes(machine.0 as u64, &frame);
                     self.history.add_to_hash(hash ^ self.now.0);
@@ -421,7 +428,9 @@ impl<C: SimulatedCluster> Simulation<C> {
         }
         self.sends_at = self.now + busy;
         for output in outputs.drain(..) {
-            stopped |= self.execute_output(id, pid, output)?;
+            if let Some(output) = C::intercept_output(self, id, output) {
+                stopped |= self.execute_output(id, pid, output)?;
+            }
         }
         self.output_buffer = outputs;
         self.sends_at = self.now;
@@ -475,9 +484,10 @@ impl<C: SimulatedCluster> Simulation<C> {
                 let event = QueuedEvent::Connect { from: id, pid, conn, to };
                 self.queue.schedule_at(self.sends_at + after, event);
             }
-            // Host names in `.invalid` never have an address (RFC 2606). All others have one here.
+            // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space. All
+            // others have one here.
             NodeOutput::Resolve { lookup, mut hosts } => {
-                hosts.retain(|host| !host.ends_with(".invalid"));
+                hosts.retain(|host| !host.ends_with(".invalid") && !host.contains(' '));
                 let resolved = QueuedEvent::Resolved { machine: id, pid, lookup, hosts };
                 let after = self.net.latency(&mut self.rng);
                 self.queue.schedule_at(self.now + after, resolved);
@@ -547,7 +557,7 @@ impl<C: SimulatedCluster> Simulation<C> {
         Ok(())
     }
 
-    fn close(&mut self, from: Socket) {
+    pub(crate) fn close(&mut self, from: Socket) {
         if let Some((connection, side)) = self.net.connection_of(from) {
             self.send(connection, side.other(), NetworkEvent::Closed);
             self.net.close(from);
@@ -566,7 +576,7 @@ impl<C: SimulatedCluster> Simulation<C> {
     }
 
     /// A node reported that it has stopped.
-    fn on_stopped(&mut self, id: NodeId, fault: Option<String>) -> CheckResult {
+    fn on_stopped(&mut self, id: NodeId, fault: Option<NodeFailure>) -> CheckResult {
         let Some(machine) = self.machines.get_mut(&id) else {
             return Ok(());
         };
@@ -584,8 +594,8 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.note(Some(id), || format!("stops: {fault}"));
                 Ok(())
             }
-            Some(fault)
-                if self.invariants.is_raft_exceeded() && fault.contains("is another history") =>
+            Some(fault @ NodeFailure::HistoryConflict { .. })
+                if self.invariants.is_raft_exceeded() =>
             {
                 self.counts.history_conflicts += 1;
                 self.note(Some(id), || format!("stops: {fault}"));

@@ -24,7 +24,7 @@ use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -208,7 +208,7 @@ impl ControllerNode {
         }
     }
 
-    fn stop_with_fault(&mut self, reason: String) {
+    fn stop_with_fault(&mut self, reason: NodeFailure) {
         self.is_stopping = true;
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
@@ -223,7 +223,7 @@ impl ControllerNode {
         self.counts.metadata_errors += 1;
         match error {
             // Continuing would serve wrong metadata.
-            EngineError::Committed { .. } => self.stop_with_fault(error.to_string()),
+            EngineError::Committed { .. } => self.stop_with_fault(NodeFailure::other(error)),
             EngineError::Command { id, cause, .. } => {
                 let pending = self.pending_commands.get(id);
                 // Only the registration of this controller has no pending request.
@@ -232,10 +232,10 @@ impl ControllerNode {
             }
             // The next attempt would fail for the same reason, after another election.
             EngineError::Bootstrap { cause, .. } if !matches!(cause, ErrorCause::Panicked(_)) => self
-                .stop_with_fault(format!(
+                .stop_with_fault(NodeFailure::Other(format!(
                     "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
                      that file, or empty the directory and format it again"
-                )),
+                ))),
             other => self.push_event(NodeEvent::Fault(other.to_string())),
         }
     }

@@ -34,7 +34,7 @@ use super::disk_reads::PendingRead;
 use super::history_conflict::{HistoryConflict, LeaderHistory};
 use super::outbound_requests::PeerRequest;
 use super::{Quorum, QuorumEvent};
-use crate::io::{Address, ConnId, Now};
+use crate::io::{Address, ConnId, NodeFailure, Now};
 
 /// The id of the first check. The requests of a check have its id, so it is above all ids of Raft.
 const FIRST_CHECK_ID: u64 = 1 << 63;
@@ -352,8 +352,9 @@ impl Quorum {
             }
             Outcome::Conflict(conflict) => {
                 self.history_checks.has_found_conflict = true;
-                let reason = conflict.stop_reason(&check.peer, check.leader_epoch);
-                self.events.push_back(QuorumEvent::Fatal(reason));
+                let (leader, leader_epoch) = (check.peer, check.leader_epoch);
+                let failure = NodeFailure::HistoryConflict { leader, leader_epoch, conflict };
+                self.events.push_back(QuorumEvent::Fatal(failure));
             }
         }
     }

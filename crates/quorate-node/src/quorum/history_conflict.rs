@@ -5,15 +5,23 @@ use std::fmt;
 use quorate_types::{Epoch, EpochHistory, Offset};
 
 use super::Quorum;
-use crate::io::Address;
 
 /// A difference between two logs that crashes and network faults cannot cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HistoryConflict {
+#[non_exhaustive]
+pub enum HistoryConflict {
     /// Both logs have records of an epoch, but they are not the same.
-    DifferentRecords { epoch: Epoch, offset: Offset },
+    DifferentRecords {
+        /// The epoch.
+        epoch: Epoch,
+        /// An offset at which they differ.
+        offset: Offset,
+    },
     /// The leader lacks a record that this node knows to be committed.
-    MissingCommittedRecord { offset: Offset },
+    MissingCommittedRecord {
+        /// The offset of the record.
+        offset: Offset,
+    },
 }
 
 /// A part of a leader's log whose records may be deleted.
@@ -72,20 +80,6 @@ impl Quorum {
             return Err(HistoryConflict::MissingCommittedRecord { offset: end - 1 });
         }
         Ok(())
-    }
-}
-
-impl HistoryConflict {
-    /// The reason why the node stops, for its operator.
-    pub(super) fn stop_reason(self, leader: &Address, leader_epoch: Epoch) -> String {
-        format!(
-            "the log of the leader at {leader} (epoch {leader_epoch}) is another history than the log \
-             of this node: {self}; a majority of the voters was formatted again, emptied or started \
-             from old copies, or this directory is from before that; this node stops and has not \
-             changed its log; copy its directory to a safe place, because it may have the only copy \
-             of acknowledged changes; to give them up and follow that leader, start this node with \
-             a new directory"
-        )
     }
 }
 

@@ -12,7 +12,7 @@ use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
-use crate::io::{NodeOutput, Now};
+use crate::io::{NodeFailure, NodeOutput, Now};
 
 impl Quorum {
     /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
@@ -62,7 +62,7 @@ impl Quorum {
             Err(_) if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
             // The disk has lost written batches, so this node must stop.
             Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(error.to_string()));
+                self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
                 return;
             }
         };

@@ -39,13 +39,14 @@ use quorate_types::{
 
 use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 use self::history_check::HistoryChecks;
+pub use self::history_conflict::HistoryConflict;
 use self::peer_errors::PeerErrors;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
 use crate::connection_pool::{ConnIdAllocator, ConnectionPool};
 use crate::disk::{self, DiskDone, DiskJob};
-use crate::io::{Address, NodeOutput, Now};
+use crate::io::{Address, NodeFailure, NodeOutput, Now};
 use crate::metrics::QuorumCounts;
 use crate::snapshots::{SnapshotConfig, SnapshotScheduler};
 
@@ -103,7 +104,7 @@ pub enum QuorumEvent {
     /// A problem that an operator should look at. The node continues.
     Warning(String),
     /// An error that stops the node.
-    Fatal(String),
+    Fatal(NodeFailure),
     /// The shutdown is complete.
     Stopped,
 }
@@ -356,7 +357,7 @@ impl Quorum {
                 self.batch_cache.evict_durable_batches(self.raft.durable_end());
             }
             DiskDone::Failed { seq, error } => {
-                self.events.push_back(QuorumEvent::Fatal(error.to_string()));
+                self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
             DiskDone::Installed { upto, id, size, voters, version, epochs } => {
@@ -450,7 +451,7 @@ impl Quorum {
                 // `on_disk_done` has reported the error.
                 Raft::Fatal { reason: FatalError::Disk { .. } } => {}
                 Raft::Fatal { reason } => {
-                    self.events.push_back(QuorumEvent::Fatal(reason.to_string()));
+                    self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(reason)));
                 }
                 Raft::Stopped => self.events.push_back(QuorumEvent::Stopped),
             }

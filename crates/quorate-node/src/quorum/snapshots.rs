@@ -11,7 +11,7 @@ use super::disk_reads::PendingRead;
 use super::{CommittedRead, Quorum, QuorumEvent};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
-use crate::io::{NodeOutput, Now};
+use crate::io::{NodeFailure, NodeOutput, Now};
 use crate::replica::CodecError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress};
 
@@ -145,7 +145,7 @@ impl Quorum {
                 loading.chunk = Some(chunk);
                 self.events.push_back(QuorumEvent::ReadReady);
             }
-            Err(error) => self.events.push_back(QuorumEvent::Fatal(error.to_string())),
+            Err(error) => self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error))),
         }
     }
 

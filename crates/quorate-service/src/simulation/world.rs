@@ -13,6 +13,7 @@ use quorate_sim::history::RunHistory;
 use quorate_sim::machine::{DIRECTORY, MachineRole, host_name};
 use quorate_sim::simulation::{Simulation, Timing};
 use quorate_sim::violation::InvariantViolation;
+use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng};
 
@@ -148,7 +149,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         }
         self.has_emptied_disk = true;
         let spec = self.new_empty_directory(id);
-        self.simulation.replace_disk(id);
+        self.simulation.replace_disk(id, MemVfs::new());
         format(self.simulation.machines[&id].disk.vfs(), Path::new(DIRECTORY), &spec).map_err(
             |error| InvariantViolation::new("a directory can be formatted", error.to_string()),
         )

@@ -55,7 +55,8 @@ pub struct Invariants {
     sent_votes: SentVotes,
     committed: CommittedLog,
     watermarks: HighWatermarks,
-    one_history: OneHistory,
+    /// `None` if all invariants are disabled.
+    one_history: Option<OneHistory>,
     is_raft_exceeded: bool,
 }
 
@@ -74,7 +75,7 @@ impl Invariants {
             sent_votes: SentVotes::default(),
             committed: CommittedLog::default(),
             watermarks: HighWatermarks::default(),
-            one_history: OneHistory::default(),
+            one_history: Some(OneHistory::default()),
             is_raft_exceeded: false,
         }
     }
@@ -90,7 +91,13 @@ impl Invariants {
         self.is_raft_exceeded = true;
     }
 
-    /// Whether [`exceed_raft`](Self::exceed_raft) was called.
+    /// Checks nothing from now on, for nodes whose logs come from elsewhere.
+    pub fn disable(&mut self) {
+        self.exceed_raft();
+        self.one_history = None;
+    }
+
+    /// Whether [`exceed_raft`](Self::exceed_raft) or [`disable`](Self::disable) was called.
     pub fn is_raft_exceeded(&self) -> bool {
         self.is_raft_exceeded
     }
@@ -104,12 +111,14 @@ impl Invariants {
 
     /// Whether the log of `leader` has all records that `follower` knows to be committed.
     pub fn has_committed_records_of(&self, leader: NodeId, follower: NodeId) -> bool {
-        self.one_history.has_committed_records_of(leader, follower)
+        self.one_history.as_ref().is_none_or(|it| it.has_committed_records_of(leader, follower))
     }
 
     /// A node started and found that log on its disk.
     pub fn on_start(&mut self, id: NodeId, found: &StateOnDisk) -> CheckResult {
-        self.one_history.on_start(id, found)?;
+        if let Some(one_history) = &mut self.one_history {
+            one_history.on_start(id, found)?;
+        }
         if self.is_raft_exceeded {
             return Ok(());
         }
@@ -122,7 +131,9 @@ impl Invariants {
 
     /// A node submitted a disk job.
     pub fn on_disk_job(&mut self, id: NodeId, job: &DiskJob) -> CheckResult {
-        self.one_history.on_disk_job(id, job)?;
+        if let Some(one_history) = &mut self.one_history {
+            one_history.on_disk_job(id, job)?;
+        }
         if self.is_raft_exceeded {
             return Ok(());
         }
@@ -139,7 +150,9 @@ impl Invariants {
 
     /// A node's disk reported the end of a job.
     pub fn on_disk_done(&mut self, id: NodeId, done: &DiskDone) -> CheckResult {
-        self.one_history.on_disk_done(id, done)?;
+        if let Some(one_history) = &mut self.one_history {
+            one_history.on_disk_done(id, done)?;
+        }
         if self.is_raft_exceeded {
             return Ok(());
         }
@@ -192,7 +205,9 @@ impl Invariants {
 
     fn check_node(&mut self, id: NodeId, quorum: &Quorum, now: MonoTime) -> CheckResult {
         let raft = quorum.raft();
-        self.one_history.on_commit_known(id, raft.high_watermark().unwrap_or_default());
+        if let Some(one_history) = &mut self.one_history {
+            one_history.on_commit_known(id, raft.high_watermark().unwrap_or_default());
+        }
         if self.is_raft_exceeded {
             return Ok(());
         }

@@ -157,7 +157,7 @@ impl Simulation<KafkaCluster> {
 impl SimulatedCluster for KafkaCluster {
     type Process = KafkaProcess;
 
-    fn log_config(&self) -> LogConfig {
+    fn log_config(&self, _: NodeId) -> LogConfig {
         LogConfig { segment_bytes: self.spec.segment_bytes, ..LogConfig::default() }
     }
 

@@ -15,12 +15,11 @@
 //! committed, and a node whose leader lacks such a record stops and says why.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_node::quorum::Quorum;
 use quorate_raft::Role;
-use quorate_storage::vfs::{MemVfs, Vfs, replace_file};
+use quorate_storage::vfs::MemVfs;
 use quorate_types::{DirectoryId, Epoch, NodeId, ReplicaKey, VoterSet};
 
 use super::KafkaCluster;
@@ -29,9 +28,6 @@ use crate::cluster::Process;
 use crate::machine::MachineRole;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
-
-/// The paths and contents of all files of a disk.
-type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// The mistakes of a run.
 #[derive(Debug, Default)]
@@ -43,7 +39,7 @@ pub struct Mistakes {
     /// The voter that has got an empty disk, with its old directory.
     pub emptied_voter: Option<ReplicaKey>,
     /// An earlier state of each directory.
-    old_copies: BTreeMap<NodeId, Files>,
+    old_copies: BTreeMap<NodeId, MemVfs>,
 }
 
 impl Simulation<KafkaCluster> {
@@ -79,8 +75,8 @@ impl Simulation<KafkaCluster> {
     pub fn copy_random_directories(&mut self) {
         for id in self.replicas() {
             if !self.cluster.mistakes.old_copies.contains_key(&id) || self.rng.one_in(4) {
-                let files = self.machines[&id].disk.vfs().files();
-                self.cluster.mistakes.old_copies.insert(id, files);
+                let copy = self.machines[&id].disk.vfs().copy();
+                self.cluster.mistakes.old_copies.insert(id, copy);
             }
         }
     }
@@ -95,7 +91,7 @@ impl Simulation<KafkaCluster> {
         self.cluster.mistakes.emptied_voter = Some(old);
 
         self.note(Some(id), || "gets an empty disk and a new directory id");
-        self.replace_disk(id);
+        self.replace_disk(id, MemVfs::new());
         let directory = DirectoryId(self.rng.uuid());
         self.format_disk(id, directory, None)?;
         self.start(id)
@@ -104,7 +100,7 @@ impl Simulation<KafkaCluster> {
     /// Empties a disk and formats it with the same command as the first time.
     fn format_again(&mut self, id: NodeId) -> CheckResult {
         self.note(Some(id), || "is formatted again with the same ids");
-        self.replace_disk(id);
+        self.replace_disk(id, MemVfs::new());
         self.exceed_raft_if_controller(id);
 
         let spec = &self.cluster.spec;
@@ -119,7 +115,7 @@ impl Simulation<KafkaCluster> {
             return Ok(());
         };
         self.note(Some(id), || "is formatted again as the only voter");
-        self.replace_disk(id);
+        self.replace_disk(id, MemVfs::new());
         self.invariants.exceed_raft();
 
         let own = voters.iter().filter(|(voter, _)| *voter == id);
@@ -129,16 +125,12 @@ impl Simulation<KafkaCluster> {
     }
 
     fn restore_old_copy(&mut self, id: NodeId) -> CheckResult {
-        let Some(files) = self.cluster.mistakes.old_copies.get(&id).cloned() else {
+        let Some(copy) = self.cluster.mistakes.old_copies.get(&id).map(MemVfs::copy) else {
             return Ok(());
         };
         self.note(Some(id), || "is started from an old copy of its directory");
-        self.replace_disk(id);
+        self.replace_disk(id, copy);
         self.exceed_raft_if_controller(id);
-
-        write_files(self.machines[&id].disk.vfs(), &files).map_err(|error| {
-            InvariantViolation::new("a directory can be copied", error.to_string())
-        })?;
         self.start(id)
     }
 
@@ -231,13 +223,4 @@ impl Simulation<KafkaCluster> {
     fn quorum_of(&self, id: NodeId) -> Option<&Quorum> {
         self.machines.get(&id)?.process.as_ref()?.quorum()
     }
-}
-
-fn write_files(disk: &MemVfs, files: &Files) -> std::io::Result<()> {
-    for (path, content) in files {
-        let directory = path.parent().unwrap_or(Path::new("/"));
-        disk.create_dir_all(directory)?;
-        replace_file(disk, path, content)?;
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Simulated Kafka clusters: controllers, brokers and clients.
 //!
 //! [`spec`] chooses the cluster and `faults` the faults, both from the seed. [`run()`] runs them.
+//! In a [`test_cluster`] a test chooses both.
 
 pub mod client;
 pub mod cluster;
@@ -12,6 +13,7 @@ pub mod process;
 mod report;
 mod run;
 pub mod spec;
+pub mod test_cluster;
 
 pub use self::cluster::KafkaCluster;
 pub use self::run::{RunOptions, RunReport, run};

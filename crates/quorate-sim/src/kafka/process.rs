@@ -5,6 +5,7 @@ use quorate_kafka_node::controller::ControllerNode;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
+use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::Quorum;
 use quorate_types::MonoTime;
 
@@ -90,6 +91,14 @@ impl Node for KafkaProcess {
             KafkaProcess::Controller(node) => node.deadline(),
             KafkaProcess::Broker(node) => node.deadline(),
             KafkaProcess::Client(node) => node.deadline(),
+        }
+    }
+
+    fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
+        match self {
+            KafkaProcess::Controller(node) => node.metrics(now, event_loop),
+            KafkaProcess::Broker(node) => node.metrics(now, event_loop),
+            KafkaProcess::Client(_) => None,
         }
     }
 }

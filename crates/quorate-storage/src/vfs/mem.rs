@@ -60,6 +60,28 @@ impl MemVfs {
         MemVfs::default()
     }
 
+    /// Another disk with the files as they are now, like a backup. All its data is synced, and it has neither the
+    /// locks nor the faults of this one.
+    ///
+    /// ```
+    /// use std::path::Path;
+    /// use quorate_storage::vfs::{Crash, MemVfs, OpenMode, Vfs};
+    ///
+    /// let (disk, path) = (MemVfs::new(), Path::new("/data/log"));
+    /// disk.create_dir_all(Path::new("/data"))?;
+    /// let file = disk.open(path, OpenMode::Write)?;
+    /// file.write_at(0, b"before")?;
+    ///
+    /// let copy = disk.copy();
+    /// file.write_at(0, b"after!")?;
+    /// copy.crash(Crash::LoseUnsynced);
+    /// assert_eq!(copy.read_all(path, 100)?, b"before");
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    pub fn copy(&self) -> MemVfs {
+        MemVfs { disk: Arc::new(Mutex::new(self.disk().durable_copy())) }
+    }
+
     /// Simulates a power failure, which also ends all injected faults.
     pub fn crash(&self, crash: Crash<'_>) {
         self.disk().crash(match crash {

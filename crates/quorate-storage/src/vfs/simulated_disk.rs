@@ -133,6 +133,25 @@ pub(super) struct SimulatedDisk {
 }
 
 impl SimulatedDisk {
+    /// A disk without faults on which the current names and contents are durable.
+    pub(super) fn durable_copy(&self) -> SimulatedDisk {
+        let copy_file = |id: &FileId| {
+            let bytes = self.files.get(id)?.bytes.clone();
+            Some((
+                *id,
+                FileContent { durable_bytes: bytes.clone(), bytes, ..FileContent::default() },
+            ))
+        };
+        SimulatedDisk {
+            files: self.names.values().filter_map(copy_file).collect(),
+            names: self.names.clone(),
+            durable_names: self.names.clone(),
+            dirs: self.dirs.clone(),
+            next_id: self.next_id,
+            ..SimulatedDisk::default()
+        }
+    }
+
     pub(super) fn create_dirs(&mut self, dir: &Path) {
         self.dirs.extend(dir.ancestors().map(Path::to_path_buf));
     }

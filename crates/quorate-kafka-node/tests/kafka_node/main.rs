@@ -1,0 +1,18 @@
+//! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
+
+mod authorization;
+mod broker_requests;
+mod controller_requests;
+mod disk_faults;
+mod events;
+mod extreme_values;
+mod fixtures;
+mod histories;
+mod malformed_requests;
+mod membership;
+mod metrics;
+mod recordings;
+mod shutdown;
+mod single_controller;
+mod snapshots;
+mod startup;

@@ -1,0 +1,85 @@
+//! The common setup of the recorded clusters.
+
+use std::time::Duration;
+
+use quorate_node::io::Address;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_storage::vfs::MemVfs;
+use quorate_storage::{FormatSpec, Retention, format};
+use quorate_types::{DirectoryId, Endpoint, NodeId, Uuid, VersionRange, Voter, VoterSet, WallTime};
+
+use super::replay::Replay;
+use crate::fixtures::METADATA_LOG_DIR;
+
+/// The cluster id.
+pub const CLUSTER: &str = "mTGiFOYvQA-l7MVmesF4UQ";
+
+/// The initial address of a controller.
+pub fn address(id: i32) -> Address {
+    Address::new("localhost", 29090 + id as u16)
+}
+
+pub fn directory(text: &str) -> DirectoryId {
+    DirectoryId(text.parse::<Uuid>().unwrap())
+}
+
+/// The voter set of these controllers (id and directory id). A static quorum has no directory ids.
+pub fn voters(controllers: &[(i32, &str)], dynamic: bool) -> VoterSet {
+    let voter = |(id, dir): &(i32, &str)| {
+        let Address { host, port } = address(*id);
+        let voter = Voter {
+            directory: dynamic.then(|| directory(dir)),
+            endpoints: vec![Endpoint { name: "CONTROLLER".to_owned(), host, port }],
+            kraft_versions: VersionRange { min: 0, max: i16::from(dynamic) },
+        };
+        (NodeId(*id), voter)
+    };
+    controllers.iter().map(voter).collect()
+}
+
+/// The format of a controller, without features.
+pub fn spec(id: i32, dir: &str) -> FormatSpec {
+    FormatSpec {
+        cluster_id: CLUSTER.to_owned(),
+        node: NodeId(id),
+        directory: directory(dir),
+        features: Vec::new(),
+        records: Vec::new(),
+        initial_voters: None,
+        at: WallTime(1_700_000_000_000),
+    }
+}
+
+pub fn disk(spec: &FormatSpec) -> MemVfs {
+    let disk = MemVfs::new();
+    format(&disk, std::path::Path::new(METADATA_LOG_DIR), spec).unwrap();
+    disk
+}
+
+/// Adds a controller without starting it.
+pub fn add_controller(replay: &mut Replay, spec: &FormatSpec) {
+    let id = spec.node;
+    let (controller_factory, snapshots) =
+        (replay.controller_factory(), replay.has_frequent_snapshots);
+    replay.cluster.add_machine(id, disk(spec), true);
+    replay.cluster.set_address(id, address(id.0));
+    let config = replay.cluster.config(id);
+    config.controller_factory = controller_factory;
+    config.bootstrap_servers = (1..=3).map(address).collect();
+    if snapshots {
+        config.snapshot_config = SnapshotConfig {
+            max_bytes_between_snapshots: 10_000,
+            retention: Retention { bytes: Some(1), age_ms: None },
+            clean_every: Duration::from_secs(1),
+            ..SnapshotConfig::default()
+        };
+        config.log_config.segment_bytes = 4096;
+    }
+}
+
+/// Maps a recorded epoch of the quorum to the current one.
+pub fn map_epoch(replay: &mut Replay, recorded: i32, leader: i32) {
+    let quorum = replay.cluster.quorum(NodeId(leader)).unwrap();
+    let epoch = quorum.raft().epoch().0;
+    replay.recorded_value_map.quorum_epochs.insert(recorded, epoch);
+}

@@ -1,0 +1,357 @@
+//! A Kafka cluster that a test controls step by step: it starts and kills nodes, sends requests, and lets time pass.
+//!
+//! Nothing happens that the test has not asked for. A frame takes [`FRAME_DELAY`], a round of a disk [`SYNC_DELAY`],
+//! and the nodes have Kafka's default timeouts. The same steps give the same history.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use quorate_protocol::messages::create_topics::CreatableTopic;
+//! use quorate_protocol::messages::CreateTopicsRequest;
+//! use quorate_sim::kafka::test_cluster::{TestCluster, broker};
+//!
+//! let (mut cluster, active) = TestCluster::running(3, 1);
+//! let name = "orders".to_owned();
+//! let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
+//! let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5000, ..Default::default() };
+//! cluster.call(broker(1), &request.into()).expect("the broker responds");
+//!
+//! cluster.kill(active);
+//! let next = cluster.wait_until_ready();
+//! assert!(cluster.has_topic(next, "orders"));
+//!
+//! cluster.start(active);
+//! assert!(cluster.run_until(Duration::from_secs(5), |cluster| cluster.has_topic(active, "orders")));
+//! ```
+
+mod client;
+mod config;
+mod inspection;
+mod nodes;
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_controller::features::default_feature_levels;
+use quorate_metadata::{MetadataImage, MetadataVersion};
+use quorate_node::io::Address;
+use quorate_protocol::messages::ApiKey;
+use quorate_storage::vfs::MemVfs;
+use quorate_storage::{FormatSpec, format};
+use quorate_types::{DirectoryId, MonoTime, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
+
+pub use self::client::{CLIENT_ID, RESPONSE_TIMEOUT};
+pub use self::config::MachineConfig;
+pub use self::inspection::NodeActivity;
+use self::nodes::{TestNode, TestNodes};
+use super::spec::{ClusterSpec, PORT};
+use crate::cpu_costs::CpuCosts;
+use crate::disk::{DiskHealth, SimDisk};
+use crate::faults::CrashKind;
+use crate::history::RunHistory;
+use crate::machine::{DIRECTORY, Machine, MachineRole, host_name};
+use crate::simulation::{FIRST_WALL_MS, Simulation, Timing};
+use crate::violation::{CheckResult, InvariantViolation};
+
+/// The cluster id of [`TestCluster::new`] and [`format_spec`].
+pub const CLUSTER_ID: &str = "a-cluster";
+
+/// The time from sending a frame to its arrival.
+pub const FRAME_DELAY: Duration = Duration::from_micros(200);
+
+/// The duration of a round of disk jobs.
+pub const SYNC_DELAY: Duration = Duration::from_millis(1);
+
+const TIMING: Timing = Timing {
+    network_latency: (FRAME_DELAY, FRAME_DELAY),
+    disk_latency: (SYNC_DELAY, SYNC_DELAY),
+    connect_timeout: Duration::from_millis(500),
+    input_wait_max: Duration::ZERO,
+    costs: CpuCosts { per_frame: Duration::ZERO, per_record: Duration::ZERO },
+};
+
+/// The id of the `n`th controller: 1, 2, …
+pub fn controller(n: i32) -> NodeId {
+    NodeId(n)
+}
+
+/// The id of the `n`th broker: 11, 12, …
+pub fn broker(n: i32) -> NodeId {
+    NodeId(10 + n)
+}
+
+/// The address of a new machine.
+pub fn address(id: NodeId) -> Address {
+    Address::new(host_name(id), PORT)
+}
+
+/// A log directory as `kafka-storage format` writes it by default. Machines expect it in [`DIRECTORY`].
+pub fn format_spec(
+    node: NodeId,
+    directory: DirectoryId,
+    initial_voters: Option<VoterSet>,
+) -> FormatSpec {
+    let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
+    FormatSpec {
+        cluster_id: CLUSTER_ID.to_owned(),
+        node,
+        directory,
+        features: levels.map(|(name, level)| (name.to_owned(), level)).collect(),
+        records: Vec::new(),
+        initial_voters,
+        at: WallTime(FIRST_WALL_MS),
+    }
+}
+
+/// Controllers and brokers in a [`Simulation`] without random faults, and the test as their client.
+///
+/// # Panics
+/// Methods panic if there is no machine with the given id. They also panic, and so fail the test, if a node violates
+/// an [invariant of Raft](crate::invariants) or reports a bug.
+pub struct TestCluster {
+    simulation: Simulation<TestNodes>,
+    last_conn: u64,
+    last_correlation_id: i32,
+}
+
+/// The machines.
+impl TestCluster {
+    /// A cluster without machines.
+    pub fn empty() -> TestCluster {
+        TestCluster::empty_with_seed(42)
+    }
+
+    /// A cluster without machines whose nodes draw other random numbers, such as their election timeouts.
+    pub fn empty_with_seed(seed: u64) -> TestCluster {
+        let nodes = TestNodes::new(Rng::new(seed));
+        let simulation = Simulation::new(nodes, TIMING, Rng::new(seed), RunHistory::new(false));
+        TestCluster { simulation, last_conn: 0, last_correlation_id: 0 }
+    }
+
+    /// The voters of a dynamic quorum and brokers, which have just started. Their ids are those of [`controller`] and
+    /// [`broker`].
+    pub fn new(controller_count: i32, broker_count: i32) -> TestCluster {
+        assert!(controller(controller_count) < broker(1), "there are ids for ten controllers");
+        let mut cluster = TestCluster::empty();
+        let controllers: Vec<NodeId> = (1..=controller_count).map(controller).collect();
+        let ids = controllers.iter().copied().chain((1..=broker_count).map(broker));
+        let rng = &mut cluster.simulation.cluster.rng;
+        let directories: Vec<_> = ids.map(|id| (id, DirectoryId(rng.uuid()))).collect();
+
+        let voter = |(id, directory): &(NodeId, DirectoryId)| {
+            let voter = Voter {
+                directory: Some(*directory),
+                endpoints: vec![ClusterSpec::controller_endpoint(*id)],
+                kraft_versions: VersionRange { min: 0, max: 1 },
+            };
+            (*id, voter)
+        };
+        let voters: VoterSet = directories.iter().take(controllers.len()).map(voter).collect();
+
+        for (id, directory) in directories {
+            let is_controller = controllers.contains(&id);
+            let spec = format_spec(id, directory, is_controller.then(|| voters.clone()));
+            let disk = MemVfs::new();
+            format(&disk, Path::new(DIRECTORY), &spec).expect("an empty disk can be formatted");
+            cluster.add_machine(id, disk, is_controller);
+            cluster.config(id).bootstrap_servers =
+                controllers.iter().copied().map(address).collect();
+        }
+
+        for id in cluster.ids() {
+            cluster.start(id);
+        }
+        cluster
+    }
+
+    /// A [new](Self::new) cluster that is [ready](Self::wait_until_ready), and its active controller.
+    pub fn running(controller_count: i32, broker_count: i32) -> (TestCluster, NodeId) {
+        let mut cluster = TestCluster::new(controller_count, broker_count);
+        let active = cluster.wait_until_ready();
+        (cluster, active)
+    }
+
+    /// Adds a machine with that disk, without starting it. It replaces a machine with the same id.
+    pub fn add_machine(&mut self, id: NodeId, disk: MemVfs, is_controller: bool) {
+        if self.simulation.machines.contains_key(&id) {
+            self.replace_disk(id, disk.clone());
+        }
+
+        let role = if is_controller { MachineRole::Controller } else { MachineRole::Observer };
+        let machine = self.simulation.machines.entry(id).or_insert_with(|| Machine::new(id, role));
+        machine.role = role;
+        machine.disk = SimDisk::with_files(disk);
+        if is_controller {
+            self.simulation.invariants.add_controller(id);
+        }
+
+        self.simulation.cluster.nodes.insert(id, TestNode::new(id, is_controller));
+        self.add_address(id, address(id));
+    }
+
+    /// The configuration with which a machine starts the next time.
+    pub fn config(&mut self, id: NodeId) -> &mut MachineConfig {
+        &mut self.simulation.cluster.node_mut(id).config
+    }
+
+    /// Changes the address that a machine advertises after its next start. Its old address still leads to it.
+    pub fn set_address(&mut self, id: NodeId, address: Address) {
+        self.add_address(id, address.clone());
+        self.config(id).address = address;
+    }
+
+    /// Lets one more address lead to a machine. Connections to unknown addresses are refused.
+    pub fn add_address(&mut self, id: NodeId, address: Address) {
+        self.simulation.cluster.addresses.insert(address, id);
+    }
+
+    /// Starts the node of a machine. If one is running, it is killed first.
+    ///
+    /// # Panics
+    /// If the node does not start.
+    pub fn start(&mut self, id: NodeId) {
+        expect_no_violation(self.try_start(id));
+    }
+
+    /// Like [`start`](Self::start).
+    ///
+    /// # Errors
+    /// If the node does not start from its disk.
+    pub fn try_start(&mut self, id: NodeId) -> CheckResult {
+        self.kill(id);
+        let node = self.simulation.cluster.node_mut(id);
+        node.published = None;
+        node.failure = None;
+        self.simulation.start(id)
+    }
+
+    /// Requests a node to shut down. It may need some time for that.
+    pub fn stop(&mut self, id: NodeId) {
+        expect_no_violation(self.simulation.shut_down(id));
+    }
+}
+
+/// Faults. Those of single files are injected through [`TestCluster::disk`].
+impl TestCluster {
+    /// Kills the node of a machine. Its connections are closed, and its files stay as they are.
+    pub fn kill(&mut self, id: NodeId) {
+        // A disk that hangs does not finish its round, which the simulation would otherwise decide at random.
+        let health = self.machine(id).disk.health();
+        self.simulation.set_disk_health(id, DiskHealth::Hanging);
+        self.simulation.crash(id, CrashKind::Killed);
+        self.simulation.set_disk_health(id, health);
+    }
+
+    /// Turns a machine off, which loses a part of its unsynced data. Its peers never learn that their connections are
+    /// gone, as behind a firewall that drops the packets of unknown connections.
+    pub fn lose_power(&mut self, id: NodeId) {
+        self.simulation.crash(id, CrashKind::PowerLoss);
+        self.simulation.net.forget_connections(id);
+    }
+
+    /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses its state, so
+    /// for a controller this [exceeds Raft](crate::invariants::Invariants::exceed_raft).
+    pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
+        self.kill(id);
+        self.simulation.replace_disk(id, disk);
+        if self.machine(id).role == MachineRole::Controller {
+            self.simulation.invariants.exceed_raft();
+        }
+    }
+
+    /// Makes the disk of a machine hang or continue.
+    pub fn set_disk_hung(&mut self, id: NodeId, is_hung: bool) {
+        let health = if is_hung { DiskHealth::Hanging } else { DiskHealth::Good };
+        self.simulation.set_disk_health(id, health);
+    }
+
+    /// Drops all requests of that API between nodes. `None` ends the fault.
+    pub fn drop_requests(&mut self, api: Option<ApiKey>) {
+        self.simulation.cluster.dropped_api = api;
+    }
+
+    /// Lets nodes report [bugs](quorate_node::events::NodeEvent::Fault), such as a panic of a placer.
+    pub fn allow_faults(&mut self) {
+        self.simulation.cluster.allows_faults = true;
+    }
+
+    /// Stops checking the invariants of Raft. They assume that the nodes of this cluster have written all logs, that
+    /// each has the id of its machine, and that only they send requests for elections.
+    pub fn disable_invariants(&mut self) {
+        self.simulation.invariants.disable();
+    }
+}
+
+/// The virtual time.
+impl TestCluster {
+    /// The current time. It begins at zero.
+    pub fn now(&self) -> MonoTime {
+        self.simulation.now
+    }
+
+    /// Lets time pass.
+    pub fn run_for(&mut self, time: Duration) {
+        expect_no_violation(self.simulation.run_for(time));
+    }
+
+    /// Lets time pass until a condition holds, at most `within`. Returns whether it holds.
+    pub fn run_until(&mut self, within: Duration, holds: impl Fn(&TestCluster) -> bool) -> bool {
+        let until = self.now() + within;
+        while !holds(self) {
+            let has_stepped = expect_no_violation(self.simulation.step(until));
+            if !has_stepped {
+                self.simulation.now = until;
+                return holds(self);
+            }
+        }
+        true
+    }
+
+    /// Waits until a controller is active and all running brokers know that they are unfenced. Returns that controller.
+    ///
+    /// # Panics
+    /// If that takes more than 30 s.
+    pub fn wait_until_ready(&mut self) -> NodeId {
+        let is_ready = self.run_until(Duration::from_secs(30), TestCluster::is_ready);
+        let active = self.active_controller().filter(|_| is_ready);
+        active.expect("the cluster does not become ready")
+    }
+
+    fn is_ready(&self) -> bool {
+        let Some(active_image) = self.active_controller().and_then(|id| self.image(id)) else {
+            return false;
+        };
+
+        let machines = self.simulation.machines.values();
+        let mut brokers =
+            machines.filter(|it| it.role == MachineRole::Observer && it.process.is_some());
+        brokers.all(|machine| {
+            let is_unfenced =
+                |image: &MetadataImage| image.broker(machine.id).is_some_and(|it| !it.fenced);
+            is_unfenced(active_image) && self.image(machine.id).is_some_and(is_unfenced)
+        })
+    }
+}
+
+/// Fails the test if an invariant is violated.
+fn expect_no_violation<T>(result: Result<T, InvariantViolation>) -> T {
+    result.unwrap_or_else(|violation| panic!("{violation}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::vfs::{OpenMode, Vfs};
+
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "synced data survives crashes")]
+    fn a_violated_invariant_fails_the_test() {
+        let (mut cluster, active) = TestCluster::running(3, 0);
+        cluster.kill(active);
+
+        let segment = Path::new(DIRECTORY).join("__cluster_metadata-0/00000000000000000000.log");
+        cluster.disk(active).open(&segment, OpenMode::Truncate).unwrap();
+        cluster.start(active);
+    }
+}

@@ -1,0 +1,202 @@
+//! The nodes of a test as the processes of a simulation.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::error::Error;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, ConnId, NodeFailure, NodeOutput, Now};
+use quorate_protocol::messages::ApiKey;
+use quorate_raft::Config;
+use quorate_storage::vfs::MemVfs;
+use quorate_storage::{LogConfig, RecoveredState};
+use quorate_types::{NodeId, ReplicaKey, Rng};
+
+use super::{FRAME_DELAY, MachineConfig, NodeActivity, address};
+use crate::cluster::SimulatedCluster;
+use crate::kafka::process::KafkaProcess;
+use crate::net::{ConnectionSide, Socket};
+use crate::queue::QueuedEvent;
+use crate::simulation::Simulation;
+use crate::violation::CheckResult;
+
+/// The configuration of a machine, and what its nodes have reported.
+pub(super) struct TestNode {
+    pub(super) config: MachineConfig,
+    pub(super) recovered_state: Option<RecoveredState>,
+    pub(super) events: Vec<KafkaEvent>,
+    pub(super) published: Option<PublishedMetadata>,
+    pub(super) failure: Option<NodeFailure>,
+}
+
+impl TestNode {
+    pub(super) fn new(id: NodeId, is_controller: bool) -> TestNode {
+        TestNode {
+            config: MachineConfig::new(id, is_controller),
+            recovered_state: None,
+            events: Vec::new(),
+            published: None,
+            failure: None,
+        }
+    }
+}
+
+/// All nodes of a test, and the faults that it has chosen for them.
+pub(super) struct TestNodes {
+    pub(super) nodes: BTreeMap<NodeId, TestNode>,
+    pub(super) addresses: BTreeMap<Address, NodeId>,
+    /// The frames that have arrived at the test.
+    pub(super) inboxes: BTreeMap<ConnId, VecDeque<Bytes>>,
+    pub(super) recording: Option<Vec<(NodeId, NodeActivity)>>,
+    pub(super) dropped_api: Option<ApiKey>,
+    pub(super) allows_faults: bool,
+    /// The source of the nodes' seeds. The generator of the simulation advances with every frame, so with that one an
+    /// additional request would change all later elections.
+    pub(super) rng: Rng,
+}
+
+impl TestNodes {
+    pub(super) fn new(rng: Rng) -> TestNodes {
+        TestNodes {
+            nodes: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
+            recording: None,
+            dropped_api: None,
+            allows_faults: false,
+            rng,
+        }
+    }
+
+    pub(super) fn node(&self, id: NodeId) -> &TestNode {
+        self.nodes.get(&id).unwrap_or_else(|| panic!("there is no machine {id}"))
+    }
+
+    pub(super) fn node_mut(&mut self, id: NodeId) -> &mut TestNode {
+        self.nodes.get_mut(&id).unwrap_or_else(|| panic!("there is no machine {id}"))
+    }
+
+    fn record(&mut self, id: NodeId, activity: impl FnOnce() -> NodeActivity) {
+        if let Some(recording) = &mut self.recording {
+            recording.push((id, activity()));
+        }
+    }
+
+    fn is_dropped(&self, conn: ConnId, frame: &Bytes) -> bool {
+        // A request starts with its API key.
+        let is_request = matches!(conn, ConnId::Outbound(_));
+        is_request
+            && self.dropped_api.is_some_and(|api| frame.starts_with(&api.code().to_be_bytes()))
+    }
+}
+
+impl SimulatedCluster for TestNodes {
+    type Process = KafkaProcess;
+
+    fn log_config(&self, id: NodeId) -> LogConfig {
+        self.node(id).config.log_config.clone()
+    }
+
+    fn fetch_timeout(&self) -> Duration {
+        Config::new(ReplicaKey::new(NodeId(1), None)).fetch_timeout
+    }
+
+    fn new_process(
+        &mut self,
+        id: NodeId,
+        disk: Option<(&MemVfs, &RecoveredState)>,
+        _: &mut Rng,
+        now: Now,
+    ) -> Result<KafkaProcess, Box<dyn Error>> {
+        let (vfs, recovered) = disk.ok_or("a node has a disk")?;
+        let mut rng = self.rng.fork();
+        let node = self.node_mut(id);
+        node.recovered_state = Some(recovered.clone());
+        node.config.new_process(vfs, recovered, &mut rng, now)
+    }
+
+    fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: KafkaEvent) -> CheckResult {
+        match &event {
+            KafkaEvent::Node(NodeEvent::Fault(_)) if simulation.cluster.allows_faults => {}
+            KafkaEvent::Node(event) => simulation.check_node_event(id, event)?,
+            KafkaEvent::Published(published) => {
+                simulation.cluster.record(id, || NodeActivity::Published(published.clone()));
+                simulation.cluster.node_mut(id).published =
+                    Some(PublishedMetadata::clone(published));
+            }
+            _ => {}
+        }
+
+        simulation.cluster.node_mut(id).events.push(event);
+        Ok(())
+    }
+
+    fn intercept_output(
+        simulation: &mut Simulation<Self>,
+        id: NodeId,
+        output: NodeOutput,
+    ) -> Option<NodeOutput> {
+        match output {
+            NodeOutput::Connect { conn, to } => simulation.route_connection(id, conn, &to),
+            NodeOutput::Send { conn, ref frame } => {
+                simulation.record_frame(id, conn, frame);
+                if simulation.cluster.is_dropped(conn, frame) { None } else { Some(output) }
+            }
+            NodeOutput::Close { conn } => {
+                let pid = simulation.machines[&id].pid;
+                let closed = QueuedEvent::CloseCompleted { machine: id, pid, conn };
+                simulation.queue.schedule_at(simulation.now + FRAME_DELAY, closed);
+                Some(output)
+            }
+            NodeOutput::Throttle { duration, .. } => {
+                simulation.cluster.record(id, || NodeActivity::Throttled(duration));
+                Some(output)
+            }
+            // The test damages files and configurations, so only it knows whether a node should stop.
+            NodeOutput::Stopped { fault } => {
+                simulation.cluster.node_mut(id).failure = fault;
+                Some(NodeOutput::Stopped { fault: None })
+            }
+            _ => Some(output),
+        }
+    }
+
+    fn on_frame_to_cluster(&mut self, _: NodeId, conn: ConnId, frame: Bytes) {
+        self.inboxes.entry(conn).or_default().push_back(frame);
+    }
+}
+
+impl Simulation<TestNodes> {
+    /// Replaces an address by the one under which the network knows its machine, or refuses the connection.
+    fn route_connection(&mut self, from: NodeId, conn: ConnId, to: &Address) -> Option<NodeOutput> {
+        if let Some(machine) = self.cluster.addresses.get(to) {
+            return Some(NodeOutput::Connect { conn, to: address(*machine) });
+        }
+
+        let pid = self.machines[&from].pid;
+        let refusal = QueuedEvent::ConnectFailed { from, pid, conn, refused: true };
+        self.queue.schedule_at(self.now + FRAME_DELAY, refusal);
+        None
+    }
+
+    fn record_frame(&mut self, id: NodeId, conn: ConnId, frame: &Bytes) {
+        if self.cluster.recording.is_none() {
+            return;
+        }
+        let socket = Socket { machine: id, pid: self.machines[&id].pid, conn };
+        let Some((connection, side)) = self.net.connection_of(socket) else {
+            return;
+        };
+        let Some(to) = self.net.machine(connection, side.other()) else {
+            return;
+        };
+
+        let frame = frame.clone();
+        self.cluster.record(id, || match side {
+            ConnectionSide::Initiator => NodeActivity::Request { connection, frame },
+            ConnectionSide::Acceptor => NodeActivity::Response { connection, to, frame },
+        });
+    }
+}
