@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_protocol::messages::{ApiKey, ApiRequest, DescribeClusterRequest};
+use quorate_protocol::messages::{ApiKey, ApiRequest};
 use quorate_types::{Address, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::active_controller::KnownControllers;
+use super::probe::unless_frozen;
 use super::{ClientError, Connection, ConnectionConfig};
 use crate::{
     ClientMetadata, ClientMetadataConfig, ClusterSnapshot, MetadataRequestId, MissingMetadata,
@@ -41,13 +43,14 @@ pub struct Client {
 }
 
 #[derive(Debug)]
-struct ClientInner {
-    config: ConnectionConfig,
+pub(super) struct ClientInner {
+    pub(super) config: ConnectionConfig,
     started_at: Instant,
     metadata: Mutex<ClientMetadata>,
     /// Held while metadata is requested, so that concurrent callers share one request.
     update_lock: tokio::sync::Mutex<()>,
     connections: Mutex<BTreeMap<Address, Arc<Connection>>>,
+    pub(super) controllers: Mutex<KnownControllers>,
 }
 
 impl Client {
@@ -83,6 +86,7 @@ impl Client {
                 metadata: Mutex::new(ClientMetadata::new(metadata, Rng::new(seed))),
                 update_lock: tokio::sync::Mutex::default(),
                 connections: Mutex::default(),
+                controllers: Mutex::default(),
             }),
         };
         client.shared.connect_to_any().await?;
@@ -169,6 +173,13 @@ impl Client {
     /// Sends a request to the active controller: directly if this client is connected to controllers, otherwise through
     /// a broker, which forwards it.
     ///
+    /// The client remembers the active controller, and needs no other permission than the request does. Without ALTER
+    /// on the cluster it cannot ask for the active controller and tries its servers in turn, so list all of them.
+    ///
+    /// A controller that does not answer a probe within two seconds is left. The request is sent to another one only
+    /// if it has not been sent yet, or if the response says that the receiver is not the active controller. If all say
+    /// so, that response is returned. A slow request to a live controller is never repeated.
+    ///
     /// # Errors
     /// If there is no active controller, or no valid response in time.
     pub async fn send_to_controller<R: ApiRequest>(
@@ -176,11 +187,10 @@ impl Client {
         request: &R,
     ) -> Result<R::Response, ClientError> {
         let server = self.shared.connect_to_any().await?;
-        let server = match is_controller(&server) {
-            true => self.shared.connect_to_active_controller(&server).await?,
-            false => server,
-        };
-        self.shared.send(&server, request).await
+        match is_controller(&server) {
+            true => self.shared.send_to_active_controller(request).await,
+            false => self.shared.send(&server, request).await,
+        }
     }
 }
 
@@ -194,7 +204,7 @@ impl ClientInner {
         MonoTime::ZERO + self.started_at.elapsed()
     }
 
-    fn metadata(&self) -> MutexGuard<'_, ClientMetadata> {
+    pub(super) fn metadata(&self) -> MutexGuard<'_, ClientMetadata> {
         self.metadata.lock()
     }
 
@@ -310,7 +320,17 @@ impl ClientInner {
             return Ok(open);
         }
         let mut last_error = ClientError::NoMetadata;
+        let mut frozen = Vec::new();
         for server in servers {
+            match unless_frozen(server, &self.config, self.connect_to(server)).await {
+                Some(Ok(connection)) => return Ok(connection),
+                Some(Err(error)) => last_error = error,
+                None => frozen.push(server),
+            }
+        }
+
+        // No other server is usable, so those that seemed frozen get the whole timeout.
+        for server in frozen {
             match self.connect_to(server).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last_error = error,
@@ -319,48 +339,23 @@ impl ClientInner {
         Err(last_error)
     }
 
-    fn existing_connection(&self, server: &Address) -> Option<Arc<Connection>> {
+    pub(super) fn existing_connection(&self, server: &Address) -> Option<Arc<Connection>> {
         let connections = self.connections.lock();
         let connection = connections.get(server)?;
         connection.is_usable().then(|| connection.clone())
     }
 
     /// The connection to a server, which is opened if necessary.
-    async fn connect_to(&self, server: &Address) -> Result<Arc<Connection>, ClientError> {
+    pub(super) async fn connect_to(
+        &self,
+        server: &Address,
+    ) -> Result<Arc<Connection>, ClientError> {
         if let Some(open) = self.existing_connection(server) {
             return Ok(open);
         }
         let opened = Arc::new(Connection::open_address(server, &self.config).await?);
         self.connections.lock().insert(server.clone(), opened.clone());
         Ok(opened)
-    }
-
-    /// A connection to the active controller, which every controller knows.
-    async fn connect_to_active_controller(
-        &self,
-        controller: &Connection,
-    ) -> Result<Arc<Connection>, ClientError> {
-        let request = DescribeClusterRequest {
-            endpoint_type: DescribeClusterRequest::CONTROLLERS,
-            ..Default::default()
-        };
-        let cluster = self.send(controller, &request).await?;
-        let unknown = |reason: String| ClientError::NoController {
-            server: controller.server().clone(),
-            reason,
-        };
-        if cluster.error_code != ErrorCode::None {
-            let message = cluster.error_message.unwrap_or_default();
-            return Err(unknown(format!("{} {message}", cluster.error_code)));
-        }
-        let active = cluster
-            .brokers
-            .iter()
-            .find(|node| node.broker_id == cluster.controller_id)
-            .ok_or_else(|| unknown("an election is in progress".to_owned()))?;
-        let port = u16::try_from(active.port).map_err(|error| unknown(error.to_string()))?;
-        let address = Address::new(active.host.clone(), port);
-        self.connect_to(&address).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +35,8 @@ pub struct Connection {
     /// When the SASL session is about to expire.
     login_expires_at: Option<Instant>,
     task: AbortHandle,
+    /// Set at once when the task is aborted, which takes a moment.
+    is_closed: AtomicBool,
 }
 
 impl Connection {
@@ -88,6 +91,7 @@ impl Connection {
             requests,
             login_expires_at: renew_after.map(|after| Instant::now() + after),
             task: task.abort_handle(),
+            is_closed: AtomicBool::new(false),
         })
     }
 
@@ -104,7 +108,7 @@ impl Connection {
     /// Whether the connection is open and its SASL session does not expire soon.
     pub fn is_usable(&self) -> bool {
         let is_current = self.login_expires_at.is_none_or(|expires| Instant::now() < expires);
-        is_current && !self.requests.is_closed()
+        is_current && !self.is_closed.load(Ordering::Relaxed) && !self.requests.is_closed()
     }
 
     /// Sends a request in the newest version that both sides support, and waits for the response.
@@ -122,20 +126,40 @@ impl Connection {
         request: &R,
         request_timeout: Duration,
     ) -> Result<(i16, R::Response), ClientError> {
+        let (version, response) = self.send_any(request, request_timeout).await?;
+        Ok((version, self.convert_response::<R>(response)?))
+    }
+
+    /// The response as the type that belongs to the request.
+    pub(super) fn convert_response<R: ApiRequest>(
+        &self,
+        response: Response,
+    ) -> Result<R::Response, ClientError> {
+        R::Response::try_from(response)
+            .map_err(|_| ClientError::from_protocol_error(&self.server, ProtocolError::Unrequested))
+    }
+
+    /// Closes the connection. Its pending requests fail.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.task.abort();
+    }
+
+    /// Sends a request, and returns the version and the response of any API.
+    pub(super) async fn send_any<R: ApiRequest>(
+        &self,
+        request: &R,
+        request_timeout: Duration,
+    ) -> Result<(i16, Response), ClientError> {
         let api = request.api();
         let invalid = |error| ClientError::from_protocol_error(&self.server, error);
         let response = self.enqueue_request(request).map_err(invalid)?;
         let server = self.server.clone();
         match timeout(request_timeout, response).await {
-            Ok(Ok(reply)) => {
-                let (version, response) = reply.map_err(invalid)?;
-                let response = R::Response::try_from(response);
-                let response = response.map_err(|_| invalid(ProtocolError::Unrequested))?;
-                Ok((version, response))
-            }
+            Ok(Ok(reply)) => reply.map_err(invalid),
             Ok(Err(_closed)) => Err(ClientError::Disconnected { server, api }),
             Err(_elapsed) => {
-                self.task.abort();
+                self.close();
                 Err(ClientError::TimedOut { server, api, timeout: request_timeout })
             }
         }

@@ -1,9 +1,11 @@
 //! Connections to brokers and controllers, on tokio.
 
+mod active_controller;
 pub mod blocking;
 mod client;
 mod connection;
 mod error;
+mod probe;
 mod stream;
 mod tcp;
 

@@ -1,0 +1,58 @@
+//! Tells a frozen server from a slow request.
+//!
+//! A server responds to the requests of a connection in order, so a probe needs a connection of its own. It consists
+//! of ApiVersions, which needs no login and no permission.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_types::Address;
+use tokio::time::sleep;
+
+use super::{ClientError, Connection, ConnectionConfig};
+
+/// The time without a response after which a server is probed, and the time between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A server that does not answer a probe within this time counts as frozen.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Waits for `work`, as long as the server answers probes. Returns `None` if it does not.
+pub(super) async fn unless_frozen<T>(
+    server: &Address,
+    config: &ConnectionConfig,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        result = work => Some(result),
+        () = wait_until_frozen(server, config) => None,
+    }
+}
+
+/// The error for a frozen server to which no request was sent.
+pub(super) fn frozen_error(server: &Address) -> ClientError {
+    let reason = format!("no response within {PROBE_TIMEOUT:?}");
+    let source = io::Error::new(io::ErrorKind::TimedOut, reason);
+    ClientError::Connect { server: server.clone(), source }
+}
+
+async fn wait_until_frozen(server: &Address, config: &ConnectionConfig) {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+
+        // A refused or closed probe proves nothing: the server may have too many connections, or may be finishing
+        // its requests before it stops.
+        let config = ConnectionConfig {
+            credentials: None,
+            connect_timeout: PROBE_TIMEOUT,
+            ..config.clone()
+        };
+        if let Err(ClientError::Connect { source, .. }) =
+            Connection::open_address(server, &config).await
+            && source.kind() == io::ErrorKind::TimedOut
+        {
+            return;
+        }
+    }
+}
