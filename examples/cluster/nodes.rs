@@ -170,10 +170,11 @@ impl Nodes {
             Some(index) => {
                 let endpoint = node.endpoint(BROKER_LISTENER);
                 let bootstrap = self.controller_addresses();
-                let mut spec = BrokerSpec::new(id, cluster_id, path, endpoint, bootstrap);
+                let mut spec =
+                    BrokerSpec::new(id, cluster_id, path, bootstrap).listener(endpoint, listener);
                 spec.rack = Some(RACKS[index % RACKS.len()].to_owned());
                 spec.shutdown_timeout = Duration::from_secs(5);
-                spec.start(listener, &runtime_config, seed, on_event)
+                spec.start_dataless(&runtime_config, seed, on_event)
             }
         };
 

@@ -76,9 +76,10 @@ fn start_broker(
         |name: &str, host: &str, port| Endpoint { name: name.into(), host: host.into(), port };
     let bootstrap = vec![Address::from(&endpoint("CONTROLLER", "localhost", controller))];
     let endpoint = endpoint("PLAINTEXT", "127.0.0.1", port);
-    let spec = BrokerSpec::new(NodeId(id), CLUSTER_ID, options.path, endpoint, bootstrap);
+    let spec = BrokerSpec::new(NodeId(id), CLUSTER_ID, options.path, bootstrap)
+        .listener(endpoint, listener);
     let seed = os_seeded_rng().next_u64();
-    let broker = spec.start(listener, runtime, seed, Box::new(|_| {})).unwrap();
+    let broker = spec.start_dataless(runtime, seed, Box::new(|_| {})).unwrap();
     (broker, format!("127.0.0.1:{port}"))
 }
 

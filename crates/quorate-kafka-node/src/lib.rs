@@ -7,7 +7,7 @@
 //!   controller.
 //! - [`observer::ObserverNode`] follows the metadata log without a vote, and builds images.
 //! - [`broker::BrokerNode`] combines an observer, the metadata cache, and the listener for clients. It forwards
-//!   changes of the metadata to the active controller.
+//!   changes of the metadata to the active controller. [`broker::routing`] routes the requests of clients, on any thread.
 //! - [`codec::KafkaCodec`] stores the metadata records in Kafka's format.
 //! - [`events`] and [`metrics`] are those of these nodes, with Kafka's names.
 //! - [`startup`] reads what a log directory contains for the start of a node, beyond the log.

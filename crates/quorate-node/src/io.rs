@@ -253,3 +253,12 @@ pub trait Node {
         None
     }
 }
+
+/// A node that also takes messages from other threads and tasks of its process.
+pub trait MessageHandler: Node {
+    /// The type of the messages.
+    type Message;
+
+    /// Accepts a message, as [`handle`](Node::handle) accepts an input. A [`drive`](Node::drive) follows.
+    fn handle_message(&mut self, now: Now, message: Self::Message);
+}

@@ -16,6 +16,7 @@ use crate::connector::Connector;
 use crate::fair_queue::FairQueue;
 use crate::inbox::EventLoopMessage;
 use crate::loop_times::EventLoopTimes;
+use crate::messages::DeliverMessage;
 use crate::node_handle::OnEvent;
 
 /// The maximum number of inputs in a round. They share one sync of the log, but wait for each other.
@@ -43,6 +44,7 @@ pub(crate) struct EventLoop<N: Node> {
     pub(crate) node: N,
     pub(crate) clock: Clock,
     pub(crate) messages: Receiver<EventLoopMessage>,
+    pub(crate) deliver_message: DeliverMessage<N>,
     pub(crate) disk_jobs: Sender<DiskJob>,
     pub(crate) background_jobs: Sender<DiskJob>,
     pub(crate) connector: Connector,
@@ -136,6 +138,11 @@ impl<N: Node> EventLoop<N> {
                 }
                 return Ok(());
             }
+            EventLoopMessage::Message(message) => {
+                (self.deliver_message)(&mut self.node, now, message);
+                return Ok(());
+            }
+            EventLoopMessage::Wake => return Ok(()),
             EventLoopMessage::Crash => return Err(CrashRequested),
         };
         match input.conn() {

@@ -1,5 +1,7 @@
 //! The queue of messages to a node's event loop.
 
+use std::any::Any;
+
 use crossbeam_channel::{Receiver, Sender};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{ConnId, NodeInput};
@@ -19,6 +21,10 @@ pub(crate) enum EventLoopMessage {
     Event(NodeEvent),
     /// A [`MetricsReader`](crate::MetricsReader) has queued a request for the node's metrics.
     MetricsRequested,
+    /// A message from a [`MessageSender`](crate::MessageSender).
+    Message(Box<dyn Any + Send>),
+    /// Run a round.
+    Wake,
     /// Stop as in a crash: write nothing more, and do not notify other nodes.
     Crash,
 }

@@ -18,6 +18,8 @@
 //!
 //! - [`LogDirectory`] opens the directory of a node, and [`format_if_new`] formats it.
 //! - [`NodeHandle`] starts a node, reads its metrics, and stops it, cleanly or as in a crash.
+//! - [`message_channel`] delivers messages of other threads and tasks to a running node.
+//! - [`FramedStream`] is a connection that a task of yours serves, instead of a node.
 //! - [`tls`] configures the encryption of listeners and connections. It needs the feature `tls`.
 //!
 //! # Example
@@ -95,10 +97,12 @@ mod connector;
 mod disk_thread;
 mod event_loop;
 mod fair_queue;
+mod framed_stream;
 mod inbox;
 mod limits;
 mod log_directory;
 mod loop_times;
+mod messages;
 mod node_handle;
 mod rng;
 #[cfg(feature = "tls")]
@@ -110,8 +114,10 @@ pub mod tls;
 pub use bind::{SocketOptions, bind_listener};
 pub use clock::Clock;
 pub use connector::ClientSecurity;
+pub use framed_stream::FramedStream;
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
 pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};
+pub use messages::{MessageReceiver, MessageSender, message_channel};
 pub use node_handle::{
     ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
 };

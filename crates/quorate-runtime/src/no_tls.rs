@@ -38,6 +38,16 @@ impl Handshakes {
     }
 }
 
+impl ServerTls {
+    pub(crate) async fn accept(
+        &self,
+        _socket: TcpStream,
+        _has_sasl: bool,
+    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
+        match *self {}
+    }
+}
+
 impl ClientTls {
     pub(crate) async fn connect(
         &self,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 use quorate_node::disk::DiskWorker;
-use quorate_node::io::{Node, NodeInput};
+use quorate_node::io::{MessageHandler, Node, NodeInput};
 use quorate_node::metrics::NodeMetrics;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -25,6 +25,7 @@ use crate::fair_queue::FairQueue;
 use crate::inbox::{EventLoopMessage, Inbox};
 use crate::limits::{ConnectionQuotaConfig, Limits};
 use crate::loop_times::EventLoopTimes;
+use crate::messages::{DeliverMessage, MessageReceiver, deliver_message};
 use crate::tls::{ClientTls, Handshakes, ServerTls};
 
 /// The timeout for closing the files of a stopped node.
@@ -156,12 +157,50 @@ impl<M> NodeHandle<M> {
         N: Node<Metrics = M> + Send + 'static,
         M: Send + 'static,
     {
-        let Sockets { listeners, outbound_tls: client_tls } = sockets.into();
+        let queue = (Inbox::new(), (|_, _, _| {}) as DeliverMessage<N>);
+        NodeHandle::start_threads(name, node, worker, sockets.into(), runtime, on_event, queue)
+    }
+
+    /// Starts a node that also gets the messages of a [`message_channel`](crate::message_channel).
+    ///
+    /// # Errors
+    /// As [`start`](NodeHandle::start).
+    pub fn start_with_messages<N>(
+        name: &str,
+        node: N,
+        worker: DiskWorker,
+        sockets: impl Into<Sockets>,
+        runtime: &RuntimeConfig<'_>,
+        on_event: OnEvent<N::Event>,
+        receiver: MessageReceiver<N::Message>,
+    ) -> io::Result<NodeHandle<M>>
+    where
+        N: MessageHandler<Metrics = M> + Send + 'static,
+        M: Send + 'static,
+    {
+        let queue = ((receiver.inbox, receiver.messages), deliver_message as DeliverMessage<N>);
+        NodeHandle::start_threads(name, node, worker, sockets.into(), runtime, on_event, queue)
+    }
+
+    fn start_threads<N>(
+        name: &str,
+        node: N,
+        worker: DiskWorker,
+        sockets: Sockets,
+        runtime: &RuntimeConfig<'_>,
+        on_event: OnEvent<N::Event>,
+        queue: ((Inbox, Receiver<EventLoopMessage>), DeliverMessage<N>),
+    ) -> io::Result<NodeHandle<M>>
+    where
+        N: Node<Metrics = M> + Send + 'static,
+        M: Send + 'static,
+    {
+        let Sockets { listeners, outbound_tls: client_tls } = sockets;
         let address = match listeners.first() {
             Some(first) => first.socket.local_addr()?,
             None => NO_ADDRESS,
         };
-        let (inbox, messages) = Inbox::new();
+        let ((inbox, messages), deliver_message) = queue;
         let mut limits = runtime.limits.clone();
         limits.max_frame_bytes = limits.max_frame_bytes.min(limits.max_memory_bytes / 2);
         let context =
@@ -202,6 +241,7 @@ impl<M> NodeHandle<M> {
             node,
             clock: runtime.clock,
             messages,
+            deliver_message,
             disk_jobs: disk_queue,
             background_jobs: background_queue,
             connector: Connector::new(context, client_tls),

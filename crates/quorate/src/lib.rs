@@ -9,7 +9,8 @@
 //!
 //! | To … | start with |
 //! |---|---|
-//! | run a controller or a broker in a process | [`ControllerSpec`], [`BrokerSpec`] |
+//! | run a controller in a process | [`ControllerSpec`] |
+//! | build a broker with your own storage | [`BrokerSpec`], [`broker::replicas::ReplicaStorage`] |
 //! | run a node without threads and sockets | [`kafka_node::controller::ControllerNode`] |
 //! | handle requests like Kafka's controller | [`controller::KafkaController`] |
 //! | read metadata | [`metadata::MetadataImage`] |
@@ -91,9 +92,12 @@
 mod nodes;
 
 pub use nodes::{
-    BrokerSpec, ControllerSpec, FormatOptions, LatestMetadata, ListenerSecurity, ListenerSpec,
-    MetadataUpdate, Observer, ObserverError, ObserverSpec, OnEvent, RunningNode,
+    BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,
+    LatestMetadata, ListenerSecurity, ListenerSpec, MetadataUpdate, Observer, ObserverError,
+    ObserverSpec, OnEvent, Routed, RunningBroker, RunningNode, Session,
 };
+#[doc(inline)]
+pub use quorate_kafka_node::broker::routing::{ClientRequest, SessionError};
 
 #[doc(inline)]
 pub use quorate_broker as broker;

@@ -50,6 +50,11 @@ impl ApiVersionManager {
         }
     }
 
+    /// The APIs of the active controller, if they are known.
+    pub fn controller_apis(&self) -> Option<&BTreeMap<i16, VersionRange>> {
+        self.controller_apis.as_ref()
+    }
+
     /// The offered APIs by key.
     pub fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> + '_ {
         self.broker_apis.keys().filter_map(|key| Some((*key, self.offered_versions(*key)?)))

@@ -229,10 +229,10 @@ fn start_broker(cluster: &ProcessCluster, runtime: &tokio::runtime::Runtime) -> 
     };
     let ports = cluster.ports.iter();
     let bootstrap = ports.map(|port| Address::new("localhost", *port)).collect();
-    let spec = BrokerSpec::new(node, CLUSTER_ID, path, endpoint, bootstrap);
+    let spec = BrokerSpec::new(node, CLUSTER_ID, path, bootstrap).listener(endpoint, listener);
     let runtime_config =
         RuntimeConfig { tokio: runtime.handle(), clock, limits: Limits::default() };
-    spec.start(listener, &runtime_config, 1, Box::new(|_| {})).unwrap()
+    spec.start_dataless(&runtime_config, 1, Box::new(|_| {})).unwrap()
 }
 
 #[test]

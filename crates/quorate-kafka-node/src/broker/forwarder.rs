@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_broker::{BrokerRequestId, RequestTarget};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
 use quorate_node::io::{Address, NodeInput, NodeOutput};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{Request, Response};
+use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
+
+use super::routing::ForwardedRequest;
 
 /// The pause between two attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -28,7 +30,7 @@ const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum OutboundChannel {
     /// Registration and heartbeats.
     Lifecycle,
-    /// AlterPartition and AssignReplicasToDirs.
+    /// AlterPartition, AssignReplicasToDirs and AllocateProducerIds.
     PartitionUpdates,
     /// Requests of clients, in Envelopes.
     Forward,
@@ -41,8 +43,10 @@ pub(super) enum OutboundChannel {
 pub(super) enum RequestOrigin {
     /// The broker itself.
     Broker(BrokerRequestId),
-    /// A client. `body` is its request, from which an error response is built.
-    Client { to: Responder, body: Bytes },
+    /// A client on a connection of the node.
+    Client { to: Responder, request: ForwardedRequest },
+    /// The driver of the node, which has chosen this id.
+    Driver(u64),
     /// Topics that are created automatically. The response is ignored.
     AutoCreate(Vec<String>),
 }
@@ -87,6 +91,24 @@ impl RequestForwarder {
             requests: BTreeMap::new(),
             last_request_id: 0,
             leader: None,
+        }
+    }
+
+    /// Sets the credentials for new connections.
+    pub(super) fn set_credentials(
+        &mut self,
+        for_controllers: Option<Credentials>,
+        for_brokers: Option<Credentials>,
+        mut nonces: Nonces,
+    ) {
+        for (channel, pool) in &mut self.channels {
+            let credentials = match channel {
+                OutboundChannel::ReplicaFetch => &for_brokers,
+                _ => &for_controllers,
+            };
+            if let Some(credentials) = credentials {
+                pool.set_credentials(credentials.clone(), nonces.fork());
+            }
         }
     }
 
@@ -241,6 +263,7 @@ fn is_not_controller_response(response: &Response) -> bool {
         Response::BrokerHeartbeat(response) => response.error_code,
         Response::AlterPartition(response) => response.error_code,
         Response::AssignReplicasToDirs(response) => response.error_code,
+        Response::AllocateProducerIds(response) => response.error_code,
         Response::Envelope(response) => response.error_code,
         _ => ErrorCode::None,
     };

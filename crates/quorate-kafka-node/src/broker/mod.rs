@@ -9,15 +9,16 @@
 
 mod forwarder;
 mod requests;
+pub mod routing;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
 use quorate_broker::{
-    ApiVersionManager, Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig,
-    RequestTarget, clean_shutdown,
+    Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, RequestTarget,
+    clean_shutdown,
 };
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
@@ -27,9 +28,11 @@ use quorate_node::io::{Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
 use quorate_raft::{PersistentState, RecoveryError};
-use quorate_types::{MonoTime, NodeId, Rng};
+use quorate_types::{MonoTime, Rng};
 
 use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
+use self::requests::BrokerClients;
+pub use self::requests::dataless_apis;
 use crate::events::KafkaEvent;
 use crate::metrics::KafkaMetrics;
 use crate::observer::ObserverNode;
@@ -49,17 +52,13 @@ pub struct BrokerNodeConfig {
 
 /// A broker node. It does no I/O itself.
 pub struct BrokerNode {
-    node: NodeId,
     listener: String,
-    static_configs: BTreeMap<String, String>,
     rng: Rng,
     connections: AcceptedConnections,
     observer: ObserverNode,
     broker: Broker,
-    apis: ApiVersionManager,
+    clients: BrokerClients,
     forwarder: RequestForwarder,
-    /// Topics that are being created automatically.
-    auto_creating_topics: BTreeSet<String>,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
     outputs: VecDeque<NodeOutput>,
@@ -109,23 +108,20 @@ impl BrokerNode {
         let forwarder = RequestForwarder::new(node, &conn_ids);
         let observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
-        let apis = ApiVersionManager::new(requests::broker_apis(), lifecycle.features.clone());
         let mut broker = match storage {
             Some(storage) => Broker::with_storage(lifecycle, config.cache, storage),
             None => Broker::new(lifecycle, config.cache),
         };
         broker.handle(now.mono, BrokerInput::Start);
+        let clients = BrokerClients::new(&broker, config.static_configs);
         Ok(BrokerNode {
-            node,
             listener: listener.unwrap_or_default(),
-            static_configs: config.static_configs,
             rng: rng.fork(),
             connections: AcceptedConnections::default(),
             observer,
             broker,
-            apis,
+            clients,
             forwarder,
-            auto_creating_topics: BTreeSet::new(),
             is_stopping: false,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -241,9 +237,6 @@ impl BrokerNode {
         let controller = self.quorum().leader_address().map(|(_, address)| address);
         if let Some(address) = &controller {
             self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address);
-            if let Some(offered) = self.forwarder.controller_api_versions(address) {
-                self.apis.set_controller_apis(offered);
-            }
         }
         let (image, listener) = (&self.observer.published_image, &self.listener);
         let address_of = |to| match to {
@@ -256,20 +249,7 @@ impl BrokerNode {
         let ended = self.forwarder.process_requests(now.mono, address_of);
         let any = !ended.is_empty();
         for (origin, result) in ended {
-            match origin {
-                RequestOrigin::Broker(id) => {
-                    let response = result.ok();
-                    self.broker.handle(now.mono, BrokerInput::Response { id, response });
-                }
-                RequestOrigin::Client { to, body } => {
-                    self.relay_controller_response(&to, &body, result)
-                }
-                RequestOrigin::AutoCreate(topics) => {
-                    for topic in topics {
-                        self.auto_creating_topics.remove(&topic);
-                    }
-                }
-            }
+            self.on_request_ended(now, origin, result);
         }
         any
     }
@@ -282,13 +262,11 @@ impl Node for BrokerNode {
     fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Accepted { conn, peer } => self.on_client_accepted(conn, peer),
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
-                self.handle_request_frame(now, conn, &frame);
+                self.handle_request_frame(now, conn, frame);
             }
-            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
-                self.connections.remove_connection(conn)
-            }
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => self.on_client_closed(conn),
             NodeInput::Shutdown => {
                 self.is_stopping = true;
                 self.broker.handle(now.mono, BrokerInput::BeginControlledShutdown);
@@ -314,6 +292,8 @@ impl Node for BrokerNode {
                 break;
             }
         }
+        self.update_router();
+        self.respond_to_failed_logins(now.mono);
         self.connections.drain_outputs(&mut self.outputs);
         self.forwarder.drain_outputs(&mut self.outputs);
     }
@@ -327,10 +307,15 @@ impl Node for BrokerNode {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        [self.observer.deadline(), self.broker.deadline(), self.forwarder.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.observer.deadline(),
+            self.broker.deadline(),
+            self.forwarder.deadline(),
+            self.clients.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {

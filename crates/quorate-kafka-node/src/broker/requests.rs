@@ -1,295 +1,323 @@
-//! Requests of clients to a broker: decoding, the handler of each API (`BrokerNode::dispatch_request`), and
-//! forwarding to the active controller (KIP-590).
+//! The clients of a [`BrokerNode`]: it routes the frames of its own connections, and does for the sessions of other
+//! threads what needs the active controller.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::RequestTarget;
-use quorate_broker::cache::{self, ClientContext, FORWARDABLE_API_KEYS};
-use quorate_controller::authorizer::ClientAuthorizer;
-use quorate_controller::configs::DescribeConfigsContext;
-use quorate_controller::{ApiError, ControllerRequest, describe_configs};
+use quorate_broker::{ApiVersionManager, Broker, BrokerInput, BrokerState, RequestTarget};
+use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::connection_pool::OutboundError;
-use quorate_node::io::{ConnId, Now};
+use quorate_node::io::{AcceptedPeer, ConnId, Now};
 use quorate_node::responder::Responder;
-use quorate_protocol::DefaultPrincipalData;
-use quorate_protocol::codec::{Message, Reader, Sink, Writer};
 use quorate_protocol::messages::{
-    self, ApiKey, CreateTopicsRequest, DescribeConfigsRequest, DescribeConfigsResponse,
-    DescribeQuorumResponse, EnvelopeRequest, EnvelopeResponse, ListOffsetsRequest,
-    ListOffsetsResponse, ProduceRequest, ProduceResponse, Request, RequestHeader, Response,
-    encode_request,
+    self, ApiKey, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest, ProduceResponse,
+    Request, Response,
 };
-use quorate_types::ErrorCode;
+use quorate_sasl::{Credentials, Nonces};
+use quorate_types::{ErrorCode, KRaftVersion, MonoTime, VersionRange};
 
 use super::BrokerNode;
 use super::forwarder::{OutboundChannel, RequestOrigin};
+use super::routing::{
+    ClientRequest, ClientSession, RequestRouter, Route, RouterConfig, SessionError, TopicCreation,
+};
+use crate::events::KafkaEvent;
 
-/// How long a client's request may wait for the active controller.
+/// How long a request may wait for the active controller.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The APIs that a broker handles itself.
-const LOCAL_APIS: [ApiKey; 9] = [
-    ApiKey::Produce,
-    ApiKey::Fetch,
-    ApiKey::ListOffsets,
-    ApiKey::Metadata,
-    ApiKey::FindCoordinator,
-    ApiKey::ApiVersions,
-    ApiKey::DescribeConfigs,
-    ApiKey::DescribeCluster,
-    ApiKey::DescribeTopicPartitions,
-];
+/// How long the automatic creation of a topic may take before it is tried again.
+const AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The error message for requests of records.
 const NO_DATA_MESSAGE: &str = "this broker serves only metadata and stores no records";
 
-/// The APIs of a broker's listener with their versions: its own and the forwarded ones.
-pub(super) fn broker_apis() -> impl Iterator<Item = (i16, quorate_types::VersionRange)> {
-    let forwarded = FORWARDABLE_API_KEYS.iter().map(|key| ApiKey::from_code(*key));
-    LOCAL_APIS.into_iter().chain(forwarded).filter_map(|api| Some((api.code(), api.versions()?)))
+/// The APIs for records of a broker without a storage. It answers followers and refuses everybody else.
+pub fn dataless_apis() -> BTreeMap<ApiKey, VersionRange> {
+    let apis = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ListOffsets];
+    apis.into_iter().filter_map(|api| Some((api, api.versions()?))).collect()
+}
+
+/// The state of a broker's clients and of their requests.
+pub(super) struct BrokerClients {
+    router: Arc<RequestRouter>,
+    nonces: Nonces,
+    sessions: BTreeMap<ConnId, ClientSession>,
+    /// The responses to failed logins, by the time at which they are sent.
+    failed_logins: BTreeMap<(MonoTime, ResponseSlot), Option<Bytes>>,
+    /// Topics that are being created automatically.
+    auto_creating_topics: BTreeSet<String>,
+    /// The results of [`BrokerNode::send_to_controller`].
+    controller_responses: VecDeque<(u64, Result<Response, OutboundError>)>,
+}
+
+impl BrokerClients {
+    pub(super) fn new(broker: &Broker, static_configs: BTreeMap<String, String>) -> BrokerClients {
+        let lifecycle = broker.lifecycle().config();
+        let config = RouterConfig { served_apis: dataless_apis(), ..RouterConfig::default() };
+        let router = RequestRouter {
+            node: lifecycle.node_id,
+            apis: ApiVersionManager::new(config.offered_apis(), lifecycle.features.clone()),
+            config: Arc::new(config),
+            static_configs: Arc::new(static_configs),
+            cache: broker.metadata_cache().clone(),
+            kraft_version: KRaftVersion(0),
+            is_caught_up: false,
+        };
+        BrokerClients {
+            router: Arc::new(router),
+            // No nonce is used until a configuration with SASL comes with a secret key.
+            nonces: Nonces::new([0; 32]),
+            sessions: BTreeMap::new(),
+            failed_logins: BTreeMap::new(),
+            auto_creating_topics: BTreeSet::new(),
+            controller_responses: VecDeque::new(),
+        }
+    }
+
+    /// When the next response to a failed login is due.
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        self.failed_logins.keys().next().map(|(at, _)| *at)
+    }
 }
 
 impl BrokerNode {
-    /// Handles a request. One that cannot be decoded closes its connection, as in Kafka.
-    pub(super) fn handle_request_frame(&mut self, now: Now, conn: ConnId, frame: &Bytes) {
-        let Some(slot) = self.connections.begin_request(conn) else {
-            return;
-        };
-        let mut reader = Reader::from_shared(frame);
-        let Ok(header) = RequestHeader::read_from(&mut reader) else {
-            return self.connections.close_connection(conn);
-        };
-        let to = Responder::new(slot, &header);
-        let api = ApiKey::from_code(header.api_key);
-        if api == ApiKey::ApiVersions {
-            return self.handle_api_versions(to, &header, &mut reader);
-        }
-        let offered = self.apis.offered_versions(header.api_key);
-        if !offered.is_some_and(|range| range.contains(header.api_version)) {
-            return self.connections.close_connection(conn);
-        }
-        let body = frame.slice(reader.position()..);
-        match Request::decode(api, header.api_version, &mut reader) {
-            Ok(request) => self.dispatch_request(now, to, frame, body, request),
-            Err(_) => self.connections.close_connection(conn),
-        }
+    /// Sets the served APIs, the logins and the authorizer. Call it before the first input.
+    pub fn set_router_config(&mut self, config: RouterConfig, nonces: Nonces) {
+        let features = self.broker.lifecycle().config().features.clone();
+        let router = Arc::make_mut(&mut self.clients.router);
+        router.apis = ApiVersionManager::new(config.offered_apis(), features);
+        router.config = Arc::new(config);
+        self.clients.nonces = nonces;
     }
 
-    fn handle_api_versions(
+    /// Sets the credentials for controllers and for other brokers, if they require a login. Call it before the first
+    /// [`drive`](quorate_node::io::Node::drive).
+    pub fn set_credentials(
         &mut self,
-        to: Responder,
-        header: &RequestHeader,
-        reader: &mut Reader<'_>,
+        for_controllers: Option<Credentials>,
+        for_brokers: Option<Credentials>,
+        mut nonces: Nonces,
     ) {
-        let version = header.api_version;
-        let request = match Request::decode(ApiKey::ApiVersions, version, reader) {
-            Ok(Request::ApiVersions(request)) => Some(request),
-            _ => None,
-        };
-        let kraft_version = self.quorum().raft().kraft_version();
-        let cache = self.broker.metadata_cache();
-        let (version, response) =
-            cache.handle_api_versions_request(&self.apis, version, request.as_ref(), kraft_version);
-        let to = if version == 0 { to.with_version_0() } else { to };
-        to.send_response(&response.into(), &mut self.connections);
+        if let Some(credentials) = &for_controllers {
+            self.observer.set_credentials(credentials.clone(), nonces.fork());
+        }
+        self.forwarder.set_credentials(for_controllers, for_brokers, nonces);
     }
 
-    /// Passes a request to the handler of its API.
-    fn dispatch_request(
-        &mut self,
-        now: Now,
-        to: Responder,
-        frame: &Bytes,
-        body: Bytes,
-        request: Request,
-    ) {
-        let version = to.api_version();
-        let client = ClientContext::unrestricted(&self.listener, version);
-        let cache = self.broker.metadata_cache();
-        let response: Response = match request {
-            // Reads of the metadata cache.
-            Request::Metadata(request) => {
-                let metadata = cache.handle_metadata_request(&client, &request, &mut self.rng);
-                if !metadata.topics_to_create.is_empty() {
-                    self.auto_create_topics(now, metadata.topics_to_create);
-                }
-                metadata.response.into()
-            }
-            Request::DescribeCluster(request) => {
-                cache.describe_cluster(&client, &request, &mut self.rng).into()
-            }
-            Request::DescribeTopicPartitions(request) => {
-                cache.describe_topic_partitions(&client, &request).into()
-            }
-            Request::DescribeConfigs(request) => self.describe_configs(&request).into(),
-
-            // Only other brokers can fetch.
-            Request::Fetch(request) => self.broker.handle_fetch(now.mono, &request).into(),
-
-            // Rejected: there is no user data and there are no groups.
-            Request::ListOffsets(request) => list_offsets_error_response(&request).into(),
-            // With acks=0 the client reads no response, so the connection is closed instead.
-            Request::Produce(request) if request.acks == 0 => {
-                return self.connections.close_connection(to.conn());
-            }
-            Request::Produce(request) => produce_error_response(&request).into(),
-            Request::FindCoordinator(request) => cache::find_coordinator(version, &request).into(),
-
-            // Rejected: clients of a plaintext listener are anonymous and have no tokens.
-            Request::CreateDelegationToken(_)
-            | Request::RenewDelegationToken(_)
-            | Request::ExpireDelegationToken(_) => {
-                let error = ErrorCode::DelegationTokenRequestNotAllowed;
-                match error_response(request, error) {
-                    Some(response) => response,
-                    None => return,
-                }
-            }
-
-            // Forwarded to the active controller.
-            _ if FORWARDABLE_API_KEYS.contains(&to.api().code()) => {
-                return self.forward_request(now, to, frame.clone(), body);
-            }
-            _ => {
-                return self.connections.close_connection(to.conn());
-            }
-        };
-        to.send_response(&response, &mut self.connections);
+    /// The router for the sessions of other threads. Each [`drive`](quorate_node::io::Node::drive) may replace it.
+    pub fn router(&self) -> &Arc<RequestRouter> {
+        &self.clients.router
     }
 
-    fn describe_configs(&self, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
-        let context = DescribeConfigsContext {
-            image: self.broker.metadata_cache().image(),
-            node_id: self.node,
-            static_configs: &self.static_configs,
-            described_settings: &[],
-            loggers: None,
-            authorizer: ClientAuthorizer::allow_all(),
-        };
-        describe_configs(&context, request)
+    /// Sends a request to the active controller, until there is a response or a minute has passed. The result comes
+    /// from [`poll_controller_response`](BrokerNode::poll_controller_response), with this `id`.
+    pub fn send_to_controller(&mut self, now: Now, id: u64, request: Request) {
+        self.forward(now, request, RequestOrigin::Driver(id), FORWARD_TIMEOUT);
     }
 
-    /// Forwards a client's request to the active controller.
-    fn forward_request(&mut self, now: Now, to: Responder, frame: Bytes, body: Bytes) {
-        let address = self.connections.client_address(to.conn()).to_vec();
-        let Some(envelope) = wrap_in_envelope(frame, address) else {
-            return self.connections.close_connection(to.conn());
-        };
-        let origin = RequestOrigin::Client { to, body };
-        let timeout = Some(FORWARD_TIMEOUT);
-        self.forwarder.send_request(
-            now.mono,
-            OutboundChannel::Forward,
-            RequestTarget::ActiveController,
-            envelope.into(),
-            origin,
-            timeout,
-        );
+    /// The next result of [`send_to_controller`](BrokerNode::send_to_controller), with its id.
+    pub fn poll_controller_response(&mut self) -> Option<(u64, Result<Response, OutboundError>)> {
+        self.clients.controller_responses.pop_front()
     }
 
     /// Creates missing topics that a client has requested metadata for.
-    fn auto_create_topics(&mut self, now: Now, mut topics: Vec<String>) {
-        topics.retain(|topic| self.auto_creating_topics.insert(topic.clone()));
-        if topics.is_empty() {
+    pub fn auto_create_topics(&mut self, now: Now, mut creation: TopicCreation) {
+        creation.retain_new_topics(&mut self.clients.auto_creating_topics);
+        if creation.topics.is_empty() {
             return;
         }
-        let creatable = topics.iter().map(|name| messages::create_topics::CreatableTopic {
-            name: name.clone(),
-            num_partitions: -1,
-            replication_factor: -1,
-            ..Default::default()
-        });
-        let timeout = Duration::from_secs(30);
-        let request = CreateTopicsRequest {
-            topics: creatable.collect(),
-            timeout_ms: 30_000,
-            ..Default::default()
-        };
-        let header = RequestHeader {
-            api_key: ApiKey::CreateTopics.code(),
-            api_version: 7,
-            client_id: Some(self.node.to_string()),
-            ..Default::default()
-        };
-        let frame = encode_request(&header, &request).ok();
-        let Some(envelope) = frame.and_then(|frame| wrap_in_envelope(frame, vec![127, 0, 0, 1]))
-        else {
-            return;
-        };
-        let origin = RequestOrigin::AutoCreate(topics);
-        self.forwarder.send_request(
-            now.mono,
-            OutboundChannel::Forward,
-            RequestTarget::ActiveController,
-            envelope.into(),
-            origin,
-            Some(timeout),
-        );
+
+        let envelope = creation.to_envelope(&self.clients.router);
+        let origin = RequestOrigin::AutoCreate(creation.topics);
+        match envelope {
+            Ok(envelope) => self.forward(now, envelope.into(), origin, AUTO_CREATE_TIMEOUT),
+            Err(_) => self.on_request_ended(now, origin, Err(OutboundError::Malformed)),
+        }
     }
 
-    /// Responds to a client whose forwarded request has ended.
-    pub(super) fn relay_controller_response(
+    fn forward(&mut self, now: Now, request: Request, origin: RequestOrigin, timeout: Duration) {
+        // The broker's own requests do not wait behind those of its clients.
+        let channel = match request {
+            Request::Envelope(_) => OutboundChannel::Forward,
+            _ => OutboundChannel::PartitionUpdates,
+        };
+        let to = RequestTarget::ActiveController;
+        self.forwarder.send_request(now.mono, channel, to, request, origin, Some(timeout));
+    }
+
+    /// Passes the result of an outbound request to its sender.
+    pub(super) fn on_request_ended(
         &mut self,
-        to: &Responder,
-        body: &Bytes,
+        now: Now,
+        origin: RequestOrigin,
         result: Result<Response, OutboundError>,
     ) {
-        let error = match result {
-            Ok(Response::Envelope(EnvelopeResponse {
-                error_code: ErrorCode::None,
-                response_data: Some(response),
-                ..
-            })) => {
-                // The inner response already has the client's correlation id.
-                return to.send_encoded_response(response, &mut self.connections);
+        match origin {
+            RequestOrigin::Broker(id) => {
+                let input = BrokerInput::Response { id, response: result.ok() };
+                self.broker.handle(now.mono, input);
             }
-            // The controller does not support the version of the request.
-            Ok(Response::Envelope(EnvelopeResponse {
-                error_code: ErrorCode::UnsupportedVersion,
-                ..
-            })) => {
-                return self.connections.close_connection(to.conn());
+            RequestOrigin::Client { to, request } => match request.to_response_frame(result) {
+                Ok(frame) => to.send_encoded_response(frame, &mut self.connections),
+                Err(_) => self.close_client(to.conn()),
+            },
+            RequestOrigin::Driver(id) => self.clients.controller_responses.push_back((id, result)),
+            RequestOrigin::AutoCreate(topics) => {
+                for topic in topics {
+                    self.clients.auto_creating_topics.remove(&topic);
+                }
             }
-            Err(OutboundError::TimedOut) => ErrorCode::RequestTimedOut,
-            _ => ErrorCode::UnknownServerError,
+        }
+    }
+
+    /// Replaces the router if anything in it has changed.
+    pub(super) fn update_router(&mut self) {
+        let cache = self.broker.metadata_cache();
+        let quorum = self.observer.quorum();
+        let kraft_version = quorum.raft().kraft_version();
+        let state = self.broker.lifecycle().state();
+        let current = &self.clients.router;
+        let is_caught_up = current.is_caught_up
+            || (BrokerState::Recovery..BrokerState::ShuttingDown).contains(&state);
+        let controller_apis = quorum
+            .leader_address()
+            .and_then(|(_, address)| self.forwarder.controller_api_versions(&address))
+            .filter(|apis| current.apis.controller_apis() != Some(*apis));
+
+        let is_current = current.cache.end() == cache.end()
+            && current.kraft_version == kraft_version
+            && current.is_caught_up == is_caught_up
+            && controller_apis.is_none();
+        if is_current {
+            return;
+        }
+
+        let router = Arc::make_mut(&mut self.clients.router);
+        router.cache = cache.clone();
+        router.kraft_version = kraft_version;
+        router.is_caught_up = is_caught_up;
+        if let Some(apis) = controller_apis {
+            router.apis.set_controller_apis(apis);
+        }
+    }
+
+    pub(super) fn on_client_accepted(&mut self, conn: ConnId, peer: AcceptedPeer) {
+        let listener = self.broker.lifecycle().config().listeners.get(peer.listener_index);
+        let session = ClientSession::new(
+            &self.clients.router,
+            listener.map_or("", |listener| &listener.name),
+            &peer.address,
+            peer.certificate_subject.clone(),
+            self.rng.fork(),
+            self.clients.nonces.fork(),
+        );
+        self.clients.sessions.insert(conn, session);
+        self.connections.add_connection(conn, peer);
+    }
+
+    pub(super) fn on_client_closed(&mut self, conn: ConnId) {
+        self.clients.sessions.remove(&conn);
+        self.connections.remove_connection(conn);
+    }
+
+    fn close_client(&mut self, conn: ConnId) {
+        self.clients.sessions.remove(&conn);
+        self.connections.close_connection(conn);
+    }
+
+    /// Handles a frame of a client. An invalid one closes its connection, as in Kafka.
+    pub(super) fn handle_request_frame(&mut self, now: Now, conn: ConnId, frame: Bytes) {
+        // A client whose login has failed has no session while its response is delayed.
+        let Some(session) = self.clients.sessions.get_mut(&conn) else {
+            return;
         };
-        let error_response =
-            to.decode_request(body).and_then(|request| error_response(request, error));
-        match error_response {
-            Some(response) => to.send_response(&response, &mut self.connections),
-            None => self.connections.close_connection(to.conn()),
+        let Some(slot) = self.connections.begin_request(conn) else {
+            return;
+        };
+
+        let was_authenticated = session.is_authenticated();
+        let route = session.route(now, self.clients.router.clone(), frame);
+        if session.is_authenticated() && !was_authenticated {
+            self.connections.set_authenticated(conn);
+        }
+        if route.and_then(|route| self.follow_route(now, slot, route)).is_err() {
+            self.close_client(conn);
         }
     }
-}
 
-/// The error response to a forwarded request.
-fn error_response(request: Request, error_code: ErrorCode) -> Option<Response> {
-    match ControllerRequest::try_from(request) {
-        Ok(operation) => Some(operation.error_response(&ApiError::from(error_code)).into()),
-        Err(Request::DescribeQuorum(_)) => {
-            Some(DescribeQuorumResponse { error_code, ..Default::default() }.into())
+    fn follow_route(
+        &mut self,
+        now: Now,
+        slot: ResponseSlot,
+        route: Route,
+    ) -> Result<(), SessionError> {
+        match route {
+            Route::Storage(request) => self.handle_storage_request(now, slot, &request)?,
+            Route::Respond(local) => {
+                let to = Responder::new(slot, &local.header);
+                to.send_response(&local.response, &mut self.connections);
+                if let Some(creation) = local.creation {
+                    self.auto_create_topics(now, creation);
+                }
+            }
+            Route::Forward(request) => {
+                let envelope = request.to_envelope()?;
+                let to = Responder::new(slot, request.header());
+                let origin = RequestOrigin::Client { to, request };
+                self.forward(now, envelope.into(), origin, FORWARD_TIMEOUT);
+            }
+            Route::Login(frame) => self.connections.respond(slot, frame),
+            Route::LoginFailed { response, delay, reason } => {
+                self.clients.failed_logins.insert((now.mono + delay, slot), response);
+                if let Some(session) = self.clients.sessions.remove(&slot.conn()) {
+                    let (listener, from) = (session.listener().into(), session.host().into());
+                    self.events.push_back(KafkaEvent::LoginFailed { listener, from, reason });
+                }
+            }
         }
-        Err(_) => None,
+        Ok(())
     }
-}
 
-/// Wraps a client's request in an Envelope. Clients are not authenticated, so all have the same principal.
-fn wrap_in_envelope(frame: Bytes, client_host_address: Vec<u8>) -> Option<EnvelopeRequest> {
-    let principal = DefaultPrincipalData {
-        principal_type: "User".into(),
-        name: "ANONYMOUS".into(),
-        ..Default::default()
-    };
-    let mut writer = Writer::with_capacity(32);
-    writer.put_i16(0);
-    principal.encode(0, &mut writer).ok()?;
-    Some(EnvelopeRequest {
-        request_data: frame,
-        request_principal: Some(writer.freeze()),
-        client_host_address: client_host_address.into(),
-        ..Default::default()
-    })
+    /// Sends the due responses to failed logins and closes their connections.
+    pub(super) fn respond_to_failed_logins(&mut self, now: MonoTime) {
+        while let Some(first) = self.clients.failed_logins.first_entry()
+            && first.key().0 <= now
+        {
+            let ((_, slot), response) = first.remove_entry();
+            if let Some(response) = response {
+                self.connections.respond(slot, response);
+            }
+            self.connections.close_connection(slot.conn());
+        }
+    }
+
+    /// Handles a request for records on one of the node's own connections, which has no records to offer.
+    fn handle_storage_request(
+        &mut self,
+        now: Now,
+        slot: ResponseSlot,
+        request: &ClientRequest,
+    ) -> Result<(), SessionError> {
+        let response: Response = match request.decode()? {
+            Request::Fetch(fetch) if request.can_replicate() => {
+                self.broker.handle_fetch(now.mono, &fetch).into()
+            }
+            Request::ListOffsets(list) => list_offsets_error_response(&list).into(),
+            Request::Produce(produce) if produce.acks != 0 => {
+                produce_error_response(&produce).into()
+            }
+            // With acks=0 the client reads no response, so the connection is closed instead.
+            _ => {
+                self.close_client(slot.conn());
+                return Ok(());
+            }
+        };
+        Responder::new(slot, request.header()).send_response(&response, &mut self.connections);
+        Ok(())
+    }
 }
 
 fn produce_error_response(request: &ProduceRequest) -> ProduceResponse {

@@ -74,7 +74,7 @@ macro_rules! with_message {
 }
 
 /// The response to a request that is rejected as a whole; `None` if its API has no error field.
-pub(super) fn error_response(request: Request, error: &ApiError) -> Option<Response> {
+pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Response> {
     let request = match ControllerRequest::try_from(request) {
         Ok(operation) => return Some(operation.error_response(error).into()),
         Err(request) => request,

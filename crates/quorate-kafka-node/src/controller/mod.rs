@@ -2,13 +2,13 @@
 
 mod api_versions;
 mod authentication;
-mod authorization;
-mod caller;
+pub(crate) mod authorization;
+pub(crate) mod caller;
 mod kraft_version;
 mod metrics;
 mod registration;
 mod requests;
-mod scram_users;
+pub(crate) mod scram_users;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -18,7 +18,7 @@ use quorate_types::{MonoTime, ScramCredential, WallTime};
 const TOKEN_SCRAM_ITERATIONS: i32 = 4096;
 
 /// The users in the metadata.
-pub(super) struct MetadataScramUsers<'a> {
+pub(crate) struct MetadataScramUsers<'a> {
     /// The metadata.
     pub image: &'a MetadataImage,
     /// The key that the secrets of tokens are derived from. Without it no token is accepted.
@@ -32,13 +32,13 @@ pub(super) struct MetadataScramUsers<'a> {
 /// A cache of SCRAM credentials of tokens. Deriving one takes some thousand hashes, so it is done only once
 /// per token.
 #[derive(Debug)]
-pub(super) struct TokenCredentialCache {
+pub(crate) struct TokenCredentialCache {
     credentials: BTreeMap<(ScramHash, String), ScramCredential>,
     salts: Nonces,
 }
 
 impl TokenCredentialCache {
-    pub(super) fn new(salts: Nonces) -> TokenCredentialCache {
+    pub(crate) fn new(salts: Nonces) -> TokenCredentialCache {
         TokenCredentialCache { credentials: BTreeMap::new(), salts }
     }
 }

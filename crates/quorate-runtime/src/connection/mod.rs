@@ -86,9 +86,9 @@ pub(crate) enum ConnectionStream {
 }
 
 /// A stream with TLS.
-pub(crate) trait EncryptedStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait EncryptedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> EncryptedStream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> EncryptedStream for T {}
 
 /// Lets a socket send small frames at once.
 pub(crate) fn set_nodelay(socket: &TcpStream) {
@@ -322,7 +322,7 @@ impl Connection {
 
 /// The buffer size to reserve for the next read: the rest of the current frame, but at most three times the
 /// received part.
-fn bytes_to_reserve(buffer: &BytesMut) -> usize {
+pub(crate) fn bytes_to_reserve(buffer: &BytesMut) -> usize {
     const MIN: usize = 4096;
     let announced = buffer
         .first_chunk::<4>()
@@ -332,7 +332,7 @@ fn bytes_to_reserve(buffer: &BytesMut) -> usize {
 }
 
 /// Removes the next frame from the buffer if all of it was received.
-fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<Option<Bytes>> {
+pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<Option<Bytes>> {
     let Some(prefix) = buffer.first_chunk::<4>() else {
         return Ok(None);
     };

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use quorate_node::events::ConnectionErrorKind;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake_thread::HandshakeThread;
 use super::{ServerTls, certificate_subject};
 use crate::acceptor::{Acceptor, PendingConnection};
-use crate::connection::ConnectionStream;
+use crate::connection::{ConnectionStream, EncryptedStream};
 
 /// The approximate memory of a handshake in progress.
 const HANDSHAKE_BYTES: usize = 32 * 1024;
@@ -65,21 +66,13 @@ impl Handshakes {
         };
         permit.release_memory(HANDSHAKE_BYTES);
         let (error, _stream) = match result {
-            Ok(Ok(stream)) => {
-                let certificates = stream.get_ref().1.peer_certificates();
-                let certificate = certificates.and_then(<[_]>::first);
-                match certificate.map(certificate_subject) {
-                    // With SASL, the principal is the user that authenticates.
-                    Some(None) if !acceptor.requires_sasl => {
-                        let error = "the certificate has no subject for the principal";
-                        (error.to_owned(), None)
-                    }
-                    subject => {
-                        let stream = ConnectionStream::Encrypted(Box::new(stream));
-                        return acceptor.open_connection(pending, stream, subject.flatten());
-                    }
+            Ok(Ok(stream)) => match client_subject(&stream, acceptor.requires_sasl) {
+                Ok(subject) => {
+                    let stream = ConnectionStream::Encrypted(Box::new(stream));
+                    return acceptor.open_connection(pending, stream, subject);
                 }
-            }
+                Err(error) => (error.to_string(), None),
+            },
             Ok(Err((error, stream))) => (error.to_string(), Some(stream)),
             Err(_elapsed) => ("the handshake timed out".to_owned(), None),
         };
@@ -87,5 +80,30 @@ impl Handshakes {
         let event = origin.error_event(ConnectionErrorKind::Tls, what);
         acceptor.context.report_event(event);
         tokio::time::sleep(limits.tls_failure_delay).await;
+    }
+}
+
+impl ServerTls {
+    /// Performs a handshake on the calling task. Returns the subject of the client's certificate too.
+    pub(crate) async fn accept(
+        &self,
+        socket: TcpStream,
+        has_sasl: bool,
+    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
+        let stream = TlsAcceptor::from(self.0.current()).accept(socket).await?;
+        let subject = client_subject(&stream, has_sasl)?;
+        Ok((Box::new(stream), subject))
+    }
+}
+
+/// The subject of the client's certificate, if it has presented one.
+fn client_subject(stream: &TlsStream<TcpStream>, has_sasl: bool) -> io::Result<Option<String>> {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    match certificate.map(certificate_subject) {
+        // With SASL, the principal is the user that authenticates.
+        Some(None) if !has_sasl => {
+            Err(io::Error::other("the certificate has no subject for the principal"))
+        }
+        subject => Ok(subject.flatten()),
     }
 }

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_client::blocking::Connection;
-use quorate_client::{ClientError, ConnectionConfig};
+use quorate_client::{ClientError, Connection, ConnectionConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::observer::ObserverNode;
@@ -23,8 +22,6 @@ use quorate_protocol::messages::{
     ApiKey, DescribeClusterRequest, DescribeQuorumRequest, describe_quorum,
 };
 use quorate_raft::Config;
-#[cfg(feature = "tls")]
-use quorate_runtime::tls::ClientTls;
 use quorate_runtime::{
     BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, NodeError, NodeHandle,
     RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng,
@@ -33,13 +30,13 @@ use quorate_sasl::Nonces;
 use quorate_storage::vfs::{MemVfs, OsVfs};
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
 use quorate_types::{DirectoryId, ErrorCode, NodeId, Offset, ReplicaKey};
-use tokio::runtime::{self, Runtime};
+use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::mpsc;
 
-use super::FormatOptions;
+use super::{FormatOptions, connection_config, run_blocking};
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
-const REPLICA_ID: NodeId = NodeId(-1);
+pub(super) const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
 
 /// The `node.id` in the directories of observers, so that no other node uses them.
 const DIRECTORY_NODE_ID: NodeId = NodeId(i32::MAX);
@@ -47,9 +44,14 @@ const DIRECTORY_NODE_ID: NodeId = NodeId(i32::MAX);
 /// The timeout of each request before the observer starts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often and when a controller is asked again that knows no leader.
+/// The pause before the controllers are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a blocking start asks controllers that know no leader.
 const LEADER_ATTEMPTS: u32 = 100;
-const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A start that waits logs the reason after this many attempts.
+const ATTEMPTS_PER_WARNING: u32 = 100;
 
 /// The updates that may wait for the caller. After that, the observer stops fetching.
 const PENDING_UPDATES_MAX: usize = 16;
@@ -86,23 +88,66 @@ impl ObserverSpec {
         }
     }
 
-    /// Starts the observer. Blocks until a controller has responded.
+    /// Starts the observer on the current tokio runtime. It waits for controllers that are down without a time limit,
+    /// and logs why. Dropping the future cancels the start.
+    ///
+    /// # Errors
+    /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used.
+    pub async fn start(self) -> Result<Observer, ObserverError> {
+        let mut attempts: u32 = 0;
+        let cluster_id = loop {
+            match self.discover_cluster_id().await {
+                Err(error) if error.is_temporary() => {
+                    if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
+                        tracing::warn!("observer: waits for the controllers: {error}");
+                    }
+                    attempts = attempts.wrapping_add(1);
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                result => break result?,
+            }
+        };
+
+        let tokio = Handle::current();
+        let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
+        started.map_err(StartError::from)?
+    }
+
+    /// Starts the observer with a runtime of its own, for tools. Blocks until a controller has responded, but does not
+    /// wait for controllers that are down.
     ///
     /// # Errors
     /// If none of the addresses is that of a controller that accepts this client, or the directory cannot be
     /// used.
-    pub fn start(self) -> Result<Observer, ObserverError> {
-        // The caller may be asynchronous, where the blocking client cannot be used.
-        let checked = thread::scope(|scope| scope.spawn(|| self.discover_cluster_id()).join());
-        let cluster_id = checked.unwrap_or_else(|panic| resume_unwind(panic))?;
+    pub fn start_blocking(self) -> Result<Observer, ObserverError> {
+        // The caller may be asynchronous, where a runtime can neither block nor be dropped.
+        let start = || {
+            let runtime = runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name("observer-sockets")
+                .enable_all()
+                .build()
+                .map_err(StartError::from)?;
+            let cluster_id = runtime.block_on(self.discover_cluster_id_after_election())?;
+            let mut observer = self.start_node(cluster_id, runtime.handle())?;
+            observer.runtime = Some(runtime);
+            Ok(observer)
+        };
+        thread::scope(|scope| scope.spawn(start).join())
+            .unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    fn start_node(self, cluster_id: String, tokio: &Handle) -> Result<Observer, ObserverError> {
         let clock = Clock::new();
         let (log, recovered, snapshots) = match &self.log_dir {
             Some(path) => open_observer_directory(path, &cluster_id, clock)?,
             None => open_memory_log()?,
         };
         let path = self.log_dir.unwrap_or_default();
-        let raft =
-            Config { is_controller: false, ..Config::new(ReplicaKey::new(REPLICA_ID, None)) };
+        let raft = Config {
+            is_controller: false,
+            ..Config::new(ReplicaKey::new(ANONYMOUS_REPLICA_ID, None))
+        };
         let config = QuorumConfig {
             raft,
             cluster_id,
@@ -134,86 +179,80 @@ impl ObserverSpec {
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
             _ => {}
         };
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("observer-sockets")
-            .enable_all()
-            .build()
-            .map_err(StartError::from)?;
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.security.tls };
-        let config = RuntimeConfig { tokio: runtime.handle(), clock, limits: Limits::default() };
+        let config = RuntimeConfig { tokio, clock, limits: Limits::default() };
         let worker = DiskWorker::for_observer(log);
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
-        Ok(Observer {
-            updates,
-            node: Some(node.map_err(StartError::from)?),
-            runtime: Some(runtime),
-        })
+        Ok(Observer { updates, node: Some(node.map_err(StartError::from)?), runtime: None })
     }
 
-    /// Connects to the first server that can be reached. Returns the cluster's id.
-    fn discover_cluster_id(&self) -> Result<String, ObserverError> {
-        let config = ConnectionConfig {
-            #[cfg(feature = "tls")]
-            tls: self.security.tls.as_ref().map(ClientTls::client_config),
-            credentials: self.security.credentials.clone(),
-            ..ConnectionConfig::with_timeout(REQUEST_TIMEOUT)
-        };
-        let mut error = None;
-        for address in &self.bootstrap_servers {
-            match Connection::open(&address.to_string(), &config) {
-                Ok(server) => return self.check_bootstrap_server(address, &server),
-                Err(cause) => error = error.or(Some(cause)),
+    /// Asks again while the cluster is starting or has no leader.
+    async fn discover_cluster_id_after_election(&self) -> Result<String, ObserverError> {
+        for _ in 0..LEADER_ATTEMPTS {
+            match self.discover_cluster_id().await {
+                Err(ObserverError::ClusterId { error: ErrorCode::NotController, .. }) => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                result => return result,
             }
         }
-        let no_address = || StartError::Io(io::ErrorKind::AddrNotAvailable.into()).into();
-        Err(error.map_or_else(no_address, ObserverError::from))
+        self.discover_cluster_id().await
     }
 
-    fn check_bootstrap_server(
+    /// Tries each server once. Returns the cluster's id.
+    async fn discover_cluster_id(&self) -> Result<String, ObserverError> {
+        let config = ConnectionConfig {
+            connect_timeout: REQUEST_TIMEOUT,
+            request_timeout: REQUEST_TIMEOUT,
+            ..connection_config(&self.security)
+        };
+        let mut errors = Vec::new();
+        for address in &self.bootstrap_servers {
+            match self.check_bootstrap_server(address, &config).await {
+                Ok(cluster_id) => return Ok(cluster_id),
+                Err(error) => errors.push(error),
+            }
+        }
+
+        // What a server has responded says more than that another one is down.
+        let is_connect = |error: &ObserverError| {
+            matches!(error, ObserverError::Client(ClientError::Connect { .. }))
+        };
+        let error =
+            errors.into_iter().min_by_key(|error| (error.is_temporary(), is_connect(error)));
+        Err(error.unwrap_or_else(|| StartError::Io(io::ErrorKind::AddrNotAvailable.into()).into()))
+    }
+
+    async fn check_bootstrap_server(
         &self,
         address: &Address,
-        server: &Connection,
+        config: &ConnectionConfig,
     ) -> Result<String, ObserverError> {
+        let server = Connection::open(&address.to_string(), config).await?;
         if server.versions(ApiKey::FetchSnapshot).is_none() {
             return Err(ObserverError::Broker {
                 address: address.clone(),
-                controllers: request_controller_addresses(server).unwrap_or_default(),
+                controllers: request_controller_addresses(&server).await.unwrap_or_default(),
             });
         }
         if let Some(cluster_id) = &self.cluster_id {
             return Ok(cluster_id.clone());
         }
-        let mut attempts = 0;
-        loop {
-            match request_cluster_id(server)? {
-                Ok(cluster_id) => return Ok(cluster_id),
-                // The cluster is starting or has no leader at the moment.
-                Err(ErrorCode::NotController) if attempts < LEADER_ATTEMPTS => {
-                    attempts += 1;
-                    sleep(LEADER_RETRY_INTERVAL);
-                }
-                Err(error) => {
-                    return Err(ObserverError::ClusterId { address: address.clone(), error });
-                }
-            }
-        }
+        let cluster_id = request_cluster_id(&server).await?;
+        cluster_id.map_err(|error| ObserverError::ClusterId { address: address.clone(), error })
     }
 }
 
-#[allow(clippy::disallowed_methods)]
-fn sleep(duration: Duration) {
-    thread::sleep(duration);
-}
-
 /// The cluster's id from a controller, or the controller's error.
-fn request_cluster_id(controller: &Connection) -> Result<Result<String, ErrorCode>, ClientError> {
+async fn request_cluster_id(
+    controller: &Connection,
+) -> Result<Result<String, ErrorCode>, ClientError> {
     let request = DescribeClusterRequest {
         endpoint_type: DescribeClusterRequest::CONTROLLERS,
         ..Default::default()
     };
-    let response = controller.send(&request)?;
+    let response = controller.send(&request).await?;
     Ok(match response.error_code {
         ErrorCode::None => Ok(response.cluster_id),
         error => Err(error),
@@ -221,14 +260,14 @@ fn request_cluster_id(controller: &Connection) -> Result<Result<String, ErrorCod
 }
 
 /// The addresses of the controllers, as a broker knows them.
-fn request_controller_addresses(broker: &Connection) -> Result<Vec<Address>, ClientError> {
+async fn request_controller_addresses(broker: &Connection) -> Result<Vec<Address>, ClientError> {
     let topic = describe_quorum::RequestTopicData {
         topic_name: "__cluster_metadata".into(),
         partitions: vec![describe_quorum::RequestPartitionData::default()],
         ..Default::default()
     };
     let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
-    let nodes = broker.send(&request)?.nodes;
+    let nodes = broker.send(&request).await?.nodes;
     let listeners = nodes.into_iter().flat_map(|node| node.listeners);
     Ok(listeners.map(|listener| Address::new(listener.host, listener.port)).collect())
 }
@@ -253,7 +292,7 @@ fn open_observer_directory(
     Ok((files.log, files.recovered_state, SnapshotConfig::default()))
 }
 
-fn open_memory_log() -> Result<OpenedLog, StartError> {
+pub(super) fn open_memory_log() -> Result<OpenedLog, StartError> {
     let config = LogConfig { segment_bytes: MEMORY_LOG_BYTES / 4, ..LogConfig::default() };
     let (log, recovered) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), config)?;
     let snapshots = SnapshotConfig {
@@ -298,6 +337,26 @@ pub enum ObserverError {
     /// The directory, a thread or a socket cannot be used.
     #[error(transparent)]
     Start(#[from] StartError),
+}
+
+impl ObserverError {
+    /// Whether the controllers are down or starting.
+    fn is_temporary(&self) -> bool {
+        match self {
+            // TLS reports a rejected certificate as invalid data.
+            ObserverError::Client(ClientError::Connect { source, .. }) => {
+                source.kind() != io::ErrorKind::InvalidData
+            }
+            ObserverError::Client(
+                ClientError::Disconnected { .. } | ClientError::TimedOut { .. },
+            ) => true,
+            // A controller with an authorizer responds with the second until it has loaded the ACLs.
+            ObserverError::ClusterId { error, .. } => {
+                matches!(error, ErrorCode::NotController | ErrorCode::UnknownServerError)
+            }
+            _ => false,
+        }
+    }
 }
 
 fn controller_hint(controllers: &[Address]) -> String {
@@ -355,6 +414,7 @@ pub struct Observer {
     updates: mpsc::Receiver<MetadataUpdate>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
+    /// Its own runtime, unless it runs on the caller's.
     runtime: Option<Runtime>,
 }
 
@@ -363,10 +423,10 @@ impl Observer {
     /// responded. [`ObserverSpec`] has more options.
     ///
     /// # Errors
-    /// As [`ObserverSpec::start`].
+    /// As [`ObserverSpec::start_blocking`].
     pub fn follow(bootstrap: &str) -> Result<Observer, ObserverError> {
         let bootstrap: Result<Vec<Address>, _> = bootstrap.split(',').map(str::parse).collect();
-        ObserverSpec::new(bootstrap?).start()
+        ObserverSpec::new(bootstrap?).start_blocking()
     }
 
     /// Waits for the next update. Outside of async code, use the observer as an iterator.

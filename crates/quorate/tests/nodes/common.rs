@@ -13,14 +13,17 @@ use std::time::{Duration, Instant};
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka_node::events::KafkaEvent;
-use quorate::metadata::{ConfigKind, ConfigResource};
+use quorate::metadata::{
+    AclOperation, AclPermission, ConfigKind, ConfigResource, PatternType, ResourceType,
+};
 use quorate::node::events::NodeEvent;
+use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate::protocol::messages::{
-    ApiRequest, ApiVersionsRequest, IncrementalAlterConfigsRequest, Request, RequestHeader,
-    Response,
+    ApiRequest, ApiVersionsRequest, CreateAclsRequest, IncrementalAlterConfigsRequest, Request,
+    RequestHeader, Response,
 };
 use quorate::runtime::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
 use quorate::storage::vfs::{MemVfs, Vfs};
@@ -103,7 +106,7 @@ impl TestCluster {
         }
     }
 
-    fn voters(&self) -> VoterSet {
+    pub fn voters(&self) -> VoterSet {
         let voter = |member: &Member| {
             let voter = Voter {
                 directory: Some(member.directory),
@@ -293,8 +296,9 @@ impl TestCluster {
         let controllers = self.members.values();
         let bootstrap =
             controllers.map(|member| member.address.to_string().parse().unwrap()).collect();
-        BrokerSpec::new(node, CLUSTER_ID, options.path, endpoint, bootstrap)
-            .start(listener, &self.runtime_config(), 7, Box::new(|_| {}))
+        BrokerSpec::new(node, CLUSTER_ID, options.path, bootstrap)
+            .listener(endpoint, listener)
+            .start_dataless(&self.runtime_config(), 7, Box::new(|_| {}))
             .unwrap()
     }
 
@@ -408,4 +412,23 @@ pub fn read_correlation_id(stream: &mut TcpStream) -> io::Result<i32> {
     let mut frame = vec![0; u32::from_be_bytes(prefix) as usize];
     stream.read_exact(&mut frame)?;
     Ok(i32::from_be_bytes(frame[..4].try_into().unwrap()))
+}
+
+/// A request that allows a principal an operation on one resource, from any host.
+pub fn allow_request(
+    principal: &str,
+    operation: AclOperation,
+    (resource_type, name): (ResourceType, &str),
+) -> CreateAclsRequest {
+    let creation = AclCreation {
+        resource_type: resource_type.0,
+        resource_name: name.into(),
+        resource_pattern_type: PatternType::LITERAL.0,
+        principal: principal.into(),
+        host: "*".into(),
+        operation: operation.0,
+        permission_type: AclPermission::ALLOW.0,
+        ..Default::default()
+    };
+    CreateAclsRequest { creations: vec![creation], ..Default::default() }
 }

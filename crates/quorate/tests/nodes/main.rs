@@ -1,6 +1,8 @@
 //! Controllers, brokers and observers on real threads, sockets and files.
 #![allow(clippy::disallowed_methods)] // They wait and measure.
 
+mod active_controller;
+mod broker;
 mod client;
 mod common;
 mod connection_limits;

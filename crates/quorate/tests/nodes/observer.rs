@@ -79,7 +79,7 @@ fn a_directory_belongs_to_one_cluster_and_keeps_the_log() {
             cluster_id: cluster_id.map(str::to_owned),
             ..ObserverSpec::new(bootstrap)
         };
-        spec.start()
+        spec.start_blocking()
     };
     let directory = data.path().join("observer");
     for value in ["1", "2"] {
@@ -113,6 +113,25 @@ fn an_observer_can_be_used_and_dropped_in_async_code() {
         let mut observer = Observer::follow(&address).unwrap();
         let update = observer.recv().await.unwrap().unwrap();
         assert!(!update.delta.is_empty());
+    });
+}
+
+#[test]
+fn an_observer_on_the_callers_runtime_waits_for_controllers() {
+    let data = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::new(1);
+    cluster.start(1, data.path()).shutdown().unwrap();
+    let spec = ObserverSpec::new(vec![cluster.address(NodeId(1)).parse().unwrap()]);
+    let mut starting = Box::pin(spec.start());
+    cluster.runtime.block_on(async {
+        let early = tokio::time::timeout(std::time::Duration::from_millis(300), &mut starting);
+        assert!(early.await.is_err());
+    });
+
+    let _node = cluster.start(1, data.path());
+    cluster.runtime.block_on(async {
+        let mut observer = starting.await.unwrap();
+        assert!(!observer.recv().await.unwrap().unwrap().delta.is_empty());
     });
 }
 

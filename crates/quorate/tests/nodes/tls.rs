@@ -18,8 +18,8 @@ use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret}
 use quorate::types::{Endpoint, ErrorCode, NodeId};
 use quorate::{ControllerSpec, ListenerSecurity, ListenerSpec, RunningNode};
 
-const CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
-const SERVER: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
+pub const CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
+pub const SERVER: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
 const WITHOUT_SUBJECT: &[u8] =
     include_bytes!("../../../quorate-runtime/tests/data/tls/nameless.pem");
 const WITHOUT_SUBJECT_CA: &[u8] =
@@ -28,11 +28,11 @@ const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls
 /// A key that takes milliseconds to sign with.
 const SLOW_KEY: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/rsa-4096.pem");
 
-fn key_store(pem: &[u8]) -> KeyStore {
+pub fn key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()
 }
 
-fn trust_store(pem: &[u8]) -> RootCertStore {
+pub fn trust_store(pem: &[u8]) -> RootCertStore {
     trust_from_pem(pem).unwrap()
 }
 
@@ -112,7 +112,7 @@ fn repeated_tls_failures_are_reported_once() {
 }
 
 /// The credentials of all clients and controllers.
-fn credentials(password: &str) -> Credentials {
+pub fn credentials(password: &str) -> Credentials {
     Credentials {
         mechanism: Mechanism::Plain,
         username: "quorum".into(),
@@ -122,7 +122,7 @@ fn credentials(password: &str) -> Credentials {
 }
 
 /// Configures mutual TLS and SASL.
-fn use_tls_and_sasl(spec: &mut ControllerSpec) {
+pub fn use_tls_and_sasl(spec: &mut ControllerSpec) {
     use_mutual_tls(spec, SERVER);
     let plain = MechanismConfig {
         users: BTreeMap::from([("quorum".to_owned(), Secret::new("quorum-secret"))]),

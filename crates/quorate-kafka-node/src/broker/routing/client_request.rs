@@ -1,0 +1,187 @@
+//! A request with its client and that client's permissions.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_broker::cache::{Authorizer, operations};
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::authorizer::Principal;
+use quorate_metadata::{AclOperation, AclPermission, MetadataImage, ResourceType};
+use quorate_protocol::codec::{DecodeError, EncodeError, Reader};
+use quorate_protocol::messages::{ApiKey, Request, RequestHeader, Response};
+use quorate_types::MonoTime;
+
+use super::RequestRouter;
+
+/// The client of a connection.
+#[derive(Debug, Clone)]
+pub(super) struct ConnectedClient {
+    pub(super) principal: Principal,
+    pub(super) is_token_authenticated: bool,
+    /// Its IP address, as 4 or 16 bytes.
+    pub(super) address: Bytes,
+    /// The address in the form that ACLs use.
+    pub(super) host: String,
+    pub(super) listener: String,
+}
+
+/// A request of an authenticated client, with the metadata and the ACLs at the time of its arrival.
+///
+/// Nothing in its body has been checked. Its handler asks for the permission on each topic in it.
+#[derive(Clone)]
+pub struct ClientRequest {
+    pub(super) router: Arc<RequestRouter>,
+    pub(super) client: Arc<ConnectedClient>,
+    pub(super) header: RequestHeader,
+    pub(super) frame: Bytes,
+    pub(super) body_start: usize,
+    pub(super) received_at: MonoTime,
+}
+
+impl ClientRequest {
+    /// The API.
+    pub fn api(&self) -> ApiKey {
+        ApiKey::from_code(self.header.api_key)
+    }
+
+    /// The version of the request and of its response.
+    pub fn version(&self) -> i16 {
+        self.header.api_version
+    }
+
+    /// The header.
+    pub fn header(&self) -> &RequestHeader {
+        &self.header
+    }
+
+    /// The header and the body, without the length prefix.
+    pub fn frame(&self) -> &Bytes {
+        &self.frame
+    }
+
+    /// The body, for another decoder such as the crate `kafka-protocol`. It is not copied.
+    pub fn body(&self) -> Bytes {
+        self.frame.slice(self.body_start..)
+    }
+
+    /// Decodes the body. Its records are slices of the frame.
+    ///
+    /// # Errors
+    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. Close the connection then.
+    pub fn decode(&self) -> Result<Request, DecodeError> {
+        Request::decode(self.api(), self.version(), &mut Reader::from_shared(&self.body()))
+    }
+
+    /// The frame of a response to this request, without the length prefix.
+    ///
+    /// # Errors
+    /// If the version of the request cannot contain the response.
+    pub fn encode_response(&self, response: impl Into<Response>) -> Result<Bytes, EncodeError> {
+        response.into().to_frame(self.version(), self.header.correlation_id)
+    }
+
+    /// When the request was routed, on the broker's clock.
+    pub fn received_at(&self) -> MonoTime {
+        self.received_at
+    }
+
+    /// The client's principal.
+    pub fn principal(&self) -> &Principal {
+        &self.client.principal
+    }
+
+    /// The name of the listener that the client is connected to.
+    pub fn listener(&self) -> &str {
+        &self.client.listener
+    }
+
+    /// The metadata, for example to find the name of a topic id.
+    pub fn metadata(&self) -> &MetadataImage {
+        self.router.cache.image()
+    }
+
+    /// All permissions of the client.
+    pub fn authorizer(&self) -> ClientAuthorizer<'_> {
+        let config = self.router.config.authorizer.as_ref();
+        ClientAuthorizer::new(config, self.metadata(), &self.client.principal, &self.client.host)
+    }
+
+    /// Whether the client may produce to a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
+    pub fn can_write(&self, topic: &str) -> bool {
+        self.authorizer().allows_topic(AclOperation::WRITE, topic)
+    }
+
+    /// Whether the client may consume a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
+    pub fn can_read(&self, topic: &str) -> bool {
+        self.authorizer().allows_topic(AclOperation::READ, topic)
+    }
+
+    /// Whether the client may list the offsets of a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
+    pub fn can_describe(&self, topic: &str) -> bool {
+        self.authorizer().allows_topic(AclOperation::DESCRIBE, topic)
+    }
+
+    /// Whether the client may fetch as a follower. Check it before you trust the replica id of a Fetch: a follower
+    /// reads uncommitted records and moves the high watermark.
+    pub fn can_replicate(&self) -> bool {
+        self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION)
+    }
+
+    /// Whether the client may get a producer id: it may write idempotently, or write to some topic (KIP-679). If not,
+    /// respond with `CLUSTER_AUTHORIZATION_FAILED`.
+    pub fn can_init_producer_id(&self) -> bool {
+        let authorizer = self.authorizer();
+        if authorizer.allows_cluster(AclOperation::IDEMPOTENT_WRITE) {
+            return true;
+        }
+
+        // The topic need not exist yet, so the names and prefixes of the ACLs are tried. No topic has the empty
+        // name, so it stands for the topics that only `*` or no ACL covers.
+        let acls = self.metadata().acls().iter().map(|(_, acl)| acl);
+        let names = acls
+            .filter(|acl| acl.resource_type == ResourceType::TOPIC)
+            .filter(|acl| acl.permission == AclPermission::ALLOW)
+            .map(|acl| &*acl.resource_name);
+        [""].into_iter().chain(names).any(|name| authorizer.allows_topic(AclOperation::WRITE, name))
+    }
+}
+
+/// Omits the body, which may contain records or passwords.
+impl fmt::Debug for ClientRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientRequest")
+            .field("header", &self.header)
+            .field("client", &self.client)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The ACLs of a client, for the metadata cache.
+pub(super) struct CacheAuthorizer<'a>(pub(super) ClientAuthorizer<'a>);
+
+impl Authorizer for CacheAuthorizer<'_> {
+    fn can_describe_topic(&self, topic: &str) -> bool {
+        self.0.allows_topic(AclOperation::DESCRIBE, topic)
+    }
+
+    fn can_create_topic(&self, topic: &str) -> bool {
+        self.0.allows_cluster(AclOperation::CREATE)
+            || self.0.allows_topic(AclOperation::CREATE, topic)
+    }
+
+    fn can_describe_cluster(&self) -> bool {
+        self.0.allows_cluster(AclOperation::DESCRIBE)
+    }
+
+    fn topic_authorized_operations(&self, topic: &str) -> i32 {
+        (0..=AclOperation::TWO_PHASE_COMMIT.0)
+            .filter(|code| operations::TOPIC_OPERATIONS & 1 << code != 0)
+            .filter(|code| self.0.allows_topic(AclOperation(*code), topic))
+            .fold(0, |bits, code| bits | 1 << code)
+    }
+
+    fn cluster_authorized_operations(&self) -> i32 {
+        self.0.cluster_operations()
+    }
+}

@@ -1,0 +1,140 @@
+//! DescribeClientQuotas (KIP-546) and DescribeUserScramCredentials (KIP-554), which only brokers answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_controller::ApiError;
+use quorate_controller::authorizer::cluster_authorization_error;
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{AclOperation, MetadataImage, QuotaEntity};
+use quorate_protocol::messages::describe_client_quotas::{
+    ComponentData, EntityData, EntryData, ValueData,
+};
+use quorate_protocol::messages::describe_user_scram_credentials::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
+use quorate_protocol::messages::{
+    DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+};
+use quorate_types::ErrorCode;
+
+/// How a component of a filter matches the name of an entity: exactly, only the default, or any.
+const MATCH_EXACT: i8 = 0;
+const MATCH_DEFAULT: i8 = 1;
+const MATCH_ANY: i8 = 2;
+
+/// The quotas of the entities that match all components of the filter.
+pub(super) fn describe_client_quotas(
+    image: &MetadataImage,
+    authorizer: &ClientAuthorizer<'_>,
+    request: &DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    if let Err(error) = check_quota_request(authorizer, &request.components) {
+        return DescribeClientQuotasResponse {
+            error_code: error.code,
+            error_message: error.message,
+            entries: None,
+            ..Default::default()
+        };
+    }
+
+    let quotas = image.client_quotas();
+    let entries =
+        quotas.entities().filter(|entity| matches_filter(entity, request)).map(|entity| {
+            let parts = entity.parts().map(|(kind, name)| EntityData {
+                entity_type: kind.to_owned(),
+                entity_name: name.map(str::to_owned),
+                ..Default::default()
+            });
+            let values = quotas.limits(entity).map(|(key, value)| ValueData {
+                key: key.to_owned(),
+                value,
+                ..Default::default()
+            });
+            EntryData { entity: parts.collect(), values: values.collect(), ..Default::default() }
+        });
+    DescribeClientQuotasResponse { entries: Some(entries.collect()), ..Default::default() }
+}
+
+fn check_quota_request(
+    authorizer: &ClientAuthorizer<'_>,
+    components: &[ComponentData],
+) -> Result<(), ApiError> {
+    if !authorizer.allows_cluster(AclOperation::DESCRIBE_CONFIGS) {
+        return Err(cluster_authorization_error(AclOperation::DESCRIBE_CONFIGS));
+    }
+
+    let invalid = |message: String| Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    let mut kinds = BTreeSet::new();
+    for component in components {
+        let kind = component.entity_type.as_str();
+        if kind.is_empty() {
+            return invalid("an entity type is empty".into());
+        }
+        if !["user", "client-id", "ip"].contains(&kind) {
+            let message = format!("the entity type {kind} is not one of user, client-id and ip");
+            return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+        }
+        if !kinds.insert(kind) {
+            return invalid(format!("the filter contains the entity type {kind} twice"));
+        }
+        match (component.match_type, &component.match_name) {
+            (MATCH_EXACT, Some(_)) | (MATCH_DEFAULT | MATCH_ANY, None) => {}
+            (other, _) => {
+                return invalid(format!("the match type {other} of {kind} does not fit its name"));
+            }
+        }
+    }
+
+    if kinds.contains("ip") && kinds.len() > 1 {
+        return invalid("the entity type ip cannot be combined with another".into());
+    }
+    Ok(())
+}
+
+fn matches_filter(entity: &QuotaEntity, request: &DescribeClientQuotasRequest) -> bool {
+    let matches = |component: &ComponentData| {
+        entity.name(&component.entity_type).is_some_and(|name| {
+            component.match_type == MATCH_ANY || name == component.match_name.as_deref()
+        })
+    };
+    let has_other_types = entity.parts().count() > request.components.len();
+    request.components.iter().all(matches) && !(request.strict && has_other_types)
+}
+
+/// The mechanisms and iterations of the named users, or of all. Salts and keys are never returned.
+pub(super) fn describe_scram_credentials(
+    image: &MetadataImage,
+    request: &DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let mut known: BTreeMap<&str, Vec<CredentialInfo>> = BTreeMap::new();
+    for (mechanism, user, credential) in image.scram().iter() {
+        let (mechanism, iterations) = (mechanism.0, credential.iterations);
+        let info = CredentialInfo { mechanism, iterations, ..Default::default() };
+        known.entry(user).or_default().push(info);
+    }
+
+    // How often each user is requested.
+    let mut requested: BTreeMap<&str, usize> = BTreeMap::new();
+    for user in request.users.iter().flatten() {
+        *requested.entry(&user.name).or_default() += 1;
+    }
+    if requested.is_empty() {
+        requested.extend(known.keys().map(|user| (*user, 1)));
+    }
+
+    let results = requested.into_iter().map(|(user, count)| {
+        let (error_code, credential_infos) = match known.remove(user) {
+            _ if count > 1 => (ErrorCode::DuplicateResource, Vec::new()),
+            Some(infos) => (ErrorCode::None, infos),
+            None => (ErrorCode::ResourceNotFound, Vec::new()),
+        };
+        DescribeUserScramCredentialsResult {
+            user: user.to_owned(),
+            error_code,
+            credential_infos,
+            ..Default::default()
+        }
+    });
+    DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
+}

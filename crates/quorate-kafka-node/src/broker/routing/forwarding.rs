@@ -1,0 +1,140 @@
+//! Requests that a broker sends to the active controller in the name of a client (KIP-590). The controller checks
+//! the client's permissions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_node::connection_pool::OutboundError;
+use quorate_protocol::DefaultPrincipalData;
+use quorate_protocol::codec::{EncodeError, Message, Sink, Writer};
+use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::messages::{
+    ApiKey, CreateTopicsRequest, EnvelopeRequest, EnvelopeResponse, RequestHeader, Response,
+    encode_request,
+};
+use quorate_types::ErrorCode;
+
+use super::client_request::ConnectedClient;
+use super::local_requests::unsupported;
+use super::{ClientRequest, RequestRouter, SessionError};
+use crate::controller::authorization::error_response;
+
+/// The maximum number of topics that are being created automatically. Clients repeat their Metadata requests, so the
+/// others are created later.
+const CREATING_TOPICS_MAX: usize = 1000;
+
+/// A request for the active controller.
+#[derive(Debug)]
+pub struct ForwardedRequest(pub(super) ClientRequest);
+
+impl ForwardedRequest {
+    /// The header of the client's request.
+    pub fn header(&self) -> &RequestHeader {
+        &self.0.header
+    }
+
+    /// The request to send to the controller.
+    ///
+    /// # Errors
+    /// If the client's principal cannot be encoded.
+    pub fn to_envelope(&self) -> Result<EnvelopeRequest, SessionError> {
+        Ok(wrap_in_envelope(self.0.frame.clone(), &self.0.client)?)
+    }
+
+    /// The frame to send to the client, from the result of the Envelope.
+    ///
+    /// # Errors
+    /// If the controller does not support the version of the request. The client reconnects and learns the versions again.
+    pub fn to_response_frame(
+        &self,
+        result: Result<Response, OutboundError>,
+    ) -> Result<Bytes, SessionError> {
+        let request = &self.0;
+        let error = match result {
+            Ok(Response::Envelope(EnvelopeResponse { error_code, response_data, .. })) => {
+                match (error_code, response_data) {
+                    // The inner response already has the client's correlation id.
+                    (ErrorCode::None, Some(frame)) => return Ok(frame),
+                    (ErrorCode::UnsupportedVersion, _) => return Err(unsupported(request)),
+                    _ => ErrorCode::UnknownServerError,
+                }
+            }
+            Err(OutboundError::TimedOut) => ErrorCode::RequestTimedOut,
+            _ => ErrorCode::UnknownServerError,
+        };
+
+        let response = error_response(request.decode()?, &error.into());
+        Ok(request.encode_response(response.ok_or_else(|| unsupported(request))?)?)
+    }
+}
+
+/// Missing topics that a client has requested metadata for (`auto.create.topics.enable`).
+#[derive(Debug)]
+pub struct TopicCreation {
+    pub(in crate::broker) topics: Vec<String>,
+    client: Arc<ConnectedClient>,
+}
+
+impl TopicCreation {
+    pub(super) fn new(request: &ClientRequest, topics: Vec<String>) -> Option<TopicCreation> {
+        (!topics.is_empty()).then(|| TopicCreation { topics, client: request.client.clone() })
+    }
+
+    /// Drops the topics that are being created already, and adds the others to `creating`.
+    pub(in crate::broker) fn retain_new_topics(&mut self, creating: &mut BTreeSet<String>) {
+        self.topics
+            .retain(|topic| creating.len() < CREATING_TOPICS_MAX && creating.insert(topic.clone()));
+    }
+
+    /// The request to send to the controller. Without settings of the broker, those of the controller apply.
+    pub(in crate::broker) fn to_envelope(
+        &self,
+        router: &RequestRouter,
+    ) -> Result<EnvelopeRequest, EncodeError> {
+        let setting = |key: &str| router.static_configs.get(key).map_or("", String::as_str);
+        let topics = self.topics.iter().map(|name| CreatableTopic {
+            name: name.clone(),
+            num_partitions: setting("num.partitions").parse().unwrap_or(-1),
+            replication_factor: setting("default.replication.factor").parse().unwrap_or(-1),
+            ..Default::default()
+        });
+        let request = CreateTopicsRequest {
+            topics: topics.collect(),
+            timeout_ms: 30_000,
+            ..Default::default()
+        };
+
+        let header = RequestHeader {
+            api_key: ApiKey::CreateTopics.code(),
+            api_version: 7,
+            client_id: Some(router.node.to_string()),
+            ..Default::default()
+        };
+        wrap_in_envelope(encode_request(&header, &request)?, &self.client)
+    }
+}
+
+fn wrap_in_envelope(
+    frame: Bytes,
+    client: &ConnectedClient,
+) -> Result<EnvelopeRequest, EncodeError> {
+    let principal = DefaultPrincipalData {
+        principal_type: client.principal.kind.clone(),
+        name: client.principal.name.clone(),
+        token_authenticated: client.is_token_authenticated,
+        ..Default::default()
+    };
+
+    // The principal follows its version.
+    let mut writer = Writer::with_capacity(32);
+    writer.put_i16(0);
+    principal.encode(0, &mut writer)?;
+
+    Ok(EnvelopeRequest {
+        request_data: frame,
+        request_principal: Some(writer.freeze()),
+        client_host_address: client.address.clone(),
+        ..Default::default()
+    })
+}

@@ -1,0 +1,149 @@
+//! The handler of each API that the storage does not serve.
+
+use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
+use quorate_controller::authorizer::cluster_authorization_error;
+use quorate_controller::configs::DescribeConfigsContext;
+use quorate_controller::{
+    ApiError, Principal, describe_acls, describe_configs, no_authorizer_error,
+};
+use quorate_metadata::AclOperation;
+use quorate_protocol::messages::{
+    ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,
+};
+use quorate_types::{ErrorCode, Rng};
+
+use super::client_request::CacheAuthorizer;
+use super::describe_security::{describe_client_quotas, describe_scram_credentials};
+use super::{ClientRequest, ForwardedRequest, LocalResponse, Route, SessionError, TopicCreation};
+use crate::controller::authorization::error_response;
+
+/// The maximum size of a request without records. A controller closes the connection on a larger one, which would
+/// fail the forwarded requests of all other clients too.
+const REQUEST_BYTES_MAX: usize = 10 << 20;
+
+/// Answers a request from the image, or forwards it.
+pub(super) fn route_to_broker(
+    request: ClientRequest,
+    rng: &mut Rng,
+) -> Result<Route, SessionError> {
+    let (api, bytes) = (request.api(), request.frame.len());
+    if bytes > REQUEST_BYTES_MAX {
+        return Err(SessionError::TooLarge { api, bytes, bytes_max: REQUEST_BYTES_MAX });
+    }
+    if api == ApiKey::ApiVersions {
+        return Ok(Route::Respond(Box::new(api_versions(&request))));
+    }
+
+    // A request is decoded before it is forwarded too, so that the controller gets no malformed ones.
+    let decoded = request.decode()?;
+    if let Some(error) = find_rejection(&request) {
+        let response = error_response(decoded, &error).ok_or_else(|| unsupported(&request))?;
+        let local = LocalResponse { header: request.header, response, creation: None };
+        return Ok(Route::Respond(Box::new(local)));
+    }
+    if FORWARDABLE_API_KEYS.contains(&api.code()) {
+        return Ok(Route::Forward(ForwardedRequest(request)));
+    }
+    Ok(Route::Respond(Box::new(dispatch_request(&request, decoded, rng)?)))
+}
+
+/// The error of a request that is rejected as a whole.
+fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
+    let client = &request.client;
+    match request.api() {
+        ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+            let message = "SaslAuthenticate request received after successful authentication";
+            Some(ApiError::new(ErrorCode::IllegalSaslState, message))
+        }
+        // A token needs an owner, and must not be able to extend its own life (KIP-48).
+        ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+            if client.is_token_authenticated || client.principal == Principal::anonymous() =>
+        {
+            Some(ErrorCode::DelegationTokenRequestNotAllowed.into())
+        }
+        ApiKey::DescribeAcls if request.router.config.authorizer.is_none() => {
+            Some(no_authorizer_error(ApiKey::DescribeAcls))
+        }
+        ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials
+            if !request.authorizer().allows_cluster(AclOperation::DESCRIBE) =>
+        {
+            Some(cluster_authorization_error(AclOperation::DESCRIBE))
+        }
+        _ => None,
+    }
+}
+
+/// Passes a request to the handler of its API.
+fn dispatch_request(
+    request: &ClientRequest,
+    decoded: Request,
+    rng: &mut Rng,
+) -> Result<LocalResponse, SessionError> {
+    let (cache, image) = (&request.router.cache, request.metadata());
+    let authorizer = CacheAuthorizer(request.authorizer());
+    let api_version = request.version();
+    let client =
+        ClientContext { listener: request.listener(), api_version, authorizer: &authorizer };
+
+    let mut creation = None;
+    let response: Response = match decoded {
+        Request::Metadata(body) => {
+            let metadata = cache.handle_metadata_request(&client, &body, rng);
+            creation = TopicCreation::new(request, metadata.topics_to_create);
+            metadata.response.into()
+        }
+        Request::DescribeCluster(body) => cache.describe_cluster(&client, &body, rng).into(),
+        Request::DescribeTopicPartitions(body) => {
+            cache.describe_topic_partitions(&client, &body).into()
+        }
+        Request::DescribeConfigs(body) => describe_broker_configs(request, &body).into(),
+        Request::DescribeAcls(body) => describe_acls(image.acls(), &body).into(),
+        Request::DescribeClientQuotas(body) => {
+            describe_client_quotas(image, &authorizer.0, &body).into()
+        }
+        Request::DescribeUserScramCredentials(body) => {
+            describe_scram_credentials(image, &body).into()
+        }
+        Request::FindCoordinator(body) => find_coordinator(api_version, &body).into(),
+        _ => return Err(unsupported(request)),
+    };
+    Ok(LocalResponse { header: request.header.clone(), response, creation })
+}
+
+fn api_versions(request: &ClientRequest) -> LocalResponse {
+    let body = match request.decode() {
+        Ok(Request::ApiVersions(body)) => Some(body),
+        _ => None,
+    };
+    let router = &request.router;
+    let (api_version, response) = router.cache.handle_api_versions_request(
+        &router.apis,
+        request.version(),
+        body.as_ref(),
+        router.kraft_version,
+    );
+    let header = RequestHeader { api_version, ..request.header.clone() };
+    LocalResponse { header, response: response.into(), creation: None }
+}
+
+fn describe_broker_configs(
+    request: &ClientRequest,
+    body: &DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let router = &request.router;
+    let context = DescribeConfigsContext {
+        image: request.metadata(),
+        node_id: router.node,
+        static_configs: &router.static_configs,
+        described_settings: &router.config.described_settings,
+        loggers: None,
+        authorizer: request.authorizer(),
+    };
+    describe_configs(&context, body)
+}
+
+pub(super) fn unsupported(request: &ClientRequest) -> SessionError {
+    SessionError::Unsupported { api: request.api(), version: request.version() }
+}

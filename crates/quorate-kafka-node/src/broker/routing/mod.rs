@@ -1,0 +1,106 @@
+//! Routes the requests of a broker's clients.
+//!
+//! A [`RequestRouter`] is an immutable view of a broker: its settings and one image. The node replaces it when
+//! anything changes, so any number of threads can route without a lock. A [`ClientSession`] is the state of
+//! one connection. [`ClientSession::route`] decides about each frame, in this order:
+//!
+//! | Frame | [`Route`] |
+//! |---|---|
+//! | of a SASL login | answered |
+//! | of an API in [`RouterConfig::served_apis`] | passed to the storage; its body is neither decoded nor copied |
+//! | ApiVersions, Metadata, FindCoordinator, a Describe request | answered from the image |
+//! | a change of the metadata | forwarded to the active controller (KIP-590) |
+//! | anything else | a [`SessionError`], which closes the connection, as in Kafka |
+
+mod client_request;
+mod describe_security;
+mod forwarding;
+mod local_requests;
+mod session;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_broker::cache::FORWARDABLE_API_KEYS;
+use quorate_broker::{ApiVersionManager, MetadataCache};
+use quorate_controller::configs::NodeSetting;
+use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_protocol::messages::ApiKey;
+use quorate_sasl::SaslConfig;
+use quorate_types::{KRaftVersion, NodeId, Secret, VersionRange};
+
+pub use self::client_request::ClientRequest;
+pub use self::forwarding::{ForwardedRequest, TopicCreation};
+pub use self::session::{ClientSession, LocalResponse, Route, SessionError};
+
+/// The APIs that the router answers itself.
+const LOCAL_APIS: [ApiKey; 11] = [
+    ApiKey::Metadata,
+    ApiKey::FindCoordinator,
+    ApiKey::SaslHandshake,
+    ApiKey::ApiVersions,
+    ApiKey::DescribeAcls,
+    ApiKey::DescribeConfigs,
+    ApiKey::SaslAuthenticate,
+    ApiKey::DescribeClientQuotas,
+    ApiKey::DescribeUserScramCredentials,
+    ApiKey::DescribeCluster,
+    ApiKey::DescribeTopicPartitions,
+];
+
+/// How a broker treats its clients. By default, nobody logs in and everything is allowed.
+#[derive(Debug, Clone, Default)]
+pub struct RouterConfig {
+    /// The APIs that the storage handles, with the versions that ApiVersions lists. They take precedence over those of
+    /// the router, except for ApiVersions and SASL.
+    pub served_apis: BTreeMap<ApiKey, VersionRange>,
+    /// The listeners whose clients must log in, by name.
+    pub sasl_listeners: BTreeMap<String, SaslConfig>,
+    /// The authorizer; `None` if every request is allowed.
+    pub authorizer: Option<AuthorizerConfig>,
+    /// `delegation.token.secret.key`. Without it, nobody can log in with a delegation token.
+    pub token_key: Option<Secret>,
+    /// The broker's settings as DescribeConfigs returns them.
+    pub described_settings: Vec<NodeSetting>,
+}
+
+impl RouterConfig {
+    /// Whether the storage handles an API.
+    fn is_served(&self, api: ApiKey) -> bool {
+        !is_connection_api(api) && self.served_apis.contains_key(&api)
+    }
+
+    /// All APIs of a listener with their versions. A later entry replaces an earlier one with the same key.
+    pub(super) fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> {
+        let forwarded = FORWARDABLE_API_KEYS.iter().map(|key| ApiKey::from_code(*key));
+        let own = LOCAL_APIS.into_iter().chain(forwarded);
+        let served = self.served_apis.iter().filter(|(api, _)| self.is_served(**api));
+        own.filter_map(|api| Some((api.code(), api.versions()?)))
+            .chain(served.map(|(api, versions)| (api.code(), *versions)))
+    }
+}
+
+/// Whether clients use an API to set up a connection.
+fn is_connection_api(api: ApiKey) -> bool {
+    matches!(api, ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+}
+
+/// Everything that is needed to route requests, at one moment. See the [module](self).
+#[derive(Debug, Clone)]
+pub struct RequestRouter {
+    pub(super) node: NodeId,
+    pub(super) config: Arc<RouterConfig>,
+    pub(super) static_configs: Arc<BTreeMap<String, String>>,
+    pub(super) cache: MetadataCache,
+    pub(super) apis: ApiVersionManager,
+    pub(super) kraft_version: KRaftVersion,
+    /// Whether the image contains everything that was committed before the broker started.
+    pub(super) is_caught_up: bool,
+}
+
+impl RequestRouter {
+    /// The metadata that requests are answered from.
+    pub fn metadata_cache(&self) -> &MetadataCache {
+        &self.cache
+    }
+}

@@ -1,0 +1,313 @@
+//! A running broker, and the handle that the user's tasks share.
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use quorate_client::{ClientError, Connection, ConnectionConfig};
+use quorate_kafka_node::broker::BrokerNode;
+use quorate_kafka_node::broker::routing::RequestRouter;
+use quorate_kafka_node::events::PublishedMetadata;
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_node::connection_pool::OutboundError;
+use quorate_node::io::Address;
+use quorate_protocol::messages::{AllocateProducerIdsRequest, Request, Response};
+use quorate_runtime::{
+    ClientSecurity, Clock, Limits, MessageSender, MetricsReader, NodeError, NodeHandle,
+};
+use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::hosted_node::{BrokerMessage, BrokerStatus};
+use super::listeners::Listeners;
+use super::storage_thread::StorageThread;
+use super::{BrokerSpec, ClientConnection, Session};
+use crate::nodes::{RunningNode, connection_config, run_blocking};
+
+/// How long a producer waits for a new block of ids before it is told to retry.
+const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the storage thread may take to end after a clean stop, with the clean-shutdown files.
+const CLEAN_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long it may take otherwise. It may be in a job that never ends.
+const UNCLEAN_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the event loop and the user's tasks share.
+pub(super) struct SharedBroker {
+    pub(super) node: NodeId,
+    pub(super) router: ArcSwap<RequestRouter>,
+    pub(super) status: watch::Sender<BrokerStatus>,
+    pub(super) messages: MessageSender<BrokerMessage>,
+    pub(super) clock: Clock,
+    pub(super) limits: Limits,
+    pub(super) stop_token: CancellationToken,
+    /// The state of the token, which takes a lock.
+    is_stopped: AtomicBool,
+    listeners: Listeners,
+    inter_broker_security: ClientSecurity,
+    /// The unused ids of the current block. Held while the next block is requested, so that callers share it.
+    producer_ids: tokio::sync::Mutex<Range<i64>>,
+}
+
+impl SharedBroker {
+    pub(super) fn new(
+        spec: &BrokerSpec,
+        node: &BrokerNode,
+        listeners: Listeners,
+        messages: MessageSender<BrokerMessage>,
+    ) -> SharedBroker {
+        SharedBroker {
+            node: spec.node,
+            router: ArcSwap::new(node.router().clone()),
+            status: watch::Sender::default(),
+            messages,
+            clock: spec.clock,
+            limits: spec.limits.clone(),
+            stop_token: CancellationToken::new(),
+            is_stopped: AtomicBool::new(false),
+            listeners,
+            inter_broker_security: spec.inter_broker_security.clone(),
+            producer_ids: tokio::sync::Mutex::new(0..0),
+        }
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
+    }
+
+    /// Closes the listeners and ends all connections.
+    pub(super) fn stop_serving(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.listeners.close();
+        self.stop_token.cancel();
+    }
+
+    /// Sends a request through the node, which knows the active controller. `None` if the node has stopped.
+    pub(super) async fn send_to_controller(
+        &self,
+        request: Request,
+    ) -> Option<Result<Response, OutboundError>> {
+        let (caller, response) = oneshot::channel();
+        self.messages.send(BrokerMessage::SendToController(Box::new(request), caller));
+        response.await.ok()
+    }
+}
+
+/// A running broker, for the tasks that serve its clients and fetch from its leaders. Clones share the broker, but do
+/// not keep it running.
+#[derive(Clone)]
+pub struct BrokerHandle(Arc<SharedBroker>);
+
+impl BrokerHandle {
+    /// The next connection of any listener, or `None` once the broker has stopped. It is cancel safe.
+    pub async fn accept(&self) -> Option<ClientConnection> {
+        let accepted = self.0.stop_token.run_until_cancelled(self.0.listeners.accept());
+        let (listener, socket, peer) = accepted.await?;
+        Some(ClientConnection::new(self.0.clone(), listener, socket, peer))
+    }
+
+    /// The session of a connection that you have accepted yourself, or `None` if the broker has no listener of that
+    /// name. `certificate_subject` is that of the client's verified TLS certificate.
+    pub fn session(
+        &self,
+        listener: &str,
+        peer: IpAddr,
+        certificate_subject: Option<String>,
+    ) -> Option<Session> {
+        // With a misspelled name, the client would skip the login of its listener.
+        let is_known = self.0.listeners.specs.iter().any(|spec| spec.endpoint.name == listener);
+        is_known.then(|| Session::new(self.0.clone(), listener, peer, certificate_subject))
+    }
+
+    /// Connects to the inter-broker listener of another broker, with this broker's certificate and credentials.
+    /// Connect again once the connection is not [usable](Connection::is_usable).
+    ///
+    /// # Errors
+    /// If that broker is not registered with such a listener, cannot be reached, or rejects this one.
+    pub async fn connect_to_broker(&self, broker: NodeId) -> Result<Connection, ClientError> {
+        let listener = self.0.listeners.specs.first().map_or("", |spec| &spec.endpoint.name);
+        let image = self.metadata().image;
+        let endpoint =
+            image.broker(broker).and_then(|registration| registration.endpoint(listener));
+        let endpoint = endpoint.ok_or(ClientError::UnknownBroker(broker))?;
+        let address = Address::new(endpoint.host.clone(), endpoint.port).to_string();
+
+        let config = ConnectionConfig {
+            client_id: format!("broker-{}", self.0.node),
+            ..connection_config(&self.0.inter_broker_security)
+        };
+        Connection::open(&address, &config).await
+    }
+
+    /// An id for a producer that no broker of the cluster has handed out before, for InitProducerId. The broker gets
+    /// them from the controller in blocks (KIP-730).
+    ///
+    /// # Errors
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, after which producers retry, if there is no new block in time.
+    pub async fn next_producer_id(&self) -> Result<i64, ErrorCode> {
+        let next = async {
+            let mut ids = self.0.producer_ids.lock().await;
+            if ids.is_empty() {
+                *ids = self.allocate_producer_ids().await?;
+            }
+            ids.next()
+        };
+        let id = tokio::time::timeout(PRODUCER_ID_TIMEOUT, next).await.ok().flatten();
+        id.ok_or(ErrorCode::CoordinatorLoadInProgress)
+    }
+
+    async fn allocate_producer_ids(&self) -> Option<Range<i64>> {
+        let request = AllocateProducerIdsRequest {
+            broker_id: self.0.node.0,
+            broker_epoch: self.epoch()?.0,
+            ..Default::default()
+        };
+        let Ok(Response::AllocateProducerIds(block)) =
+            self.0.send_to_controller(request.into()).await?
+        else {
+            return None;
+        };
+        if block.error_code != ErrorCode::None {
+            let (node, error) = (self.0.node, block.error_code);
+            tracing::warn!("broker {node}: the controller has refused producer ids with {error}");
+            return None;
+        }
+
+        let end = block.producer_id_start.checked_add(block.producer_id_len.into())?;
+        Some(block.producer_id_start..end)
+    }
+
+    /// Completes when the broker has stopped: by itself, after a shutdown, or in a crash.
+    pub async fn stopped(&self) {
+        self.0.stop_token.cancelled().await;
+    }
+
+    /// The newest metadata.
+    pub fn metadata(&self) -> PublishedMetadata {
+        let router = self.0.router.load();
+        let cache = router.metadata_cache();
+        PublishedMetadata { image: cache.image().clone(), end: cache.end() }
+    }
+
+    /// The broker's id.
+    pub fn node(&self) -> NodeId {
+        self.0.node
+    }
+
+    /// The epoch of the broker's registration. It changes if the broker has to register again.
+    pub fn epoch(&self) -> Option<BrokerEpoch> {
+        self.0.status.borrow().epoch
+    }
+
+    /// The address of the first listening socket, if there is one.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.0.listeners.address
+    }
+
+    /// The broker's clock.
+    pub fn clock(&self) -> Clock {
+        self.0.clock
+    }
+
+    /// The time on the broker's clock, for the calls of a [`SharedIsr`](quorate_broker::replicas::SharedIsr).
+    pub fn now(&self) -> MonoTime {
+        self.0.clock.mono()
+    }
+}
+
+/// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it stops the broker as in a crash.
+pub struct RunningBroker {
+    handle: BrokerHandle,
+    node: NodeHandle<KafkaMetrics>,
+    storage: StorageThread,
+    controller: Option<RunningNode>,
+}
+
+impl RunningBroker {
+    pub(super) fn new(
+        shared: Arc<SharedBroker>,
+        node: NodeHandle<KafkaMetrics>,
+        storage: StorageThread,
+        controller: Option<RunningNode>,
+    ) -> RunningBroker {
+        RunningBroker { handle: BrokerHandle(shared), node, storage, controller }
+    }
+
+    /// Returns `false` if the broker stops first.
+    pub(super) async fn wait_until_unfenced(&self) -> bool {
+        let shared = &self.handle.0;
+        let mut status = shared.status.subscribe();
+        let unfenced = async { status.wait_for(|status| status.is_unfenced).await.is_ok() };
+        shared.stop_token.run_until_cancelled(unfenced).await == Some(true)
+    }
+
+    /// A handle for other tasks.
+    pub fn handle(&self) -> BrokerHandle {
+        self.handle.clone()
+    }
+
+    /// Reads the metrics of the broker's copy of the metadata.
+    pub fn metrics(&self) -> &MetricsReader<KafkaMetrics> {
+        self.node.metrics()
+    }
+
+    /// The controller in the same process, if there is one. If it fails, the broker continues with the others.
+    pub fn controller(&self) -> Option<&RunningNode> {
+        self.controller.as_ref()
+    }
+
+    /// Stops the broker cleanly. Keep serving its connections until this returns: followers catch up through them.
+    ///
+    /// 1. The controller moves the leaderships to other brokers. If it does not respond within
+    ///    [`shutdown_timeout`](BrokerSpec::shutdown_timeout), the broker logs that and goes on.
+    /// 2. The storage is [closed](quorate_broker::replicas::ReplicaStorage::close).
+    /// 3. Every directory gets a clean-shutdown file, so that the broker stays eligible as a leader (KIP-966).
+    /// 4. The controller of this process stops, if there is one.
+    ///
+    /// # Errors
+    /// If the broker had stopped by itself, or if the stop is not marked as clean.
+    pub async fn shut_down(self) -> Result<(), NodeError> {
+        let stopped = run_blocking(move || self.shut_down_blocking()).await;
+        stopped.unwrap_or_else(|error| Err(failure(error.to_string())))
+    }
+
+    fn shut_down_blocking(self) -> Result<(), NodeError> {
+        let stopped = self.node.shutdown();
+        let reason = self.handle.0.status.borrow().failure.clone();
+        let stopped = stopped.and(reason.map_or(Ok(()), |reason| Err(failure(reason))));
+
+        let timeout = if stopped.is_ok() { CLEAN_STOP_TIMEOUT } else { UNCLEAN_STOP_TIMEOUT };
+        let marked = match self.storage.join(timeout) {
+            Some(result) => result.map_err(|error| failure(error.to_string())),
+            None => Err(failure("the storage has panicked or blocked when it was dropped".into())),
+        };
+
+        let controller = self.controller.map_or(Ok(()), RunningNode::shutdown);
+        stopped.and(marked).and(controller)
+    }
+
+    /// Stops the broker as a crash of its process would: the storage is dropped without being closed, and nobody is
+    /// notified. It blocks until the current job of the storage has ended, for at most two seconds.
+    pub fn crash(self) {
+        self.node.crash();
+        drop(self.controller);
+        self.storage.join(UNCLEAN_STOP_TIMEOUT);
+    }
+}
+
+impl Deref for RunningBroker {
+    type Target = BrokerHandle;
+
+    fn deref(&self) -> &BrokerHandle {
+        &self.handle
+    }
+}
+
+fn failure(reason: String) -> NodeError {
+    NodeError::Failed(reason)
+}

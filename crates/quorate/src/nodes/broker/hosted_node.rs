@@ -1,0 +1,189 @@
+//! Connects a [`BrokerNode`] on the event loop with the storage thread and the user's tasks. It decides nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crossbeam_channel::Sender;
+use quorate_broker::replicas::StorageJobResult;
+use quorate_kafka_node::broker::BrokerNode;
+use quorate_kafka_node::broker::routing::TopicCreation;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_node::connection_pool::OutboundError;
+use quorate_node::disk::DiskJob;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{MessageHandler, Node, NodeInput, NodeOutput, Now};
+use quorate_node::metrics::EventLoopMetrics;
+use quorate_protocol::messages::{Request, Response};
+use quorate_types::{BrokerEpoch, MonoTime};
+use tokio::sync::oneshot;
+
+use super::handle::SharedBroker;
+use super::storage_thread::StorageCommand;
+
+type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
+
+/// A message to the event loop.
+pub(super) enum BrokerMessage {
+    JobDone(StorageJobResult),
+    SendToController(Box<Request>, ResponseSender),
+    CreateTopics(TopicCreation),
+}
+
+/// The state of the node, for other threads.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct BrokerStatus {
+    pub(super) epoch: Option<BrokerEpoch>,
+    /// Whether the broker's own metadata shows it as unfenced, so that its clients can find it.
+    pub(super) is_unfenced: bool,
+    /// Why the broker has stopped by itself, or why its stop is not clean.
+    pub(super) failure: Option<String>,
+}
+
+pub(super) struct HostedNode {
+    node: BrokerNode,
+    shared: Arc<SharedBroker>,
+    storage: Sender<StorageCommand>,
+    /// The tasks that wait for the active controller, by the ids of their requests.
+    callers: BTreeMap<u64, ResponseSender>,
+    last_request_id: u64,
+    is_shutdown_requested: bool,
+    /// A node that stops by itself reports the reason as its last warning.
+    last_warning: String,
+}
+
+impl HostedNode {
+    pub(super) fn new(
+        node: BrokerNode,
+        shared: Arc<SharedBroker>,
+        storage: Sender<StorageCommand>,
+    ) -> HostedNode {
+        HostedNode {
+            node,
+            shared,
+            storage,
+            callers: BTreeMap::new(),
+            last_request_id: 0,
+            is_shutdown_requested: false,
+            last_warning: String::new(),
+        }
+    }
+
+    fn send_to_storage(&self, command: StorageCommand) {
+        // Jobs contain their panics, so the thread runs for as long as this sender exists.
+        let _ = self.storage.send(command);
+    }
+
+    /// Publishes the router and then the status, so that a task that sees the status can route with it.
+    fn publish(&self) {
+        let router = self.node.router();
+        if !Arc::ptr_eq(router, &self.shared.router.load()) {
+            self.shared.router.store(router.clone());
+        }
+
+        let lifecycle = self.node.broker().lifecycle();
+        let epoch = lifecycle.epoch();
+        let registration = router.metadata_cache().image().broker(lifecycle.config().node_id);
+        let is_unfenced = !lifecycle.is_fenced()
+            && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
+        self.shared.status.send_if_modified(|status| {
+            let is_new = (status.epoch, status.is_unfenced) != (epoch, is_unfenced);
+            (status.epoch, status.is_unfenced) = (epoch, is_unfenced);
+            is_new
+        });
+    }
+
+    fn record_failure(&mut self) {
+        let failure = if !self.is_shutdown_requested {
+            std::mem::take(&mut self.last_warning)
+        } else if !self.node.broker().is_storage_closed() {
+            "the stop is not marked as clean: a directory has failed, or the storage has not closed in time"
+                .to_owned()
+        } else {
+            return;
+        };
+        self.shared.status.send_modify(|status| status.failure = Some(failure));
+    }
+}
+
+impl Node for HostedNode {
+    type Event = KafkaEvent;
+    type Metrics = KafkaMetrics;
+
+    fn handle(&mut self, now: Now, input: NodeInput) {
+        self.is_shutdown_requested |= matches!(input, NodeInput::Shutdown);
+        self.node.handle(now, input);
+    }
+
+    fn drive(&mut self, now: Now) {
+        self.node.drive(now);
+
+        // The storage may look at the metadata, which must not be older than its job.
+        self.publish();
+        if let Some(job) = self.node.poll_storage_job() {
+            self.send_to_storage(StorageCommand::Run(job));
+        }
+
+        while let Some((id, result)) = self.node.poll_controller_response() {
+            if let Some(caller) = self.callers.remove(&id) {
+                // It may have stopped waiting.
+                let _ = caller.send(result);
+            }
+        }
+    }
+
+    fn poll_event(&mut self) -> Option<KafkaEvent> {
+        let event = self.node.poll_event()?;
+        if let KafkaEvent::Node(NodeEvent::Warning(text)) = &event {
+            self.last_warning.clone_from(text);
+        }
+        Some(event)
+    }
+
+    fn poll(&mut self) -> Option<NodeOutput> {
+        loop {
+            match self.node.poll()? {
+                // The clean-shutdown file belongs in the directories of the replicas, not in that of the metadata log.
+                NodeOutput::Disk(DiskJob::WriteOnClose { content, .. }) => {
+                    self.send_to_storage(StorageCommand::MarkClean(content));
+                }
+                output @ NodeOutput::Stopped { fault: None } => {
+                    self.record_failure();
+                    return Some(output);
+                }
+                output => return Some(output),
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<MonoTime> {
+        self.node.deadline()
+    }
+
+    fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
+        self.node.metrics(now, event_loop)
+    }
+}
+
+impl MessageHandler for HostedNode {
+    type Message = BrokerMessage;
+
+    fn handle_message(&mut self, now: Now, message: BrokerMessage) {
+        match message {
+            BrokerMessage::JobDone(result) => self.node.on_storage_job_done(now, result),
+            BrokerMessage::SendToController(request, caller) => {
+                self.last_request_id += 1;
+                self.callers.insert(self.last_request_id, caller);
+                self.node.send_to_controller(now, self.last_request_id, *request);
+            }
+            BrokerMessage::CreateTopics(creation) => self.node.auto_create_topics(now, creation),
+        }
+    }
+}
+
+/// However the event loop ends, clients must not be served from metadata that is no longer updated.
+impl Drop for HostedNode {
+    fn drop(&mut self) {
+        self.shared.stop_serving();
+    }
+}

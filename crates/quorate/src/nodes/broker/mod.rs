@@ -1,0 +1,24 @@
+//! A broker with the user's storage.
+//!
+//! | Runs on | Part | File |
+//! |---|---|---|
+//! | the event loop | the `BrokerNode`: registration, heartbeats, the metadata log, requests to controllers | `hosted_node.rs` |
+//! | the storage thread | the jobs of the `ReplicaStorage`, one at a time; the clean-shutdown files | `storage_thread.rs` |
+//! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
+//!
+//! The event loop publishes an immutable router, which the user's tasks read without a lock. They send it a message
+//! only for what needs the active controller.
+
+mod connection;
+mod handle;
+mod hosted_node;
+mod listeners;
+mod session;
+mod spec;
+mod start;
+mod storage_thread;
+
+pub use connection::ClientConnection;
+pub use handle::{BrokerHandle, RunningBroker};
+pub use session::{Routed, Session};
+pub use spec::{BrokerListener, BrokerSpec};

@@ -1,0 +1,96 @@
+//! Routes the frames of one client, on the user's task.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_kafka_node::broker::routing::{ClientRequest, ClientSession, Route, SessionError};
+use quorate_runtime::{os_random_bytes, os_seeded_rng};
+use quorate_sasl::Nonces;
+
+use super::handle::SharedBroker;
+use super::hosted_node::BrokerMessage;
+
+/// What to do with a frame that a [`Session`] has routed. Responses have no length prefix.
+#[derive(Debug)]
+pub enum Routed {
+    /// Send this response.
+    Answered(Bytes),
+    /// Handle this request, whose API you [serve](crate::BrokerSpec::serves).
+    Yours(ClientRequest),
+    /// Send this response and close the connection: the client's login has failed.
+    Rejected(Bytes),
+}
+
+/// The state of one connection that you read and write yourself. A [`ClientConnection`](crate::ClientConnection) does
+/// that for you.
+pub struct Session {
+    broker: Arc<SharedBroker>,
+    client: ClientSession,
+}
+
+impl Session {
+    pub(super) fn new(
+        broker: Arc<SharedBroker>,
+        listener: &str,
+        peer: IpAddr,
+        certificate_subject: Option<String>,
+    ) -> Session {
+        let address = match peer.to_canonical() {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        };
+        let (rng, nonces) = (os_seeded_rng(), Nonces::new(os_random_bytes()));
+        let router = broker.router.load_full();
+        let client =
+            ClientSession::new(&router, listener, &address, certificate_subject, rng, nonces);
+        Session { broker, client }
+    }
+
+    /// The size of the largest frame to accept next. It is small until the client has logged in.
+    pub fn frame_bytes_max(&self) -> usize {
+        match self.client.is_authenticated() {
+            true => self.broker.limits.max_frame_bytes,
+            false => self.broker.limits.max_login_frame_bytes,
+        }
+    }
+
+    /// Routes a frame without its length prefix. Send the responses of a connection in the order of its requests.
+    ///
+    /// A request of yours is returned at once; that takes no lock and copies nothing of its body. This waits only for
+    /// the response to a forwarded request, for at most a minute, and after a failed login.
+    ///
+    /// # Errors
+    /// If the connection must be closed.
+    pub async fn route(&mut self, frame: Bytes) -> Result<Routed, SessionError> {
+        let broker = &*self.broker;
+        if broker.is_stopped() {
+            return Err(SessionError::Stopped);
+        }
+
+        match self.client.route(broker.clock.now(), broker.router.load_full(), frame)? {
+            Route::Storage(request) => Ok(Routed::Yours(request)),
+            Route::Respond(local) => {
+                let frame = local.to_frame()?;
+                if let Some(creation) = local.creation {
+                    broker.messages.send(BrokerMessage::CreateTopics(creation));
+                }
+                Ok(Routed::Answered(frame))
+            }
+            Route::Forward(request) => {
+                let result = broker.send_to_controller(request.to_envelope()?.into()).await;
+                request
+                    .to_response_frame(result.ok_or(SessionError::Stopped)?)
+                    .map(Routed::Answered)
+            }
+            Route::Login(frame) => Ok(Routed::Answered(frame)),
+            Route::LoginFailed { response, delay, reason } => {
+                let (from, listener) = (self.client.host(), self.client.listener());
+                let node = broker.node;
+                tracing::info!("broker {node}: login from {from} on {listener} failed: {reason:?}");
+                tokio::time::sleep(delay).await;
+                response.map(Routed::Rejected).ok_or(SessionError::NotAuthenticated(reason))
+            }
+        }
+    }
+}

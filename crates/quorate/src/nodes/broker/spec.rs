@@ -1,0 +1,204 @@
+//! The configuration of a broker.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_broker::MetadataCacheConfig;
+use quorate_broker::replicas::ReplicaStorage;
+use quorate_kafka_node::broker::routing::RouterConfig;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::io::Address;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_protocol::messages::ApiKey;
+use quorate_raft::Config;
+use quorate_runtime::{ClientSecurity, Clock, Limits};
+use quorate_storage::LogConfig;
+use quorate_types::{Endpoint, NodeId, ReplicaKey, VersionRange, VoterSet};
+
+use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, OnEvent};
+
+/// A listener of a broker.
+#[derive(Debug)]
+pub struct BrokerListener {
+    /// Its name, its advertised address and its security.
+    pub spec: ListenerSpec,
+    /// Its socket. Without one the listener is only advertised: accept its connections yourself, and pass their
+    /// frames to a [`Session`](crate::Session).
+    pub socket: Option<TcpListener>,
+}
+
+/// The configuration of a broker. Its directories must be [formatted](crate::FormatOptions).
+///
+/// The library registers the broker, follows the metadata, keeps the ISRs, authenticates clients, and answers or
+/// forwards every request about metadata. You store the records:
+///
+/// ```no_run
+/// # use quorate::broker::replicas::ReplicaStorage;
+/// # use quorate::protocol::messages::{Request, Response};
+/// # async fn handle(_: &quorate::ClientRequest, _: Request) -> Response { unreachable!() }
+/// # async fn run(storage: impl ReplicaStorage + 'static) -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate::BrokerSpec;
+/// use quorate::protocol::messages::ApiKey;
+/// use quorate::types::{Endpoint, NodeId};
+///
+/// let controllers = vec!["localhost:9093".parse()?];
+/// let endpoint = Endpoint { name: "PLAINTEXT".into(), host: "localhost".into(), port: 9092 };
+/// let broker = BrokerSpec::new(NodeId(4), "mTGiFOYvQA-l7MVmesF4UQ", "/data".into(), controllers)
+///     .listener(endpoint, std::net::TcpListener::bind("localhost:9092")?)
+///     .storage(storage)
+///     .serves(ApiKey::Produce, 3..=13)
+///     .serves(ApiKey::Fetch, 4..=18)
+///     .start()
+///     .await?;
+///
+/// while let Some(mut connection) = broker.accept().await {
+///     tokio::spawn(async move {
+///         while let Some(request) = connection.next_request().await {
+///             let Ok(body) = request.decode() else { return };
+///             connection.respond(&request, handle(&request, body).await).await;
+///         }
+///     });
+/// }
+/// broker.shut_down().await?;
+/// # Ok(()) }
+/// ```
+pub struct BrokerSpec {
+    /// `node.id`
+    pub node: NodeId,
+    /// The cluster's id.
+    pub cluster_id: String,
+    /// `log.dirs`: the directories of the replicas. One that cannot be read at the start stays offline.
+    pub log_dirs: Vec<PathBuf>,
+    /// `metadata.log.dir`. It may be one of `log_dirs`. The broker stops if it fails.
+    pub metadata_log_dir: PathBuf,
+    /// The listeners. Other brokers use the first one. A worker that has no Kafka clients needs none.
+    pub listeners: Vec<BrokerListener>,
+    /// `broker.rack`
+    pub rack: Option<String>,
+    /// The name of the listener to use for connections to controllers.
+    pub controller_listener: String,
+    /// `controller.quorum.bootstrap.servers`
+    pub bootstrap_servers: Vec<Address>,
+    /// `controller.quorum.voters`, if the quorum is static.
+    pub static_voters: Option<VoterSet>,
+    /// How connections to controllers are encrypted and authenticated.
+    pub controller_security: ClientSecurity,
+    /// How connections to other brokers are encrypted and authenticated.
+    pub inter_broker_security: ClientSecurity,
+    /// The served APIs, the authorizer and the key of delegation tokens. The SASL listeners are set from `listeners`.
+    pub router: RouterConfig,
+    /// Timeouts of the connection to the quorum. The broker's identity is set from the other fields.
+    pub raft: Config,
+    /// Segments of the metadata log.
+    pub log: LogConfig,
+    /// When snapshots are written and deleted.
+    pub snapshots: SnapshotConfig,
+    /// `broker.heartbeat.interval.ms`
+    pub heartbeat_interval: Duration,
+    /// How long a controlled shutdown may take before the broker stops anyway. The storage has as long to close.
+    pub shutdown_timeout: Duration,
+    /// `log.dir.failure.timeout.ms`: the broker stops if it cannot report a failed directory within this time.
+    pub directory_failure_timeout: Duration,
+    /// `replica.lag.time.max.ms`
+    pub replica_lag_time_max: Duration,
+    /// Settings of the metadata cache, which client requests are answered from.
+    pub metadata_cache: MetadataCacheConfig,
+    /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`. `num.partitions` and
+    /// `default.replication.factor` apply to topics that are created automatically.
+    pub settings: BTreeMap<String, String>,
+    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames and the
+    /// timeouts, but not the quotas: the number of connections is up to your accept loop.
+    pub limits: Limits,
+    /// The clock, which all nodes of a process share.
+    pub clock: Clock,
+    pub(super) storage: Option<Box<dyn ReplicaStorage>>,
+    pub(super) on_event: Option<OnEvent>,
+    pub(super) controller: Option<(ControllerSpec, Vec<TcpListener>)>,
+}
+
+impl BrokerSpec {
+    /// A broker with Kafka's defaults, one directory and no listener. It finds the controllers through `bootstrap`.
+    pub fn new(
+        node: NodeId,
+        cluster_id: &str,
+        directory: PathBuf,
+        bootstrap: Vec<Address>,
+    ) -> BrokerSpec {
+        BrokerSpec {
+            node,
+            cluster_id: cluster_id.to_owned(),
+            log_dirs: vec![directory.clone()],
+            metadata_log_dir: directory,
+            listeners: Vec::new(),
+            rack: None,
+            controller_listener: "CONTROLLER".to_owned(),
+            bootstrap_servers: bootstrap,
+            static_voters: None,
+            controller_security: ClientSecurity::default(),
+            inter_broker_security: ClientSecurity::default(),
+            router: RouterConfig::default(),
+            raft: Config::new(ReplicaKey::new(node, None)),
+            log: LogConfig::default(),
+            snapshots: SnapshotConfig::default(),
+            heartbeat_interval: Duration::from_secs(2),
+            shutdown_timeout: Duration::from_secs(300),
+            directory_failure_timeout: Duration::from_secs(30),
+            replica_lag_time_max: Duration::from_secs(30),
+            metadata_cache: MetadataCacheConfig::default(),
+            settings: BTreeMap::new(),
+            limits: Limits::default(),
+            clock: Clock::new(),
+            storage: None,
+            on_event: None,
+            controller: None,
+        }
+    }
+
+    /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, that of the socket is advertised.
+    pub fn listener(self, endpoint: Endpoint, socket: TcpListener) -> BrokerSpec {
+        let security = ListenerSecurity::default();
+        self.secure_listener(ListenerSpec { endpoint, security }, socket)
+    }
+
+    /// Adds a listener with TLS, SASL or both.
+    pub fn secure_listener(mut self, spec: ListenerSpec, socket: TcpListener) -> BrokerSpec {
+        self.listeners.push(BrokerListener { spec, socket: Some(socket) });
+        self
+    }
+
+    /// Sets the storage. Its methods run on a thread of their own, so they may block. They may also spawn tasks on
+    /// the tokio runtime that starts the broker.
+    pub fn storage(mut self, storage: impl ReplicaStorage + 'static) -> BrokerSpec {
+        self.storage = Some(Box::new(storage));
+        self
+    }
+
+    /// Lists these versions of an API in ApiVersions, and passes its requests to you. Any API of Kafka can be served,
+    /// also one that the library would answer, except ApiVersions and those of SASL.
+    pub fn serves(mut self, api: ApiKey, versions: RangeInclusive<i16>) -> BrokerSpec {
+        let (min, max) = versions.into_inner();
+        // A known API can also be named by its key.
+        self.router.served_apis.insert(ApiKey::from_code(api.code()), VersionRange { min, max });
+        self
+    }
+
+    /// Passes the broker's events to a function instead of logging them with `tracing`. It runs on the thread that sends
+    /// heartbeats, so it must not block.
+    pub fn on_event(mut self, on_event: impl FnMut(KafkaEvent) + Send + 'static) -> BrokerSpec {
+        self.on_event = Some(Box::new(on_event));
+        self
+    }
+
+    /// Runs a controller in the same process (`process.roles=broker,controller`), with the sockets of its listeners. It
+    /// starts before the broker and stops after it, and logs its events with `tracing`.
+    ///
+    /// The two may share their id and their directories. The metadata log on disk is the controller's; the broker
+    /// keeps its copy in memory.
+    pub fn controller(mut self, spec: ControllerSpec, sockets: Vec<TcpListener>) -> BrokerSpec {
+        self.controller = Some((spec, sockets));
+        self
+    }
+}

@@ -1,0 +1,345 @@
+//! Starts brokers.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_broker::LifecycleConfig;
+use quorate_broker::replicas::ReplicaStorageConfig;
+use quorate_controller::features::supported_features;
+use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig, dataless_apis};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::startup::take_previous_broker_epoch;
+use quorate_metadata::RegisteredListener;
+use quorate_node::disk::DiskWorker;
+use quorate_node::events::NodeEvent;
+use quorate_node::io::Address;
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::startup::initial_raft_state;
+use quorate_raft::{Config, PersistentState};
+use quorate_runtime::{
+    BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, NodeHandle, RuntimeConfig, Sockets,
+    StartError, message_channel, os_random_bytes, os_seeded_rng,
+};
+use quorate_sasl::Nonces;
+use quorate_storage::MetadataLog;
+use quorate_storage::vfs::OsVfs;
+use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng};
+use tokio::runtime::Handle;
+
+use super::handle::SharedBroker;
+use super::hosted_node::HostedNode;
+use super::listeners::Listeners;
+use super::storage_thread::StorageThread;
+use super::{BrokerSpec, RunningBroker};
+use crate::nodes::log_directories::{check_log_directories, lock_log_directories};
+use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
+use crate::nodes::{OnEvent, RunningNode, run_blocking};
+
+/// The timeout of the first registration: in effect none.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// How often a broker that is not unfenced yet logs what it waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A broker's copy of the metadata log.
+struct OpenedLog {
+    log: MetadataLog,
+    state: PersistentState,
+    local: ReplicaKey,
+}
+
+impl BrokerSpec {
+    /// Starts the broker on the current tokio runtime. Returns when its storage has recovered and the controller has
+    /// unfenced it.
+    ///
+    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the broker, so you can
+    /// use `tokio::time::timeout`. After a restart it also waits until the session of the previous process has
+    /// expired (`broker.session.timeout.ms` of the controllers), as Kafka's brokers do.
+    ///
+    /// # Errors
+    /// If there is no storage, if a directory belongs to another node or is in use, or if the broker stops before it is
+    /// unfenced, for example because all its directories have failed.
+    pub async fn start(self) -> Result<RunningBroker, StartError> {
+        let (node, bootstrap) = (self.node, self.bootstrap_servers.clone());
+        let tokio = Handle::current();
+        let broker = run_blocking(move || self.start_threads(&tokio)).await??;
+
+        loop {
+            match tokio::time::timeout(PROGRESS_INTERVAL, broker.wait_until_unfenced()).await {
+                Ok(true) => return Ok(broker),
+                Ok(false) => break,
+                Err(_) if broker.epoch().is_none() => {
+                    let servers: Vec<String> = bootstrap.iter().map(Address::to_string).collect();
+                    let servers = servers.join(", ");
+                    tracing::warn!("broker {node} waits to register at the controllers {servers}");
+                }
+                Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
+            }
+        }
+        Err(match broker.shut_down().await {
+            Err(error) => StartError::other(error),
+            Ok(()) => StartError::other("the broker has stopped before it was unfenced"),
+        })
+    }
+
+    fn start_threads(mut self, tokio: &Handle) -> Result<RunningBroker, StartError> {
+        let Some(storage) = self.storage.take() else {
+            return Err(StartError::other("the broker needs a storage; call BrokerSpec::storage"));
+        };
+        if let Some((controller, _)) = &self.controller {
+            self.metadata_log_dir.clone_from(&controller.metadata_log_dir);
+        }
+        let directories = self.check_and_complete()?;
+        let runtime = RuntimeConfig { tokio, clock: self.clock, limits: self.limits.clone() };
+        let listeners = Listeners::new(&mut self.listeners, tokio)?;
+
+        // The log locks its own directory.
+        let paths: Vec<PathBuf> = directories.iter().map(|(_, path)| path.clone()).collect();
+        let locks = lock_log_directories(&paths, &self.metadata_log_dir)?;
+        let controller = self.start_controller(&runtime)?;
+        let opened = match controller {
+            Some(_) => self.open_log_in_memory()?,
+            None => self.open_log()?,
+        };
+
+        let min_insync_replicas = self.min_insync_replicas()?;
+        let previous_epoch = self.take_previous_epoch(&paths)?;
+        let storage_config = ReplicaStorageConfig {
+            replica_lag_time_max: self.replica_lag_time_max,
+            min_insync_replicas,
+            ..ReplicaStorageConfig::new(directories)
+        };
+        let (mut rng, now) = (os_seeded_rng(), self.clock.now());
+        let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
+        config.lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
+        let mut node = BrokerNode::with_storage(config, storage_config, opened.state, rng, now)
+            .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
+        self.set_security(&mut node);
+
+        let name = format!("broker-{}", self.node);
+        let (messages, receiver) = message_channel();
+        node.set_waker(messages.waker());
+        let (jobs, storage) =
+            StorageThread::start(&name, storage, paths, locks, messages.clone(), tokio.clone())?;
+        let shared = Arc::new(SharedBroker::new(&self, &node, listeners, messages));
+        let node = HostedNode::new(node, shared.clone(), jobs);
+
+        let worker = DiskWorker::for_observer(opened.log);
+        let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
+        let on_event = self.on_event.unwrap_or_else(|| log_events("broker", self.node));
+        let node = NodeHandle::start_with_messages(
+            &name, node, worker, sockets, &runtime, on_event, receiver,
+        )?;
+        Ok(RunningBroker::new(shared, node, storage, controller))
+    }
+
+    /// Starts a broker that holds no records, for tests and tools, and returns at once. Its replicas are empty and stay
+    /// in sync, and it refuses producers and consumers. The node serves the listeners itself. `seed` seeds its random
+    /// number generator.
+    ///
+    /// # Errors
+    /// If its files, sockets or threads cannot be used, or if it has a storage, a controller or several directories.
+    pub fn start_dataless(
+        mut self,
+        runtime: &RuntimeConfig<'_>,
+        seed: u64,
+        on_event: OnEvent,
+    ) -> Result<RunningNode, StartError> {
+        let has_one_directory = self.log_dirs == [self.metadata_log_dir.clone()];
+        if self.storage.is_some() || self.controller.is_some() || !has_one_directory {
+            return Err(StartError::other(
+                "a broker with a storage, a controller or several directories needs BrokerSpec::start",
+            ));
+        }
+        let directories = self.check_and_complete()?;
+        let opened = self.open_log()?;
+
+        let mut rng = Rng::new(seed);
+        let previous_epoch = self.take_previous_epoch(&self.log_dirs)?;
+        let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
+        config.lifecycle.directories = directories.iter().map(|(id, _)| *id).collect();
+        let now = runtime.clock.now();
+        let mut node = BrokerNode::new(config, opened.state, rng, now)
+            .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
+        self.router.served_apis = dataless_apis();
+        self.set_security(&mut node);
+
+        let listeners = self.listeners.into_iter().map(|listener| {
+            let (name, security) = (listener.spec.endpoint.name, listener.spec.security);
+            let Some(socket) = listener.socket else {
+                return Err(StartError::other(format!("the listener {name} has no socket")));
+            };
+            let requires_sasl = security.sasl.is_some();
+            Ok(ListenerSocket { name, socket, tls: security.tls, requires_sasl })
+        });
+        let listeners = listeners.collect::<Result<_, _>>()?;
+        let sockets = Sockets { listeners, outbound_tls: self.controller_security.tls };
+        let (name, worker) =
+            (format!("broker-{}", self.node), DiskWorker::for_observer(opened.log));
+        Ok(RunningNode::start(&name, node, worker, sockets, runtime, on_event)?)
+    }
+
+    /// Checks the listeners and the directories, and fills in the ports that the system has chosen. Returns the
+    /// directories that are online.
+    fn check_and_complete(&mut self) -> Result<Vec<(DirectoryId, PathBuf)>, StartError> {
+        let mut names = BTreeSet::new();
+        for listener in &mut self.listeners {
+            let endpoint = &mut listener.spec.endpoint;
+            if !names.insert(endpoint.name.clone()) {
+                return Err(StartError::other(format!(
+                    "two listeners are named {}",
+                    endpoint.name
+                )));
+            }
+            if let (0, Some(socket)) = (endpoint.port, &listener.socket) {
+                endpoint.port = socket.local_addr()?.port();
+            }
+        }
+
+        if self.bootstrap_servers.is_empty()
+            && self.static_voters.is_none()
+            && self.controller.is_none()
+        {
+            return Err(StartError::other("the broker needs the address of a controller"));
+        }
+
+        let (metadata, all) = (&self.metadata_log_dir, &self.log_dirs);
+        let checked = check_log_directories(self.node, &self.cluster_id, metadata, all)?;
+        for error in &checked.offline {
+            tracing::error!("broker {}: a directory stays offline: {error}", self.node);
+        }
+        if checked.online.is_empty() {
+            return Err(match checked.offline.into_iter().next() {
+                Some(error) => error.into(),
+                None => StartError::other("the broker needs a directory for its replicas"),
+            });
+        }
+        Ok(checked.online)
+    }
+
+    fn min_insync_replicas(&self) -> Result<usize, StartError> {
+        let value = self.settings.get("min.insync.replicas").map_or("1", |value| value.trim());
+        value.parse().ok().filter(|count| *count >= 1).ok_or_else(|| {
+            StartError::other(format!("min.insync.replicas={value}: must be a whole number from 1"))
+        })
+    }
+
+    /// Starts the controller of this process, if there is one, and lets the broker find it.
+    fn start_controller(
+        &mut self,
+        runtime: &RuntimeConfig<'_>,
+    ) -> Result<Option<RunningNode>, StartError> {
+        let Some((spec, sockets)) = self.controller.take() else {
+            return Ok(None);
+        };
+
+        // The log in memory starts without voters, so static ones become bootstrap servers.
+        let voters = self.static_voters.take().unwrap_or_default();
+        let of_voters = voters.ids().filter_map(|id| voters.get(id)?.endpoints.first());
+        let own = spec.listeners.iter().map(|listener| &listener.endpoint);
+        let own = own.filter(|endpoint| endpoint.name == self.controller_listener);
+        for endpoint in own.chain(of_voters) {
+            let address = Address::new(endpoint.host.clone(), endpoint.port);
+            if !self.bootstrap_servers.contains(&address) {
+                self.bootstrap_servers.push(address);
+            }
+        }
+
+        let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", spec.node));
+        spec.start_with_listeners(sockets, runtime, seed, on_event).map(Some)
+    }
+
+    fn open_log(&self) -> Result<OpenedLog, StartError> {
+        let (vfs, path) = (Arc::new(OsVfs), &self.metadata_log_dir);
+        let files = LogDirectory::open(vfs, path, &self.cluster_id, self.node, self.log.clone())?;
+        let state = initial_raft_state(&files.recovered_state, self.static_voters.clone(), false)?;
+        Ok(OpenedLog { log: files.log, state, local: ReplicaKey::new(self.node, Some(files.id)) })
+    }
+
+    fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
+        let (log, recovered, snapshots) = open_memory_log()?;
+        self.snapshots = snapshots;
+        let state = initial_raft_state(&recovered, None, false)?;
+
+        // With the id of the controller, the leader would count the broker's fetches as that voter's
+        // acknowledgements, although nothing is on its disk.
+        Ok(OpenedLog { log, state, local: ReplicaKey::new(ANONYMOUS_REPLICA_ID, None) })
+    }
+
+    /// Deletes the clean-shutdown files. Returns their epoch if every directory is online and has the same.
+    fn take_previous_epoch(&self, online: &[PathBuf]) -> Result<Option<BrokerEpoch>, StartError> {
+        let epochs = online.iter().map(|path| take_previous_broker_epoch(&OsVfs, path));
+        let mut epochs = epochs.collect::<Result<BTreeSet<_>, _>>().map_err(StartError::other)?;
+        let is_complete = self.log_dirs.iter().all(|path| online.contains(path));
+        Ok(if is_complete && epochs.len() == 1 { epochs.pop_first().flatten() } else { None })
+    }
+
+    fn node_config(
+        &self,
+        local: ReplicaKey,
+        previous_broker_epoch: Option<BrokerEpoch>,
+        rng: &mut Rng,
+    ) -> BrokerNodeConfig {
+        let listeners = self.listeners.iter().map(|listener| RegisteredListener {
+            name: listener.spec.endpoint.name.clone(),
+            host: listener.spec.endpoint.host.clone(),
+            port: listener.spec.endpoint.port,
+            security_protocol: listener.spec.security.security_protocol(),
+        });
+        let lifecycle = LifecycleConfig {
+            listeners: listeners.collect(),
+            features: supported_features(),
+            rack: self.rack.clone(),
+            previous_broker_epoch,
+            heartbeat_interval: self.heartbeat_interval,
+            directory_failure_timeout: self.directory_failure_timeout,
+            controlled_shutdown_timeout: self.shutdown_timeout,
+            ..LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()))
+        };
+        BrokerNodeConfig {
+            quorum: QuorumConfig {
+                raft: Config { local, is_controller: false, ..self.raft.clone() },
+                cluster_id: self.cluster_id.clone(),
+                listener: self.controller_listener.clone(),
+                bootstrap_servers: self.bootstrap_servers.clone(),
+                batch_cache_bytes: BATCH_CACHE_BYTES,
+                snapshots: self.snapshots.clone(),
+            },
+            lifecycle,
+            cache: self.metadata_cache.clone(),
+            static_configs: self.settings.clone(),
+        }
+    }
+
+    fn set_security(&self, node: &mut BrokerNode) {
+        let mut router = self.router.clone();
+        let sasl = self.listeners.iter().filter_map(|listener| {
+            Some((listener.spec.endpoint.name.clone(), listener.spec.security.sasl.clone()?))
+        });
+        router.sasl_listeners = sasl.collect();
+
+        let mut nonces = Nonces::new(os_random_bytes());
+        node.set_router_config(router, nonces.fork());
+        node.set_credentials(
+            self.controller_security.credentials.clone(),
+            self.inter_broker_security.credentials.clone(),
+            nonces,
+        );
+    }
+}
+
+fn log_events(role: &'static str, node: NodeId) -> OnEvent {
+    Box::new(move |event| match event {
+        KafkaEvent::Published(_) => {}
+        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("{role} {node}: {event}"),
+        KafkaEvent::Node(NodeEvent::Warning(_)) => tracing::warn!("{role} {node}: {event}"),
+        // These can be as frequent as the requests of clients.
+        KafkaEvent::Node(NodeEvent::Connection { .. })
+        | KafkaEvent::TopicCreated { .. }
+        | KafkaEvent::TopicDeleted { .. }
+        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("{role} {node}: {event}"),
+        _ => tracing::info!("{role} {node}: {event}"),
+    })
+}

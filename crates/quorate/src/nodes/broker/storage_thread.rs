@@ -1,0 +1,82 @@
+//! The thread that owns the user's storage. However long a job takes, the event loop keeps sending heartbeats.
+
+use std::io;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use crossbeam_channel::{Receiver, Sender};
+use quorate_broker::clean_shutdown;
+use quorate_broker::replicas::{ReplicaStorage, StorageJob};
+use quorate_runtime::MessageSender;
+use quorate_storage::StorageError;
+use quorate_storage::vfs::{LockGuard, OsVfs, replace_file};
+use tokio::runtime::Handle;
+
+use super::hosted_node::BrokerMessage;
+
+/// Work for the thread. It ends when the sender is dropped.
+pub(super) enum StorageCommand {
+    Run(StorageJob),
+    /// Write the clean-shutdown file with this content into every directory. The storage has closed.
+    MarkClean(Bytes),
+}
+
+/// The end of the thread.
+pub(super) struct StorageThread {
+    /// Whether the clean-shutdown files were written, if any. It is sent when the storage is dropped and the
+    /// directories are unlocked.
+    ended: Receiver<Result<(), StorageError>>,
+}
+
+impl StorageThread {
+    /// Starts the thread. It holds the `locks` for as long as the storage may write.
+    pub(super) fn start(
+        node_name: &str,
+        mut storage: Box<dyn ReplicaStorage>,
+        directories: Vec<PathBuf>,
+        locks: Vec<Box<dyn LockGuard>>,
+        node: MessageSender<BrokerMessage>,
+        tokio: Handle,
+    ) -> io::Result<(Sender<StorageCommand>, StorageThread)> {
+        let (sender, commands) = crossbeam_channel::unbounded();
+        let (on_ended, ended) = crossbeam_channel::bounded(1);
+        thread::Builder::new().name(format!("{node_name}-storage")).spawn(move || {
+            let _entered = tokio.enter();
+            let mut result = Ok(());
+            for command in commands {
+                match command {
+                    StorageCommand::Run(job) => {
+                        node.send(BrokerMessage::JobDone(job.run(&mut *storage)));
+                    }
+                    StorageCommand::MarkClean(content) => {
+                        result = mark_clean(&directories, &content)
+                    }
+                }
+            }
+
+            drop(storage);
+            drop(locks);
+            // Nobody may be waiting any more.
+            let _ = on_ended.send(result);
+        })?;
+        Ok((sender, StorageThread { ended }))
+    }
+
+    /// Waits for the end of the thread, after the node has stopped. `None` if it has panicked or is still in a job; a
+    /// blocked thread cannot be ended and is left behind.
+    pub(super) fn join(&self, timeout: Duration) -> Option<Result<(), StorageError>> {
+        self.ended.recv_timeout(timeout).ok()
+    }
+}
+
+fn mark_clean(directories: &[PathBuf], content: &[u8]) -> Result<(), StorageError> {
+    for directory in directories {
+        let path = directory.join(clean_shutdown::FILE_NAME);
+        if let Err(error) = replace_file(&OsVfs, &path, content) {
+            return Err(StorageError::Io { operation: "write", path, error });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Checks and locks the log directories of a node before it starts.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_runtime::StartError;
+use quorate_storage::vfs::{LockGuard, OsVfs, Vfs};
+use quorate_storage::{MetaProperties, StorageError, file_names};
+use quorate_types::{DirectoryId, NodeId};
+
+/// The directories of `log.dirs`.
+pub(crate) struct CheckedDirectories {
+    /// Those that can be read, with their ids.
+    pub(crate) online: Vec<(DirectoryId, PathBuf)>,
+    /// The errors of the others.
+    pub(crate) offline: Vec<StorageError>,
+}
+
+/// Checks that all directories belong to this node, and that only the configured one has a metadata log.
+///
+/// As in Kafka, a directory with an I/O error is offline, but one that is missing or not formatted is an error: its
+/// disk may not be mounted yet.
+pub(crate) fn check_log_directories(
+    node: NodeId,
+    cluster_id: &str,
+    metadata_log_dir: &Path,
+    log_dirs: &[PathBuf],
+) -> Result<CheckedDirectories, StartError> {
+    let mut checked = CheckedDirectories { online: Vec::new(), offline: Vec::new() };
+    let mut by_id = BTreeMap::new();
+    for path in log_dirs {
+        let properties = match MetaProperties::read(&OsVfs, path) {
+            Err(error @ StorageError::Io { .. }) if path != metadata_log_dir => {
+                checked.offline.push(error);
+                continue;
+            }
+            read => read?,
+        };
+        properties.check_owner(path, cluster_id, node)?;
+        let Some(id) = properties.directory else {
+            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        };
+
+        match by_id.insert(id, path) {
+            None => checked.online.push((id, path.clone())),
+            Some(other) if other == path => {}
+            Some(other) => {
+                return Err(StartError::other(format!(
+                    "{} and {} have the same directory.id={id}: one is a copy of the other; restore its \
+                     own meta.properties, or empty and format it",
+                    other.display(),
+                    path.display()
+                )));
+            }
+        }
+
+        // The node would start without that log.
+        let log = path.join(file_names::METADATA_PARTITION_DIR);
+        if path != metadata_log_dir && log.is_dir() {
+            return Err(StartError::other(format!(
+                "{} contains a metadata log, but the metadata log directory is {}; set \
+                 metadata.log.dir={}, or move the log away if it is obsolete",
+                log.display(),
+                metadata_log_dir.display(),
+                path.display()
+            )));
+        }
+    }
+    Ok(checked)
+}
+
+/// Locks the directories other than `except` against other processes, until the guards are dropped.
+pub(super) fn lock_log_directories(
+    paths: &[PathBuf],
+    except: &Path,
+) -> Result<Vec<Box<dyn LockGuard>>, StorageError> {
+    let lock = |directory: &PathBuf| {
+        let path = directory.join(file_names::LOCK);
+        OsVfs.lock(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => StorageError::Locked { path },
+            _ => StorageError::Io { operation: "lock", path, error },
+        })
+    };
+    paths.iter().filter(|path| *path != except).map(lock).collect()
+}

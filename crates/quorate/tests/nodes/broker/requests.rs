@@ -1,0 +1,161 @@
+//! Which requests a broker answers, forwards, and leaves to its user.
+
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpStream};
+
+use bytes::Bytes;
+use quorate::protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
+use quorate::protocol::messages::describe_client_quotas::ComponentData;
+use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate::protocol::messages::{
+    AlterClientQuotasRequest, DescribeAclsRequest, DescribeClientQuotasRequest,
+    DescribeClusterRequest, DescribeConfigsRequest, DescribeTopicPartitionsRequest, FetchRequest,
+};
+use quorate::types::VersionRange;
+use quorate::{Routed, SessionError};
+
+use super::*;
+
+#[test]
+fn topics_are_created_automatically_and_described() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let storage = TestStorage::default();
+    let mut spec = broker_spec(&cluster, 4, data.path()).storage(storage.clone());
+    spec.settings.insert("num.partitions".into(), "3".into());
+    let broker = start(&cluster, spec);
+    let client = client_of(&broker);
+
+    let partitions =
+        || client.send(&metadata_request("orders")).unwrap().topics.remove(0).partitions;
+    assert!(eventually(|| partitions().len() == 3 && storage.is_leader("orders")));
+    assert!(partitions().iter().all(|partition| partition.leader_id == 4));
+
+    let brokers = client.send(&DescribeClusterRequest::default()).unwrap().brokers;
+    assert_eq!(brokers[0].port, i32::from(broker.address().unwrap().port()));
+    let topics = client.send(&DescribeTopicPartitionsRequest::default()).unwrap().topics;
+    assert_eq!(topics[0].partitions.len(), 3);
+    let resource = DescribeConfigsResource {
+        resource_type: 2,
+        resource_name: "orders".into(),
+        ..Default::default()
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    assert_eq!(client.send(&request).unwrap().results[0].error_code, ErrorCode::None);
+    let acls = client.send(&DescribeAclsRequest::default()).unwrap();
+    assert_eq!(acls.error_code, ErrorCode::SecurityDisabled);
+}
+
+#[test]
+fn quotas_are_forwarded_and_described_by_their_filter() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()));
+    let client = client_of(&broker);
+    let entry = |parts: &[(&str, Option<&str>)]| RequestEntryData {
+        entity: Vec::from_iter(parts.iter().map(|(kind, name)| EntityData {
+            entity_type: (*kind).into(),
+            entity_name: name.map(Into::into),
+            ..Default::default()
+        })),
+        ops: vec![OpData { key: "producer_byte_rate".into(), value: 5.0, ..Default::default() }],
+        ..Default::default()
+    };
+    let (alice, default) = (("user", Some("alice")), ("user", None));
+    let entries = vec![entry(&[alice]), entry(&[default]), entry(&[alice, ("client-id", None)])];
+    client.send(&AlterClientQuotasRequest { entries, ..Default::default() }).unwrap();
+
+    let count = |kind: &str, match_type, name: Option<&str>, strict| {
+        let (entity_type, match_name) = (kind.into(), name.map(Into::into));
+        let component = ComponentData { entity_type, match_type, match_name, ..Default::default() };
+        let request = DescribeClientQuotasRequest {
+            components: vec![component],
+            strict,
+            ..Default::default()
+        };
+        let response = client.send(&request).unwrap();
+        response.entries.map(|entries| entries.len()).ok_or(response.error_code)
+    };
+    assert!(eventually(|| count("user", 2, None, false) == Ok(3)));
+    assert_eq!(count("user", 0, Some("alice"), false), Ok(2));
+    assert_eq!(count("user", 0, Some("alice"), true), Ok(1));
+    assert_eq!(count("user", 1, None, false), Ok(1));
+    assert_eq!(count("user", 0, None, false), Err(ErrorCode::InvalidRequest));
+    assert_eq!(count("group", 2, None, false), Err(ErrorCode::UnsupportedVersion));
+}
+
+#[test]
+fn served_requests_reach_the_user_in_order_and_others_close_the_connection() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, controller) = start_controller();
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()));
+    let client = client_of(&broker);
+    assert_eq!(client.versions(ApiKey::Produce), Some(VersionRange { min: 3, max: 12 }));
+    assert_eq!(client.versions(ApiKey::Fetch), None);
+
+    // None of this needs a controller.
+    controller.crash();
+    assert_eq!(produce(&client, "orders"), (ErrorCode::None, "User:ANONYMOUS".into()));
+    let open = || {
+        let stream = TcpStream::connect(broker.address().unwrap()).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream
+    };
+    let mut stream = open();
+    let produce_frame = |id, acks| encode_frame(9, id, &produce_request("orders", acks).into());
+    let frames =
+        [produce_frame(1, 1), api_versions_frame(2), produce_frame(3, 0), produce_frame(4, 1)];
+    stream.write_all(&frames.concat()).unwrap();
+    assert_eq!([(); 3].map(|()| read_correlation_id(&mut stream).unwrap()), [1, 2, 4]);
+
+    let unlisted = encode_frame(13, 1, &ProduceRequest::default().into());
+    let unserved = encode_frame(12, 1, &FetchRequest::default().into());
+    for frame in [unlisted, unserved, vec![0, 0, 0, 1, 0], i32::MAX.to_be_bytes().to_vec()] {
+        let mut stream = open();
+        stream.write_all(&frame).unwrap();
+        let error = read_correlation_id(&mut stream).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+}
+
+#[test]
+fn a_session_routes_without_copying_records_until_the_broker_stops() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()));
+    assert!(broker.session("MISSPELLED", Ipv4Addr::LOCALHOST.into(), None).is_none());
+    let subject = Some("CN=alice".to_owned());
+    let mut session = broker.session("PLAINTEXT", Ipv4Addr::LOCALHOST.into(), subject).unwrap();
+    let mut route = |frame: &Bytes| cluster.runtime.block_on(session.route(frame.clone()));
+
+    let frame = Bytes::from(encode_frame(9, 1, &produce_request("orders", 1).into())).slice(4..);
+    let Ok(Routed::Yours(request)) = route(&frame) else { panic!("Produce is served") };
+    assert_eq!(request.principal().to_string(), "User:CN=alice");
+    let Ok(Request::Produce(produce)) = request.decode() else { panic!("it is a Produce") };
+    let records = produce.topic_data[0].partition_data[0].records.as_ref().unwrap();
+    assert!(frame.as_ptr_range().contains(&records.as_ptr()));
+
+    let versions = Bytes::from(api_versions_frame(2)).slice(4..);
+    assert!(matches!(route(&versions), Ok(Routed::Answered(_))));
+    broker.crash();
+    assert!(matches!(route(&frame), Err(SessionError::Stopped)));
+}
+
+#[test]
+fn producer_ids_are_unique_across_blocks_and_brokers() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let mut ids = BTreeSet::new();
+    for id in [4, 5] {
+        let broker = start(&cluster, broker_spec(&cluster, id, data.path()));
+        let handle = broker.handle();
+        cluster.runtime.block_on(async {
+            // A block has 1,000 ids.
+            for _ in 0..1001 {
+                assert!(ids.insert(broker.next_producer_id().await.unwrap()));
+            }
+            broker.shut_down().await.unwrap();
+            assert!(handle.accept().await.is_none());
+        });
+    }
+}

@@ -1,0 +1,201 @@
+//! TLS, SASL and ACLs between clients, brokers and controllers.
+
+use quorate::client::{ClientError, ConnectionConfig};
+use quorate::controller::{AuthorizerConfig, Principal};
+use quorate::metadata::{AclOperation, ResourceType};
+use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
+use quorate::protocol::messages::{
+    AlterUserScramCredentialsRequest, DescribeAclsRequest, DescribeUserScramCredentialsRequest,
+};
+use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
+use quorate::runtime::{ClientSecurity, Clock, Limits, RuntimeConfig};
+use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash};
+use quorate::types::Secret;
+use quorate::{ListenerSecurity, ListenerSpec};
+
+use super::*;
+use crate::tls::{CA, SERVER, credentials, key_store, trust_store, use_tls_and_sasl};
+
+/// Only the user of brokers and controllers is a super user.
+fn authorizer() -> Option<AuthorizerConfig> {
+    let super_users = [Principal::user("quorum")].into();
+    Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false })
+}
+
+fn client_tls() -> ClientTls {
+    let (key, trust) = (key_store(SERVER), trust_store(CA));
+    ClientTls::new(Some(&key), Some(&trust), true, &TlsOptions::default()).unwrap()
+}
+
+fn server_tls(client_auth: ClientAuth) -> Option<ServerTls> {
+    let (key, trust) = (key_store(SERVER), trust_store(CA));
+    Some(ServerTls::new(&key, Some(&trust), client_auth, &TlsOptions::default()).unwrap())
+}
+
+pub(super) fn start_secure_controller() -> (TestCluster, RunningNode) {
+    let mut cluster = TestCluster::new(1);
+    let controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
+        use_tls_and_sasl(spec);
+        spec.settings.authorizer = authorizer();
+    });
+    (cluster, controller)
+}
+
+/// A broker without a storage whose first listener has TLS, PLAIN and SCRAM.
+fn secure_spec(cluster: &TestCluster, parent: &Path) -> BrokerSpec {
+    let users = [("quorum", "quorum-secret"), ("alice", "alice-secret")];
+    let users = users.map(|(name, password)| (name.to_owned(), Secret::new(password))).into();
+    let mechanisms = [
+        (Mechanism::Plain, MechanismConfig { users, session_lifetime: None }),
+        (
+            Mechanism::Scram(ScramHash::Sha256),
+            MechanismConfig { users: BTreeMap::new(), session_lifetime: None },
+        ),
+    ];
+    let sasl =
+        SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::from_millis(10) };
+    let security = ListenerSecurity { tls: server_tls(ClientAuth::None), sasl: Some(sasl) };
+
+    let listener = ListenerSpec { endpoint: endpoint("SASL_SSL"), security };
+    let mut spec = worker_spec(cluster, 4, parent).secure_listener(listener, bind_free_port());
+    let own =
+        ClientSecurity { tls: Some(client_tls()), credentials: Some(credentials("quorum-secret")) };
+    (spec.controller_security, spec.inter_broker_security) = (own.clone(), own);
+    spec.router.authorizer = authorizer();
+    spec
+}
+
+pub(super) fn log_in(
+    address: impl ToString,
+    credentials: Option<Credentials>,
+) -> Result<Connection, ClientError> {
+    let tls = Some(client_tls().client_config());
+    let config = ConnectionConfig { tls, credentials, ..ConnectionConfig::with_timeout(TIMEOUT) };
+    Connection::open(&address.to_string(), &config)
+}
+
+pub(super) fn plain(user: &str) -> Option<Credentials> {
+    Some(Credentials::new(Mechanism::Plain, user, &format!("{user}-secret")))
+}
+
+fn start_secure_broker(cluster: &TestCluster, spec: BrokerSpec) -> RunningBroker {
+    start(cluster, spec.storage(TestStorage::default()).serves(ApiKey::Produce, 3..=12))
+}
+
+#[test]
+fn acls_apply_to_served_answered_and_forwarded_requests() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let broker = start_secure_broker(&cluster, secure_spec(&cluster, data.path()));
+    let [admin, alice] =
+        ["quorum", "alice"].map(|user| log_in(broker.address().unwrap(), plain(user)).unwrap());
+
+    let denied = ErrorCode::TopicAuthorizationFailed;
+    let describe = |topic| alice.send(&metadata_request(topic)).unwrap().topics[0].error_code;
+    assert_eq!(produce(&alice, "orders"), (denied, "User:alice".into()));
+    assert_eq!(describe("orders"), denied);
+    assert_eq!(create_topic(&alice, "orders", &[4]), denied);
+    let any = DescribeAclsRequest {
+        resource_type_filter: 1,
+        resource_name_filter: None,
+        pattern_type_filter: 1,
+        principal_filter: None,
+        host_filter: None,
+        operation: 1,
+        permission_type: 1,
+        ..Default::default()
+    };
+    assert_eq!(alice.send(&any).unwrap().error_code, ErrorCode::ClusterAuthorizationFailed);
+
+    let allow = |operation| {
+        let acl = allow_request("User:alice", operation, (ResourceType::TOPIC, "orders"));
+        assert_eq!(admin.send(&acl).unwrap().results[0].error_code, ErrorCode::None);
+    };
+    allow(AclOperation::WRITE);
+    assert!(eventually(|| produce(&alice, "orders").0 == ErrorCode::None));
+    assert_eq!(produce(&alice, "payments").0, denied);
+    assert_eq!(admin.send(&any).unwrap().resources.len(), 1);
+
+    // The topic is created in the name of the client.
+    assert_eq!(describe("orders"), denied);
+    allow(AclOperation::CREATE);
+    assert!(eventually(|| describe("orders") == ErrorCode::None));
+}
+
+#[test]
+fn clients_and_brokers_authenticate_with_passwords_or_certificates() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let security = ListenerSecurity { tls: server_tls(ClientAuth::Required), sasl: None };
+    let socket = bind_free_port();
+    let with_certificates = socket.local_addr().unwrap();
+    let listener = ListenerSpec { endpoint: endpoint("SSL"), security };
+    let spec = secure_spec(&cluster, data.path()).secure_listener(listener, socket);
+    let broker = start_secure_broker(&cluster, spec);
+    let address = broker.address().unwrap();
+
+    assert!(connect(&address.to_string()).is_err());
+    assert!(log_in(address, None).unwrap().send(&produce_request("orders", 1)).is_err());
+    let wrong = log_in(address, Some(credentials("guessed")));
+    assert!(matches!(wrong, Err(ClientError::Authentication { .. })));
+    let (_, principal) = produce(&log_in(with_certificates, None).unwrap(), "orders");
+    assert!(principal.starts_with("User:") && principal.contains("CN="), "{principal}");
+
+    // Users of SCRAM come from the metadata.
+    let (hash, salt) = (ScramHash::Sha256, b"some salt");
+    let upsertion = ScramCredentialUpsertion {
+        name: "bob".into(),
+        mechanism: 1,
+        iterations: 4096,
+        salt: salt.to_vec().into(),
+        salted_password: hash.pbkdf2(b"bob-secret", salt, 4096).into(),
+        ..Default::default()
+    };
+    let admin = log_in(address, plain("quorum")).unwrap();
+    admin
+        .send(&AlterUserScramCredentialsRequest {
+            upsertions: vec![upsertion],
+            ..Default::default()
+        })
+        .unwrap();
+    let users = || admin.send(&DescribeUserScramCredentialsRequest::default()).unwrap().results;
+    assert!(eventually(|| users().len() == 1));
+    assert_eq!((&*users()[0].user, users()[0].credential_infos[0].iterations), ("bob", 4096));
+    let bob = log_in(address, Some(Credentials::new(Mechanism::Scram(hash), "bob", "bob-secret")))
+        .unwrap();
+    assert_eq!(produce(&bob, "orders").1, "User:bob");
+    let refused = bob.send(&DescribeUserScramCredentialsRequest::default()).unwrap();
+    assert_eq!(
+        (refused.error_code, refused.results.len()),
+        (ErrorCode::ClusterAuthorizationFailed, 0)
+    );
+
+    cluster.runtime.block_on(async {
+        let follower = broker.connect_to_broker(NodeId(4)).await.unwrap();
+        let response = follower.send(&produce_request("orders", 1)).await.unwrap();
+        let principal = response.responses[0].partition_responses[0].error_message.as_deref();
+        assert_eq!(principal, Some("User:quorum"));
+        let unknown = broker.connect_to_broker(NodeId(9)).await;
+        assert!(matches!(unknown, Err(ClientError::UnknownBroker(NodeId(9)))));
+    });
+}
+
+#[test]
+fn a_broker_without_a_storage_has_the_same_security() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let mut spec = secure_spec(&cluster, data.path());
+    spec.log_dirs.truncate(1);
+    let (tokio, limits) = (cluster.runtime.handle(), Limits::default());
+    let runtime = RuntimeConfig { tokio, clock: Clock::new(), limits };
+    let broker = spec.start_dataless(&runtime, 7, Box::new(|_| {})).unwrap();
+
+    let wrong = log_in(broker.address(), Some(credentials("guessed")));
+    assert!(matches!(wrong, Err(ClientError::Authentication { .. })));
+
+    // Until the ACLs are loaded, the connection is closed.
+    let describe =
+        || log_in(broker.address(), plain("alice")).unwrap().send(&metadata_request("orders"));
+    assert!(eventually(|| describe().is_ok()));
+    assert_eq!(describe().unwrap().topics[0].error_code, ErrorCode::TopicAuthorizationFailed);
+}
