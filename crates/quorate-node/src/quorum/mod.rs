@@ -263,7 +263,7 @@ impl Quorum {
     /// record of the epoch is committed: followers take data records as the proof of that.
     ///
     /// # Errors
-    /// Nothing was appended; see [`AppendError`].
+    /// Nothing was appended; see [`QuorumAppendError`].
     pub fn append(
         &mut self,
         now: Now,
