@@ -1,6 +1,6 @@
 //! Kafka's quorum controller: the managers that turn requests into metadata records.
 //!
-//! [`KafkaController`] is a [`Controller`](quorate_engine::Controller) of the engine. Its state is
+//! [`KafkaController`] is a [`CommandHandler`](quorate_engine::CommandHandler) of the engine. Its state is
 //! the [`MetadataImage`](quorate_metadata::MetadataImage), its records are Kafka's, and its soft
 //! state is the [`SoftState`], for example the sessions of brokers. A [`Command`] is the body of a
 //! request with its [`RequestContext`]; a [`ControllerResponse`] is the body of the response. The

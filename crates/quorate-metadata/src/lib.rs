@@ -16,7 +16,7 @@
 //! decided.
 //!
 //! ```
-//! use quorate_engine::StateMachine;
+//! use quorate_engine::ReplicatedState;
 //! use quorate_metadata::{Delta, MetadataStateMachine, MetadataImage, MetadataVersion};
 //! use quorate_protocol::records::{PartitionRecord, TopicRecord};
 //! use quorate_types::{NodeId, Offset, Uuid};

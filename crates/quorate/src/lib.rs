@@ -18,7 +18,7 @@
 //! | find the leader of a partition, or send any request | [`client::Client`], [`client::blocking`] |
 //! | read the metadata in a log directory | [`metadata::directory::StoredMetadata`] |
 //! | place replicas differently | [`placement::ReplicaPlacer`], and [`controller::Plugins`] to run it |
-//! | replicate your own state machine | [`engine::Controller`] in a [`node::replica::Replica`] |
+//! | replicate your own state machine | [`engine::CommandHandler`] in a [`node::replica::Replica`] |
 //! | check the value of one of Kafka's configuration keys | [`config::config_key`] |
 //! | read and write Kafka's protocol and files | [`protocol`], [`storage`] |
 //!
