@@ -102,6 +102,8 @@ impl AssignmentsManager {
                 }
                 _ => self.backoff.on_failure(now),
             }
+
+            // The rest is sent again, unless a newer directory is queued.
             for (partition, directory) in sent {
                 if has_replica(partition) {
                     self.queued.entry(partition).or_insert(directory);
@@ -150,6 +152,7 @@ impl AssignmentsManager {
             self.batch_until = None;
             return;
         }
+
         let is_full = self.queued.len() > MAX_REPLICAS_PER_REQUEST;
         let until = now + if is_full { Duration::ZERO } else { BATCH_DELAY };
         self.batch_until = Some(self.batch_until.map_or(until, |earlier| earlier.min(until)));
@@ -158,6 +161,7 @@ impl AssignmentsManager {
     fn send(&mut self, now: MonoTime) {
         let Some(epoch) = self.epoch else { return };
         self.batch_until = None;
+
         let mut sent = BTreeMap::new();
         while sent.len() < MAX_REPLICAS_PER_REQUEST {
             let Some((partition, directory)) = self.queued.pop_first() else {
@@ -168,6 +172,7 @@ impl AssignmentsManager {
         if sent.is_empty() {
             return;
         }
+
         let request = AssignReplicasToDirsRequest {
             broker_id: self.broker.0,
             broker_epoch: epoch.0,
@@ -205,6 +210,7 @@ fn group_by_directory(sent: &BTreeMap<PartitionId, DirectoryId>) -> Vec<RequestD
             .or_default()
             .push(RequestPartitionData { partition_index: partition.index, ..Default::default() });
     }
+
     let topic = |(topic, partitions): (TopicId, _)| RequestTopicData {
         topic_id: topic.0,
         partitions,

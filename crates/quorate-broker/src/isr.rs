@@ -173,6 +173,7 @@ impl AlterPartitionManager {
         if self.pending.contains_key(&partition) {
             return Err(IsrChangePendingError(partition));
         }
+
         let number = self.next_change_id;
         self.next_change_id += 1;
         self.pending.insert(partition, PendingChange { change_id: number, change });
@@ -250,6 +251,8 @@ impl AlterPartitionManager {
                 .collect(),
             ..Default::default()
         };
+
+        // A change may be replaced while the request is pending, so its number identifies it.
         let sent = pending.iter().map(|(id, pending)| (**id, pending.change_id));
         let sent = sent.collect();
         let id = self.in_flight.start_request(now, REQUEST_TIMEOUT, sent);
@@ -278,6 +281,8 @@ impl AlterPartitionManager {
                 }
             }
         }
+
+        // Without a pause, a partition with a lasting error would keep the controller busy.
         let unresolved = |(id, number): (&PartitionId, &u64)| {
             self.pending.get(id).is_some_and(|pending| pending.change_id == *number)
         };

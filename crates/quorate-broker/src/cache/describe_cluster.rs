@@ -23,6 +23,7 @@ impl MetadataCache {
         if request.endpoint_type != ENDPOINT_TYPE_BROKERS {
             return endpoint_type_error_response(client.api_version, request.endpoint_type);
         }
+
         let view = ListenerView { image: self.image(), listener: client.listener };
         let brokers: Vec<DescribeClusterBroker> = view
             .brokers()
@@ -36,6 +37,8 @@ impl MetadataCache {
                 ..Default::default()
             })
             .collect();
+
+        // A client must find the controller among the listed brokers.
         let is_listed = |id: &NodeId| brokers.iter().any(|broker| broker.broker_id == id.0);
         let controller = self.random_unfenced_broker(rng).filter(is_listed);
         DescribeClusterResponse {

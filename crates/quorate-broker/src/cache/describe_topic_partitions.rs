@@ -37,6 +37,8 @@ impl MetadataCache {
         if first_partition < 0 || !is_cursor_requested {
             return invalid_cursor_response(request);
         }
+
+        // A page has room for at least one partition, or a client would never get to the end.
         let limit = request.response_partition_limit.min(self.config.max_partitions_per_response);
         let mut page = TopicsPage {
             view: ListenerView { image: self.image(), listener: client.listener },
@@ -47,6 +49,7 @@ impl MetadataCache {
         let start = |name: &str| {
             if name == first_topic { first_partition } else { 0 }
         };
+
         if requested.is_empty() {
             for topic in self.image().topics().iter_from(first_topic) {
                 if client.authorizer.can_describe_topic(topic.name())
@@ -79,6 +82,7 @@ impl MetadataCache {
                 break;
             }
         }
+
         for name in denied {
             let mut topic = topic_without_partitions(name, ErrorCode::TopicAuthorizationFailed);
             topic.is_internal = false;
@@ -102,6 +106,7 @@ impl TopicsPage<'_> {
         if self.end_page_if_full(topic.name()) {
             return false;
         }
+
         let mut rest = topic.partitions_from(first);
         let partitions: Vec<_> = rest
             .by_ref()
@@ -121,6 +126,7 @@ impl TopicsPage<'_> {
                 .topic_authorized_operations(topic.name()),
             ..Default::default()
         });
+
         match rest.next() {
             None => true,
             Some((next, _)) => {

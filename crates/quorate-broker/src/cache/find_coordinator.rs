@@ -19,6 +19,8 @@ pub fn find_coordinator(version: i16, request: &FindCoordinatorRequest) -> FindC
             ..Default::default()
         };
     }
+
+    // From version 4 on a request has several keys (KIP-699).
     let error_response = |key: &String| Coordinator {
         key: key.clone(),
         node_id: -1,

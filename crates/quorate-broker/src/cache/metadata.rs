@@ -66,6 +66,7 @@ impl MetadataCache {
             },
             topics_to_create: Vec::new(),
         };
+
         match topic_filter(request, client.api_version) {
             Ok(filter) => {
                 let builder = TopicsBuilder { cache: self, view, client, request };
@@ -95,10 +96,12 @@ fn topic_filter(request: &MetadataRequest, version: i16) -> Result<TopicFilter, 
     if topics.is_empty() && version == 0 {
         return Ok(TopicFilter::All);
     }
+
     let by_id = |topic: &Uuid| !topic.is_zero();
     if version < 12 && topics.iter().any(|topic| topic.name.is_none() || by_id(&topic.topic_id)) {
         return Err(ErrorCode::InvalidRequest);
     }
+
     // If one topic has an id, all topics without an id are ignored.
     if topics.iter().any(|topic| by_id(&topic.topic_id)) {
         let ids = topics.iter().map(|topic| topic.topic_id).filter(by_id);
@@ -186,6 +189,8 @@ impl TopicsBuilder<'_> {
     fn describe_topic_by_name(&self, name: &str) -> (MetadataResponseTopic, bool) {
         let no_id = TopicId(Uuid::ZERO);
         let error = |error| topic_error_response(error, Some(name), no_id);
+
+        // The permission is checked first, so the error does not tell whether the topic exists.
         if !self.client.authorizer.can_describe_topic(name) {
             let topic = MetadataResponseTopic {
                 is_internal: false,
@@ -196,6 +201,7 @@ impl TopicsBuilder<'_> {
         if let Some(topic) = self.cache.image().topics().by_name(name) {
             return (self.topic_response(topic), false);
         }
+
         let missing = missing_topic_error(name);
         let create = missing == ErrorCode::UnknownTopicOrPartition
             && self.cache.config.auto_create_topics
@@ -228,6 +234,8 @@ impl TopicsBuilder<'_> {
 
     fn partition_response(&self, index: i32, partition: &Partition) -> MetadataResponsePartition {
         let leader = self.view.leader(partition);
+
+        // Clients of version 0 expect every listed replica among the brokers of the response.
         let (replicas, isr) = match self.client.api_version {
             0 => (
                 self.view.alive_broker_ids(&partition.replicas),
@@ -235,6 +243,7 @@ impl TopicsBuilder<'_> {
             ),
             _ => (node_ids_to_wire(&partition.replicas), node_ids_to_wire(&partition.isr)),
         };
+
         let is_complete =
             replicas.len() == partition.replicas.len() && isr.len() == partition.isr.len();
         let error_code = match leader {
@@ -242,6 +251,7 @@ impl TopicsBuilder<'_> {
             Ok(_) if !is_complete => ErrorCode::ReplicaNotAvailable,
             Ok(_) => ErrorCode::None,
         };
+
         MetadataResponsePartition {
             error_code,
             partition_index: index,

@@ -64,6 +64,7 @@ impl LifecycleConfig {
         directories.sort_unstable();
         let mut features: Vec<_> = self.features.iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
+
         BrokerRegistrationRequest {
             broker_id: self.node_id.0,
             cluster_id: self.cluster_id.clone(),

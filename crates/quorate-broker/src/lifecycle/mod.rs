@@ -143,6 +143,7 @@ impl BrokerLifecycleManager {
         if self.state == BrokerState::ShuttingDown {
             return;
         }
+
         match input {
             LifecycleInput::Start => self.start(now),
             LifecycleInput::Tick => {}
@@ -171,6 +172,7 @@ impl BrokerLifecycleManager {
             LifecycleInput::BeginControlledShutdown => self.shut_down(now),
             LifecycleInput::Stop => self.stop(ShutdownReason::Requested),
         }
+
         self.check_deadlines(now);
         self.send_request_if_due(now);
     }
@@ -185,6 +187,8 @@ impl BrokerLifecycleManager {
         if self.state == BrokerState::ShuttingDown {
             return None;
         }
+
+        // While a request is pending, the next one waits for its response or its timeout.
         let next_request = match self.in_flight.deadline() {
             Some(until) => Some(until),
             None => self.schedule.due(),
@@ -280,6 +284,7 @@ impl BrokerLifecycleManager {
             self.outputs.push_back(LifecycleOutput::RegistrationRejected(response.error_code));
             return self.schedule_retry(now);
         }
+
         let epoch = BrokerEpoch(response.broker_epoch);
         self.epoch = Some(epoch);
         self.is_registered = true;
@@ -300,6 +305,7 @@ impl BrokerLifecycleManager {
             self.is_fenced = response.is_fenced;
             self.outputs.push_back(LifecycleOutput::Fenced(response.is_fenced));
         }
+
         let next = match self.state {
             BrokerState::Starting if self.is_recovering && !response.is_caught_up => {
                 self.config.heartbeat_interval
@@ -316,6 +322,8 @@ impl BrokerLifecycleManager {
                 }
                 self.config.heartbeat_interval
             }
+
+            // A response to a heartbeat from before the request says nothing about the shutdown.
             BrokerState::PendingControlledShutdown if requested_shutdown => {
                 if response.should_shut_down {
                     return self.stop(ShutdownReason::Controlled);
@@ -345,6 +353,7 @@ impl BrokerLifecycleManager {
         let Some(epoch) = self.epoch.filter(|_| self.is_registered) else {
             return;
         };
+
         let is_past_registration = self.image.end.is_some_and(|end| end.0 > epoch.0);
         if self.stale_epoch_errors < MIN_STALE_EPOCH_ERRORS
             || !is_past_registration
@@ -352,6 +361,7 @@ impl BrokerLifecycleManager {
         {
             return;
         }
+
         if self.state == BrokerState::PendingControlledShutdown {
             return self.stop(ShutdownReason::RegistrationLost);
         }
@@ -368,6 +378,7 @@ impl BrokerLifecycleManager {
         if self.in_flight.take_if_expired(now).is_some() {
             self.schedule_retry(now);
         }
+
         if self.registration_deadline.is_some_and(|deadline| deadline <= now) {
             self.stop(ShutdownReason::RegistrationTimedOut);
         } else if self.shutdown_deadline.is_some_and(|deadline| deadline <= now) {
@@ -393,6 +404,7 @@ impl BrokerLifecycleManager {
         if self.in_flight.is_pending() || !self.schedule.take_if_due(now) {
             return;
         }
+
         let (request, pending) = match self.epoch.filter(|_| self.is_registered) {
             Some(epoch) => self.heartbeat_request(epoch),
             None => (self.config.registration_request().into(), PendingRequest::Registration),
@@ -414,6 +426,7 @@ impl BrokerLifecycleManager {
             offline_log_dirs: directories.iter().map(|directory| directory.0).collect(),
             ..Default::default()
         };
+
         let pending = PendingRequest::Heartbeat { directories, want_shut_down };
         (request.into(), pending)
     }
