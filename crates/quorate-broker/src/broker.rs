@@ -280,7 +280,9 @@ impl Broker {
 
     /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be written.
     pub fn clean_shutdown_epoch(&self) -> Option<BrokerEpoch> {
-        self.lifecycle.epoch().filter(|_| self.is_storage_closed())
+        // A process that has not registered has not touched the records of the previous one.
+        let epoch = self.lifecycle.epoch().or(self.lifecycle.config().previous_broker_epoch);
+        epoch.filter(|_| self.is_storage_closed())
     }
 
     /// The metadata cache, which handles requests of clients.

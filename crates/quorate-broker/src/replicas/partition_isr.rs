@@ -46,6 +46,10 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// | pending | pending | any other error: the controller may have accepted an earlier copy |
 /// | pending | none | the metadata has a newer partition epoch |
 ///
+/// As in Kafka, a rejected member ends the proposal although its request may have been repeated. If an
+/// earlier copy reaches the controller after that rejection, and the member is eligible again by then, it
+/// is in the ISR without being counted until the metadata arrives.
+///
 /// # Example
 /// ```
 /// use quorate_broker::replicas::PartitionIsr;

@@ -196,7 +196,10 @@ impl SimulatedCluster for KafkaCluster {
         let mut config = broker_config(spec, local, quorum, rng);
         config.lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, dir)?;
         self.incarnations.insert(id, config.lifecycle.incarnation);
-        let node = BrokerNode::new(config, state, rng.fork(), now)?;
+        let node = match spec.storages.get(&id).cloned() {
+            Some(storage) => BrokerNode::with_storage(config, storage, state, rng.fork(), now)?,
+            None => BrokerNode::new(config, state, rng.fork(), now)?,
+        };
         Ok(KafkaProcess::Broker(Box::new(node)))
     }
 

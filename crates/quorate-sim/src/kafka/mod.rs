@@ -2,9 +2,11 @@
 //!
 //! [`spec`] chooses the cluster and `faults` the faults, both from the seed. [`run()`] runs them.
 //! In a [`test_cluster`] a test chooses both.
+//! In [`data`] the brokers also replicate records, with your code.
 
 pub mod client;
 pub mod cluster;
+pub mod data;
 mod faults;
 mod forged_requests;
 pub mod invariants;

@@ -16,7 +16,7 @@ use crate::cluster::Process;
 pub enum KafkaProcess {
     /// A controller.
     Controller(Box<ControllerNode>),
-    /// A broker, which serves only metadata.
+    /// A broker. Its node serves only metadata.
     Broker(Box<BrokerNode>),
     /// A client that changes topics.
     Client(Box<Client>),

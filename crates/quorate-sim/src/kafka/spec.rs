@@ -1,7 +1,9 @@
 //! The random parameters of a run: the cluster, its configuration, and the latencies.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_engine::EngineConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::Retention;
@@ -37,6 +39,8 @@ pub struct ClusterSpec {
     pub initial_voter_count: usize,
     /// The brokers and their log directories.
     pub brokers: Vec<(NodeId, DirectoryId)>,
+    /// The settings of the brokers that have a [storage](super::data). The others hold no records.
+    pub storages: BTreeMap<NodeId, ReplicaStorageConfig>,
     /// The clients.
     pub clients: Vec<NodeId>,
     /// Whether the voters are in the log (`kraft.version` 1) or in the configuration.
@@ -95,6 +99,7 @@ impl ClusterSpec {
             controllers: members(FIRST_CONTROLLER_ID, voters_count + standby_controllers, rng),
             initial_voter_count: voters_count,
             brokers: members(FIRST_BROKER_ID, brokers, rng),
+            storages: BTreeMap::new(),
             clients: (FIRST_CLIENT_ID..).take(clients).map(NodeId).collect(),
             dynamic,
             timing: Timing {

@@ -1,0 +1,380 @@
+//! The invariants of records. They know only the committed metadata, the responses to clients, and the
+//! bytes of the logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
+use quorate_protocol::batch::{UserBatch, UserBatchHeader};
+use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset};
+
+use crate::violation::{CheckResult, InvariantViolation};
+
+const NOT_LOST: &str = "an acknowledged record is never lost";
+const ELECTABLE_HAS_ALL: &str = "a replica that can be elected has all acknowledged records";
+const NOT_DOUBLED: &str = "no record is doubled or reordered";
+const CLEAN_ELECTIONS: &str = "no election is unclean after at most one unclean stop";
+const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high watermark";
+const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
+const VALID_BATCHES: &str = "a log consists of whole batches without gaps";
+
+/// The offset, the length, the leader epoch and the format come first. Brokers change nothing after them.
+const CONTENT_START: usize = 17;
+
+/// The log of a replica in a running process.
+pub(super) struct ReplicaLog {
+    pub(super) broker: NodeId,
+    pub(super) incarnation: IncarnationId,
+    pub(super) batches: Bytes,
+    pub(super) high_watermark: Offset,
+}
+
+/// A partition that the controller has changed.
+pub(super) struct ChangedPartition {
+    pub(super) id: PartitionId,
+    pub(super) partition: Partition,
+    /// A replica that the leader has added to the ISR.
+    pub(super) new_member: Option<NodeId>,
+}
+
+#[derive(Default)]
+pub(super) struct DataInvariants {
+    /// The broker epoch that each process has found in its clean-shutdown file.
+    clean_epochs: BTreeMap<IncarnationId, BrokerEpoch>,
+    registrations: BTreeMap<NodeId, (IncarnationId, BrokerEpoch)>,
+    partitions: BTreeMap<PartitionId, PartitionHistory>,
+    pub(super) acknowledged: u64,
+    pub(super) consumed: u64,
+    pub(super) leader_changes: u64,
+}
+
+#[derive(Default)]
+struct PartitionHistory {
+    state: Partition,
+    /// The replicas that have registered after an unclean stop since the ISR was last full.
+    unclean_stops: BTreeSet<NodeId>,
+    unclean_elections: u64,
+    /// The epoch of the last unclean election. The promises of earlier leaders are void.
+    first_binding_epoch: LeaderEpoch,
+    /// The contents of the batches that were acknowledged or consumed, by their offsets.
+    committed: BTreeMap<Offset, Bytes>,
+}
+
+impl DataInvariants {
+    pub(super) fn unclean_elections(&self) -> u64 {
+        self.partitions.values().map(|history| history.unclean_elections).sum()
+    }
+
+    pub(super) fn unclean_elections_of(&self, id: PartitionId) -> u64 {
+        self.partitions.get(&id).map_or(0, |history| history.unclean_elections)
+    }
+
+    /// The offset of the last batch that was acknowledged or consumed.
+    pub(super) fn last_committed_offset(&self, id: PartitionId) -> Offset {
+        let last = self.partitions.get(&id).and_then(|it| it.committed.keys().next_back());
+        last.copied().unwrap_or(Offset::ZERO)
+    }
+
+    pub(super) fn on_start(&mut self, process: IncarnationId, clean_epoch: Option<BrokerEpoch>) {
+        self.clean_epochs.extend(clean_epoch.map(|epoch| (process, epoch)));
+    }
+
+    /// New metadata is committed.
+    pub(super) fn on_metadata(
+        &mut self,
+        image: &MetadataImage,
+    ) -> Result<Vec<ChangedPartition>, InvariantViolation> {
+        // A stop counts from the next registration. Until then the ISR may be full with the dead broker.
+        for broker in image.brokers() {
+            let before = self.registrations.insert(broker.id, (broker.incarnation, broker.epoch));
+            if let Some((incarnation, epoch)) = before
+                && incarnation != broker.incarnation
+                && self.clean_epochs.get(&broker.incarnation) != Some(&epoch)
+            {
+                for history in self.partitions.values_mut() {
+                    history.unclean_stops.insert(broker.id);
+                }
+            }
+        }
+
+        let mut changes = Vec::new();
+        for topic in image.topics().iter() {
+            for (index, partition) in topic.partitions() {
+                let id = PartitionId::new(topic.id(), index);
+                let history = self.partitions.entry(id).or_default();
+                if history.state == partition {
+                    continue;
+                }
+
+                let is_same_epoch = history.state.leader_epoch == partition.leader_epoch;
+                self.leader_changes += u64::from(!is_same_epoch);
+                let is_new = |member: &NodeId| is_same_epoch && !history.state.is_in_isr(*member);
+                let new_member = partition.isr.iter().copied().find(is_new);
+                history.apply_state(id, &partition)?;
+                changes.push(ChangedPartition { id, partition, new_member });
+            }
+        }
+        Ok(changes)
+    }
+
+    /// A leader has acknowledged a batch.
+    pub(super) fn on_acknowledged(
+        &mut self,
+        id: PartitionId,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+        batch: &UserBatch,
+    ) -> CheckResult {
+        self.acknowledged += 1;
+        self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, batch)
+    }
+
+    /// A leader has responded to a consumer.
+    pub(super) fn on_consumed(
+        &mut self,
+        id: PartitionId,
+        leader_epoch: LeaderEpoch,
+        batches: Bytes,
+        high_watermark: Offset,
+    ) -> CheckResult {
+        for batch in UserBatch::split(batches) {
+            let batch = batch.map_err(|error| violation(VALID_BATCHES, id, error))?;
+            let header = batch.header();
+            if header.end_offset() > high_watermark {
+                let detail = format!("it read to {} of {high_watermark}", header.end_offset());
+                return Err(violation(BELOW_HIGH_WATERMARK, id, detail));
+            }
+
+            // The high watermark itself may be wrong. Then this record can be lost, which is noticed.
+            self.consumed += 1;
+            let history = self.partitions.entry(id).or_default();
+            history.add_committed(id, leader_epoch, header.base_offset, &batch)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_logs(&self, id: PartitionId, logs: &[ReplicaLog]) -> CheckResult {
+        let Some(history) = self.partitions.get(&id) else {
+            return Ok(());
+        };
+
+        let mut committed_prefixes: Vec<(NodeId, &[u8])> = Vec::new();
+        for log in logs {
+            let batches = split_log(id, log)?;
+
+            // A process after a crash is in the ISR only until the controller learns of it.
+            let registered = self.registrations.get(&log.broker).map(|(process, _)| *process);
+            let is_electable = registered == Some(log.incarnation)
+                && (history.state.is_in_isr(log.broker) || history.state.is_in_elr(log.broker));
+            if is_electable {
+                history.check_has_committed(id, log.broker, &batches)?;
+            }
+
+            // After an unclean election the others have a part of the old history until they truncate.
+            if is_electable || history.unclean_elections == 0 {
+                let below =
+                    batches.iter().take_while(|(it, _)| it.end_offset() <= log.high_watermark);
+                let size = below.map(|(header, _)| header.size).sum();
+                committed_prefixes.push((log.broker, &log.batches[..size]));
+            }
+        }
+
+        // If each is a prefix of the longest, all agree.
+        let longest = committed_prefixes.iter().max_by_key(|(_, bytes)| bytes.len());
+        for (broker, bytes) in &committed_prefixes {
+            if let Some((other, _)) = longest.filter(|(_, longest)| !longest.starts_with(bytes)) {
+                return Err(violation(REPLICAS_AGREE, id, format!("{broker} and {other} differ")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PartitionHistory {
+    fn apply_state(&mut self, id: PartitionId, partition: &Partition) -> CheckResult {
+        // The controller reports an unclean election with this state of the new leader (KIP-704).
+        let is_unclean = partition.leader_recovery == LeaderRecovery::Recovering
+            && partition.leader.is_some()
+            && partition.leader_epoch != self.state.leader_epoch;
+        if is_unclean {
+            if self.unclean_stops.len() <= 1 {
+                let detail =
+                    format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
+                return Err(violation(CLEAN_ELECTIONS, id, detail));
+            }
+            self.unclean_elections += 1;
+            self.first_binding_epoch = partition.leader_epoch;
+            self.committed.clear();
+        }
+
+        if partition.isr.len() == partition.replicas.len() {
+            self.unclean_stops.clear();
+        }
+        self.state = partition.clone();
+        Ok(())
+    }
+
+    fn add_committed(
+        &mut self,
+        id: PartitionId,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+        batch: &UserBatch,
+    ) -> CheckResult {
+        if leader_epoch < self.first_binding_epoch {
+            return Ok(());
+        }
+        let content = batch.bytes().slice(CONTENT_START..);
+        if *self.committed.entry(offset).or_insert_with(|| content.clone()) != content {
+            return Err(violation(NOT_LOST, id, format!("another one has got offset {offset}")));
+        }
+        Ok(())
+    }
+
+    fn check_has_committed(
+        &self,
+        id: PartitionId,
+        broker: NodeId,
+        batches: &[(UserBatchHeader, &[u8])],
+    ) -> CheckResult {
+        let mut batches = batches.iter();
+        for (offset, content) in &self.committed {
+            let found = batches.find(|(header, _)| header.base_offset >= *offset);
+            if found.is_none_or(|(header, found)| header.base_offset != *offset || found != content)
+            {
+                let is_leader = self.state.leader == Some(broker);
+                let detail = format!("{broker} lacks offset {offset} in {:?}", self.state);
+                return Err(violation(
+                    if is_leader { NOT_LOST } else { ELECTABLE_HAS_ALL },
+                    id,
+                    detail,
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The headers and contents of a log's batches. The sequences of each producer must ascend.
+fn split_log(
+    id: PartitionId,
+    log: &ReplicaLog,
+) -> Result<Vec<(UserBatchHeader, &[u8])>, InvariantViolation> {
+    let mut batches = Vec::new();
+    let mut last_sequences = BTreeMap::new();
+    let (mut rest, mut end) = (&log.batches[..], Offset::ZERO);
+    while !rest.is_empty() {
+        let header = UserBatchHeader::parse(rest).ok().flatten();
+        let Some(header) = header.filter(|it| it.size <= rest.len() && it.base_offset == end)
+        else {
+            return Err(violation(VALID_BATCHES, id, format!("at {end} on {}", log.broker)));
+        };
+        if let Some(producer) = header.producer
+            && last_sequences.insert(producer.producer_id, producer.base_sequence)
+                >= Some(producer.base_sequence)
+        {
+            let detail = format!("{} has {producer:?} at {end}", log.broker);
+            return Err(violation(NOT_DOUBLED, id, detail));
+        }
+
+        batches.push((header, &rest[CONTENT_START..header.size]));
+        (rest, end) = (&rest[header.size..], header.end_offset());
+    }
+    Ok(batches)
+}
+
+fn violation(
+    invariant: &'static str,
+    id: PartitionId,
+    detail: impl std::fmt::Display,
+) -> InvariantViolation {
+    InvariantViolation::new(invariant, format!("partition {}: {detail}", id.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::batch::ProducerSequence;
+    use quorate_types::{TopicId, Uuid, WallTime};
+
+    use super::*;
+
+    const ID: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
+    const PROCESS: IncarnationId = IncarnationId(Uuid::ZERO);
+
+    fn batch(offset: i64, base_sequence: i32) -> UserBatch {
+        let producer = ProducerSequence { producer_id: 1, producer_epoch: 0, base_sequence };
+        let batch = UserBatch::encode(Some(producer), WallTime(0), &[Bytes::new()]).unwrap();
+        batch.with_position(Offset(offset), LeaderEpoch(0))
+    }
+
+    /// A log of batches with these sequences, all below its high watermark.
+    fn log(broker: i32, sequences: &[i32]) -> ReplicaLog {
+        let batches = (0..).zip(sequences).flat_map(|(at, it)| batch(at, *it).bytes().to_vec());
+        let high_watermark = Offset(sequences.len() as i64);
+        ReplicaLog {
+            broker: NodeId(broker),
+            incarnation: PROCESS,
+            batches: batches.collect(),
+            high_watermark,
+        }
+    }
+
+    /// Broker 1 leads, 2 is in the ELR, and 3 in neither. The first record is acknowledged.
+    fn invariants() -> DataInvariants {
+        let registrations = [1, 2, 3].map(|id| (NodeId(id), (PROCESS, BrokerEpoch(0)))).into();
+        let mut invariants = DataInvariants { registrations, ..DataInvariants::default() };
+        invariants.partitions.entry(ID).or_default().state = Partition {
+            replicas: [1, 2, 3].map(NodeId).into_iter().collect(),
+            isr: [NodeId(1)].into_iter().collect(),
+            elr: [NodeId(2)].into_iter().collect(),
+            leader: Some(NodeId(1)),
+            ..Partition::default()
+        };
+        invariants.on_acknowledged(ID, LeaderEpoch(0), Offset(0), &batch(0, 0)).unwrap();
+        invariants
+    }
+
+    fn violated(result: CheckResult) -> Option<&'static str> {
+        result.err().map(|violation| violation.invariant)
+    }
+
+    #[test]
+    fn wrong_logs_are_found() {
+        let check = |logs: &[ReplicaLog]| violated(invariants().check_logs(ID, logs));
+        assert_eq!(check(&[log(1, &[0, 1]), log(2, &[0]), log(3, &[])]), None);
+        assert_eq!(check(&[log(1, &[1])]), Some(NOT_LOST));
+        assert_eq!(check(&[log(2, &[])]), Some(ELECTABLE_HAS_ALL));
+        assert_eq!(check(&[log(1, &[0, 0])]), Some(NOT_DOUBLED));
+        assert_eq!(check(&[log(1, &[0, 2, 1])]), Some(NOT_DOUBLED));
+        assert_eq!(check(&[log(1, &[0, 1]), log(3, &[0, 2])]), Some(REPLICAS_AGREE));
+    }
+
+    #[test]
+    fn wrong_responses_to_consumers_are_found() {
+        let consume = |batch: UserBatch, end| {
+            violated(invariants().on_consumed(
+                ID,
+                LeaderEpoch(0),
+                batch.bytes().clone(),
+                Offset(end),
+            ))
+        };
+        assert_eq!(consume(batch(0, 0), 1), None);
+        assert_eq!(consume(batch(1, 1), 1), Some(BELOW_HIGH_WATERMARK));
+        assert_eq!(consume(batch(0, 1), 1), Some(NOT_LOST));
+    }
+
+    #[test]
+    fn an_unclean_election_needs_two_unclean_stops() {
+        for (stops, expected) in [(&[1][..], Some(CLEAN_ELECTIONS)), (&[1, 2], None)] {
+            let mut history = invariants().partitions.remove(&ID).unwrap();
+            history.unclean_stops = stops.iter().copied().map(NodeId).collect();
+            let elected = Partition {
+                leader_epoch: LeaderEpoch(1),
+                leader_recovery: LeaderRecovery::Recovering,
+                ..history.state.clone()
+            };
+            assert_eq!(violated(history.apply_state(ID, &elected)), expected);
+        }
+    }
+}

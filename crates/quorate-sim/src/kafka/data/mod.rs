@@ -1,0 +1,29 @@
+//! The simulator with data: brokers that replicate records, under faults.
+//!
+//! The controllers and the brokers' nodes are those of [`kafka`](super). Each of three brokers also has
+//! a [`Replication`], which is your code, with two log directories on a simulated disk. The topic has three
+//! replicas and a minimum ISR of 2. ELR is on, and unclean elections are off. Idempotent producers write
+//! with `acks=all` and retry, and consumers read.
+//!
+//! | Invariant | Checked |
+//! |---|---|
+//! | A record that was acknowledged or consumed is never lost or moved, unless the controller has reported an unclean election. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
+//! | No record is doubled or reordered. | the same |
+//! | No election is unclean while at most one replica has stopped uncleanly since the ISR was last full. | at changes of the metadata |
+//! | Consumers see nothing above the high watermark. | at their fetches |
+//! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
+//! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
+//!
+//! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements the
+//! trait for the example broker.
+
+mod brokers;
+mod clients;
+mod faults;
+mod invariants;
+mod replication;
+mod run;
+mod simulation;
+
+pub use self::replication::Replication;
+pub use self::run::{DataRunOptions, DataRunReport, run};

@@ -1,0 +1,203 @@
+//! The event loop: the simulation of the nodes, and between its steps the events of records.
+//!
+//! Produce and Fetch are passed as values, without connections. They take the latency of the simulated
+//! network, and cannot pass where that is blocked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::batch::UserBatch;
+use quorate_protocol::messages::{FetchRequest, FetchResponse};
+use quorate_types::{MonoTime, NodeId, Offset};
+
+use super::Replication;
+use super::brokers::{DataBroker, Fetcher};
+use super::clients::Producer;
+use super::invariants::{DataInvariants, ReplicaLog};
+use crate::kafka::KafkaCluster;
+use crate::simulation::Simulation;
+use crate::violation::CheckResult;
+
+/// How often the logs are compared if nothing else causes it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A future event of records. It has no effect if its process has ended.
+pub(super) enum DataEvent {
+    JobEnds {
+        broker: NodeId,
+        pid: u64,
+    },
+    SendFetch(Fetcher),
+    /// Without a fetcher, the follower has given up waiting for the response.
+    FetchArrives {
+        from: NodeId,
+        to: NodeId,
+        request: FetchRequest,
+        fetcher: Option<Fetcher>,
+    },
+    FetchResponseArrives {
+        fetcher: Fetcher,
+        request: FetchRequest,
+        response: FetchResponse,
+    },
+    /// Has no effect unless `turn` is the producer's current one.
+    SendProduce {
+        producer: usize,
+        turn: u64,
+    },
+    ProduceArrives {
+        producer: usize,
+        turn: u64,
+        to: NodeId,
+        batch: UserBatch,
+    },
+    Consume,
+    CheckLogs,
+}
+
+pub(super) struct DataSimulation<R: Replication> {
+    pub(super) nodes: Simulation<KafkaCluster>,
+    pub(super) brokers: BTreeMap<NodeId, DataBroker<R>>,
+    pub(super) partitions: Vec<PartitionId>,
+    pub(super) producers: Vec<Producer>,
+    /// The longest pause of a client or of a follower without new records.
+    pub(super) pause_max: Duration,
+    pub(super) invariants: DataInvariants,
+    /// Whether the next leader whose ISR grows is cut off before it learns of that.
+    pub(super) is_expansion_hidden: bool,
+    /// The number of requests that were sent to controllers.
+    pub(super) admin_requests: u64,
+    /// The end of the metadata that the invariants know.
+    checked_end: Offset,
+    queue: BTreeMap<(MonoTime, u64), DataEvent>,
+    pub(super) event_count: u64,
+}
+
+impl<R: Replication> DataSimulation<R> {
+    pub(super) fn new(mut nodes: Simulation<KafkaCluster>) -> DataSimulation<R> {
+        let storages = nodes.cluster.spec.storages.iter();
+        let brokers = storages.map(|(id, config)| (*id, DataBroker::new(config))).collect();
+        DataSimulation {
+            brokers,
+            partitions: Vec::new(),
+            producers: Vec::new(),
+            pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
+            invariants: DataInvariants::default(),
+            is_expansion_hidden: false,
+            admin_requests: 0,
+            checked_end: Offset::ZERO,
+            queue: BTreeMap::new(),
+            event_count: 0,
+            nodes,
+        }
+    }
+
+    /// The committed metadata.
+    pub(super) fn image(&self) -> &MetadataImage {
+        self.nodes.cluster.invariants.committed_image()
+    }
+
+    pub(super) fn schedule(&mut self, after: Duration, event: DataEvent) {
+        self.event_count += 1;
+        self.queue.insert((self.nodes.now + after, self.event_count), event);
+    }
+
+    pub(super) fn latency(&mut self) -> Duration {
+        self.nodes.net.latency(&mut self.nodes.rng)
+    }
+
+    pub(super) fn pause(&mut self) -> Duration {
+        self.nodes.rng.duration(Duration::from_millis(1), self.pause_max)
+    }
+
+    pub(super) fn run_for(&mut self, time: Duration) -> CheckResult {
+        let until = self.nodes.now + time;
+        loop {
+            self.react_to_nodes()?;
+
+            let next = self.queue.keys().next().map(|(at, _)| *at).filter(|at| *at <= until);
+            if self.nodes.step(next.unwrap_or(until))? {
+                continue;
+            }
+
+            self.nodes.now = next.unwrap_or(until);
+            let Some((_, event)) = next.and_then(|_| self.queue.pop_first()) else {
+                return Ok(());
+            };
+            self.process_event(event)?;
+        }
+    }
+
+    /// Handles what the last step or fault has changed.
+    pub(super) fn react_to_nodes(&mut self) -> CheckResult {
+        self.update_processes();
+
+        // The invariants learn of an unclean election before they see its effects.
+        let committed_end = self.nodes.invariants.committed_log().end();
+        if std::mem::replace(&mut self.checked_end, committed_end) != committed_end {
+            self.on_metadata_committed()?;
+        }
+
+        self.serve_nodes()?;
+        self.complete_produces()
+    }
+
+    fn on_metadata_committed(&mut self) -> CheckResult {
+        let image = self.image().clone();
+        for change in self.invariants.on_metadata(&image)? {
+            let (id, partition) = (change.id, &change.partition);
+            self.nodes.note(None, || format!("partition {}: {partition:?}", id.index));
+            self.check_logs(id)?;
+            if self.is_expansion_hidden
+                && let (Some(leader), Some(member)) = (partition.leader, change.new_member)
+            {
+                self.hide_expansion(leader, member);
+            }
+        }
+        Ok(())
+    }
+
+    fn process_event(&mut self, event: DataEvent) -> CheckResult {
+        match event {
+            DataEvent::JobEnds { broker, pid } => return self.finish_job(broker, pid),
+            DataEvent::SendFetch(fetcher) => self.send_fetch(fetcher),
+            DataEvent::FetchArrives { from, to, request, fetcher } => {
+                self.on_fetch(from, to, request, fetcher)
+            }
+            DataEvent::FetchResponseArrives { fetcher, request, response } => {
+                self.on_fetch_response(fetcher, &request, response)
+            }
+            DataEvent::SendProduce { producer, turn } => self.send_produce(producer, turn),
+            DataEvent::ProduceArrives { producer, turn, to, batch } => {
+                self.on_produce(producer, turn, to, batch)
+            }
+            DataEvent::Consume => return self.consume(),
+            DataEvent::CheckLogs => {
+                self.schedule(CHECK_INTERVAL, DataEvent::CheckLogs);
+                return self.check_all_logs();
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_all_logs(&mut self) -> CheckResult {
+        self.partitions.clone().into_iter().try_for_each(|id| self.check_logs(id))
+    }
+
+    fn check_logs(&mut self, id: PartitionId) -> CheckResult {
+        let logs = self.read_logs(id);
+        self.invariants.check_logs(id, &logs)
+    }
+
+    /// The replicas of a partition that are open.
+    pub(super) fn read_logs(&mut self, id: PartitionId) -> Vec<ReplicaLog> {
+        let logs = self.brokers.iter_mut().filter_map(|(broker, state)| {
+            let process = state.process.as_mut()?;
+            let (batches, high_watermark) = process.replication.read_log(id)?;
+            let incarnation = process.incarnation;
+            Some(ReplicaLog { broker: *broker, incarnation, batches, high_watermark })
+        });
+        logs.collect()
+    }
+}

@@ -1,0 +1,189 @@
+//! Runs the example broker's replication in the simulator with data: crashes, power failures, failed
+//! directories and a network that breaks, while producers write with `acks=all`.
+//!
+//! ```text
+//! cargo run --release -p quorate-examples --example broker_simulation -- --seeds 1000
+//! ```
+//!
+//! To test your own replication, implement [`Replication`] for it as below.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::Parser;
+use quorate::broker::replicas::ReplicaStorage;
+use quorate::metadata::PartitionId;
+use quorate::protocol::messages::{FetchRequest, FetchResponse};
+use quorate::storage::vfs::Vfs;
+use quorate::types::{ErrorCode, MonoTime, NodeId, Offset, TopicId};
+use quorate_examples::broker::{AppendedBatch, Replicas};
+use quorate_sim::kafka::data::{self, DataRunOptions, Replication};
+
+/// Optimized for many small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The same [`Replicas`] that the broker's tasks use.
+struct SimulatedReplicas(Replicas);
+
+impl Replication for SimulatedReplicas {
+    type PendingProduce = AppendedBatch;
+
+    fn new(_: NodeId, files: Arc<dyn Vfs>) -> Self {
+        // The simulator asks for fetches on its own, so nothing has to wake it.
+        SimulatedReplicas(Replicas::new(files, || {}))
+    }
+
+    fn storage(&mut self) -> &mut dyn ReplicaStorage {
+        &mut self.0
+    }
+
+    fn produce(&mut self, id: PartitionId, batch: Bytes) -> Result<AppendedBatch, ErrorCode> {
+        self.0.produce(id, &batch, true)
+    }
+
+    fn poll_produce(&mut self, batch: &AppendedBatch) -> Option<Result<Offset, ErrorCode>> {
+        match batch.isr.is_committed(batch.end) {
+            Ok(true) => Some(Ok(batch.base_offset)),
+            Ok(false) => None,
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    fn fetch_request(&mut self, leader: NodeId) -> Option<FetchRequest> {
+        self.0.fetch_request(leader)
+    }
+
+    fn handle_fetch(&mut self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
+        self.0.handle_fetch(Some(now), request, |topic, index| {
+            Ok(PartitionId::new(TopicId(topic.topic_id), index))
+        })
+    }
+
+    fn handle_fetch_response(
+        &mut self,
+        leader: NodeId,
+        request: &FetchRequest,
+        response: FetchResponse,
+    ) {
+        self.0.handle_fetch_response(leader, request, &response);
+    }
+
+    fn read_log(&mut self, id: PartitionId) -> Option<(Bytes, Offset)> {
+        self.0.get(id).ok()?.lock().read_all().ok()
+    }
+}
+
+/// Runs random histories on one core, and prints those that fail. The exit code is 1 if there are any.
+#[derive(Parser)]
+struct Args {
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The number of seeds.
+    #[arg(long, default_value_t = 1)]
+    seeds: u64,
+    /// The number of faults in each history.
+    #[arg(long, default_value_t = DataRunOptions::default().steps)]
+    steps: u32,
+    /// Print the trace of each seed.
+    #[arg(long)]
+    trace: bool,
+    /// Print a JSON object for each seed, and a summary.
+    #[arg(long)]
+    json: bool,
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let options = DataRunOptions { steps: args.steps, trace: args.trace };
+
+    let (mut histories, mut violations, mut unclean, mut acknowledged) = (0, 0, 0, 0);
+    for seed in args.seed..args.seed.saturating_add(args.seeds) {
+        let report = data::run::<SimulatedReplicas>(seed, options);
+        histories += 1;
+        violations += u64::from(report.violation.is_some());
+        unclean += u64::from(report.unclean_elections > 0);
+        acknowledged += report.acknowledged;
+
+        for line in &report.lines {
+            println!("{line}");
+        }
+        if args.json {
+            println!("{}", report.json());
+        } else if report.violation.is_some() {
+            println!("{report}\n  replay: --seed {seed} --steps {} --trace", args.steps);
+        }
+        if histories % 2000 == 0 {
+            eprintln!("{histories} histories, {violations} violations");
+        }
+    }
+
+    if args.json {
+        let summary = serde_json::json!({
+            "histories": histories,
+            "violations": violations,
+            "with_unclean_election": unclean,
+            "acknowledged": acknowledged,
+        });
+        println!("{summary}");
+    } else {
+        println!(
+            "{histories} histories, {violations} violations, {unclean} with an unclean election, \
+             {acknowledged} acknowledged batches"
+        );
+    }
+    ExitCode::from(u8::from(violations > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use quorate::broker::replicas::conformance::check_replica_storage;
+    use quorate::storage::vfs::{Crash, MemVfs};
+
+    use super::*;
+
+    fn run(seed: u64) -> data::DataRunReport {
+        data::run::<SimulatedReplicas>(seed, DataRunOptions::default())
+    }
+
+    #[test]
+    fn histories_with_data_violate_no_invariant() {
+        let (mut acknowledged, mut consumed, mut leader_changes) = (0, 0, 0);
+        for seed in 1..=16 {
+            let report = run(seed);
+            assert!(report.violation.is_none(), "{report}");
+            acknowledged += report.acknowledged;
+            consumed += report.consumed;
+            leader_changes += report.leader_changes;
+        }
+
+        // Runs without any activity would prove nothing.
+        assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
+    }
+
+    #[test]
+    fn a_seed_repeats_its_history() {
+        assert_eq!(run(1).history_hash, run(1).history_hash);
+    }
+
+    #[test]
+    fn the_storage_conforms() {
+        let files = MemVfs::new();
+        let directories = ["/first", "/second"].map(PathBuf::from);
+        for directory in &directories {
+            files.create_dir_all(directory).unwrap();
+        }
+
+        let start = || Replicas::new(Arc::new(files.clone()), || {});
+        let restart = |stopped| {
+            drop(stopped);
+            files.crash(Crash::LoseUnsynced);
+            start()
+        };
+        check_replica_storage(start(), restart, &directories, 1, 300).unwrap();
+    }
+}
