@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use quorate::metadata::directory::StoredMetadata;
+use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
 
-use crate::output::{self, error_with_causes};
-use crate::settings::{ControllerSettings, SecuritySettings, Settings};
+use crate::output;
 
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
@@ -26,7 +26,7 @@ impl Info {
     /// Prints the report. Returns false if there are problems.
     pub fn run(&self) -> anyhow::Result<bool> {
         let settings = Settings::load_file(&self.config, &[])?;
-        settings.print_warnings();
+        settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
         let mut problems = Vec::new();
         let mut found = Vec::new();
@@ -53,7 +53,7 @@ impl Info {
         }
         // Certificates, keys and credentials are checked when the controller starts.
         let security = SecuritySettings::new(&settings, &controller);
-        problems.extend(security.err().map(|it| error_with_causes(&it)));
+        problems.extend(security.err().map(|it| it.to_string()));
         problems.extend(metadata_problems(&controller.metadata_log_dir));
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
         print_list("Found log directory:", "Found log directories:", &dirs);

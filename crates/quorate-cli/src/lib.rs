@@ -34,7 +34,7 @@ mod info;
 mod json;
 mod output;
 mod remote;
-mod settings;
+mod show_settings;
 mod snapshot;
 mod start;
 
@@ -44,6 +44,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate::controller::Plugins;
+use quorate::settings;
 
 /// A metadata controller for Kafka clusters (KRaft) and the tools to operate it.
 ///
@@ -66,7 +67,7 @@ enum Command {
     Rebalance(remote::rebalance::Rebalance),
     Dump(dump::Dump),
     Snapshot(snapshot::Snapshot),
-    Settings(settings::ShowSettingKeys),
+    Settings(show_settings::ShowSettingKeys),
     /// Print a new random id, for a cluster or a directory.
     RandomUuid,
     /// Print a completion script for a shell.

@@ -1,6 +1,6 @@
 //! Reads what the log directory of a controller or broker contains for its start, beyond the log.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_broker::clean_shutdown;
 use quorate_controller::features::bootstrap_feature_level;
@@ -134,6 +134,16 @@ fn apply_bootstrap_records(bootstrap: &[VersionedRecord]) -> Result<(), InvalidR
     Ok(())
 }
 
+/// The broker epoch in the clean shutdown files of these directories, if all have the same. A file that cannot be read
+/// counts as missing.
+pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
+    let read = |log_dir: &PathBuf| {
+        vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), CLEAN_SHUTDOWN_BYTES_MAX).ok()
+    };
+    let files: Vec<_> = log_dirs.iter().map(read).collect();
+    clean_shutdown::read_broker_epoch(files.iter().map(Option::as_deref))
+}
+
 /// Reads the broker epoch from the clean shutdown file and deletes the file, because it is only about the
 /// last run.
 ///
@@ -147,13 +157,13 @@ pub fn take_previous_broker_epoch(
     if !vfs.exists(&path) {
         return Ok(None);
     }
-    let content = vfs.read_all(&path, CLEAN_SHUTDOWN_BYTES_MAX).ok();
+    let epoch = read_previous_broker_epoch(vfs, &[log_dir.to_owned()]);
     let removed = vfs.remove(&path).and_then(|()| vfs.sync_dir(log_dir));
     removed.map_err(|error| BootstrapError::CleanShutdownFile {
         path: path.display().to_string(),
         reason: error.to_string(),
     })?;
-    Ok(clean_shutdown::read_broker_epoch([content.as_deref()]))
+    Ok(epoch)
 }
 
 /// The records of a snapshot file.

@@ -5,7 +5,7 @@
 //! `docs/architecture.md` in the repository describes the crates and their dependencies.
 //!
 //! The program `quorate` is in the crate `quorate-cli`. With the feature `tls`, nodes and clients can encrypt their
-//! connections.
+//! connections. With the feature `properties`, the module `settings` reads Kafka's properties files.
 //!
 //! | To … | start with |
 //! |---|---|
@@ -90,6 +90,8 @@
 #![forbid(unsafe_code)]
 
 mod nodes;
+#[cfg(feature = "properties")]
+pub mod settings;
 
 pub use nodes::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,

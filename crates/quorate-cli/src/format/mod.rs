@@ -15,27 +15,27 @@ use quorate::controller::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
 use quorate::node::io::Address;
 use quorate::runtime::{Clock, os_seeded_rng};
+use quorate::settings::{NodeSettings, Settings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
 use quorate::types::{DirectoryId, Rng, VoterSet};
 
 use crate::output;
-use crate::settings::{ControllerSettings, Settings, parse_initial_controller, voter_at};
 
 const ELR_FEATURE: &str = "eligible.leader.replicas.version";
 const KRAFT_FEATURE: &str = "kraft.version";
 
-/// Format the log directories of a controller before its first start.
+/// Format the log directories of a controller or a broker before its first start.
 ///
 /// Writes the same files as `kafka-storage format`: meta.properties and bootstrap.checkpoint in each log
 /// directory, and the voters of a new dynamic quorum in the metadata log directory.
 ///
-/// Unless controller.quorum.voters is set, one of these options is required: --standalone for a quorum with
+/// Unless controller.quorum.voters is set, a controller needs one of these options: --standalone for a quorum with
 /// a single controller, --initial-controllers with the same list on each controller of a new quorum, or
 /// --no-initial-controllers for a controller that joins an existing quorum.
 #[derive(Debug, Args)]
 pub struct Format {
-    /// The controller's configuration (a Kafka properties file).
+    /// The node's configuration (a Kafka properties file).
     #[arg(short, long, value_name = "FILE")]
     config: PathBuf,
     /// The cluster's id, which all of its nodes share. `quorate random-uuid` generates one.
@@ -68,26 +68,26 @@ impl Format {
     /// Formats the directories.
     pub fn run(&self) -> anyhow::Result<bool> {
         let settings = Settings::load_file(&self.config, &[])?;
-        settings.print_warnings();
-        let controller = ControllerSettings::new(&settings)?;
+        settings.warnings().iter().for_each(output::print_error);
+        let node = NodeSettings::new(&settings)?;
         if self.cluster_id.trim().is_empty() {
             bail!("the cluster id is empty; create one with `quorate random-uuid`");
         }
         let mut rng = os_seeded_rng();
-        let voters = self.initial_voters(&controller, &mut rng)?;
+        let voters = self.initial_voters(&node, &mut rng)?;
         let version = self.metadata_version()?;
-        let is_dynamic = controller.quorum.static_voters.is_none();
+        let is_dynamic = node.quorum.static_voters.is_none();
         let features = feature_levels(version, &parse_feature_levels(&self.feature)?, is_dynamic)?;
         let records = scram::scram_records(&self.add_scram, version)?;
-        let unformatted = self.unformatted_directories(&controller)?;
+        let unformatted = self.unformatted_directories(&node)?;
         if unformatted.is_empty() {
             output::print_line(format_args!("All of the log directories are already formatted."));
             return Ok(true);
         }
         for dir in unformatted {
-            let is_metadata = *dir == controller.metadata_log_dir;
+            let is_metadata = *dir == node.metadata_log_dir;
             let initial_voters = voters.clone().filter(|_| is_metadata);
-            let own_voter = initial_voters.as_ref().and_then(|it| it.get(controller.node));
+            let own_voter = initial_voters.as_ref().and_then(|it| it.get(node.node));
             let kind = match (is_metadata, &initial_voters, own_voter) {
                 (false, ..) => "data directory",
                 (true, None, _) => "metadata directory",
@@ -100,7 +100,7 @@ impl Format {
             ));
             let spec = FormatSpec {
                 cluster_id: self.cluster_id.clone(),
-                node: controller.node,
+                node: node.node,
                 directory: own_voter
                     .and_then(|voter| voter.directory)
                     .unwrap_or_else(|| DirectoryId(rng.uuid())),
@@ -117,11 +117,17 @@ impl Format {
     /// The voters of a new dynamic quorum.
     fn initial_voters(
         &self,
-        controller: &ControllerSettings,
+        node: &NodeSettings,
         rng: &mut Rng,
     ) -> anyhow::Result<Option<VoterSet>> {
         let creates_quorum = self.standalone || self.initial_controllers.is_some();
-        if controller.quorum.static_voters.is_some() {
+        let Some(own) = &node.controller_listener else {
+            if creates_quorum {
+                bail!("this node is only a broker, so it cannot be one of the initial controllers");
+            }
+            return Ok(None);
+        };
+        if node.quorum.static_voters.is_some() {
             if creates_quorum {
                 bail!(
                     "controller.quorum.voters is set, so the quorum is static; for a dynamic quorum, \
@@ -130,16 +136,16 @@ impl Format {
             }
             return Ok(None);
         }
-        let listener = &controller.endpoint().name;
+        let listener = &own.endpoint.name;
         if self.standalone {
             // Like Kafka. The controller replaces localhost by its host name when it becomes the leader.
-            let host = match controller.listeners[0].has_configured_host {
-                true => &controller.endpoint().host,
+            let host = match own.has_configured_host {
+                true => &own.endpoint.host,
                 false => "localhost",
             };
-            let address = Address::new(host, controller.endpoint().port);
+            let address = Address::new(host, own.endpoint.port);
             let own_voter = voter_at(address, listener, Some(DirectoryId(rng.uuid())));
-            return Ok(Some(VoterSet::default().with_voter(controller.node, own_voter)));
+            return Ok(Some(VoterSet::default().with_voter(node.node, own_voter)));
         }
         if let Some(list) = &self.initial_controllers {
             return parse_initial_voters(list, listener).map(Some);
@@ -172,16 +178,13 @@ impl Format {
     }
 
     /// The directories that are not formatted yet. The others must belong to this cluster and node.
-    fn unformatted_directories<'a>(
-        &self,
-        controller: &'a ControllerSettings,
-    ) -> anyhow::Result<Vec<&'a Path>> {
+    fn unformatted_directories<'a>(&self, node: &'a NodeSettings) -> anyhow::Result<Vec<&'a Path>> {
         let mut unformatted = Vec::new();
         let mut formatted = None;
-        for dir in &controller.log_dirs {
+        for dir in &node.log_dirs {
             match MetaProperties::read(&OsVfs, dir) {
                 Ok(found) => {
-                    found.check_owner(dir, &self.cluster_id, controller.node)?;
+                    found.check_owner(dir, &self.cluster_id, node.node)?;
                     formatted = formatted.or(Some(dir));
                 }
                 Err(StorageError::NotFormatted { .. } | StorageError::DirectoryNotFound { .. }) => {

@@ -19,10 +19,10 @@ use clap::Args;
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
+use quorate::settings;
 use quorate::types::{ErrorCode, NodeId};
 
 use crate::output::escape_invisible;
-use crate::settings;
 
 /// The time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -157,8 +157,8 @@ impl ClientArgs {
             return Ok(client);
         }
         let config = match &self.command_config {
-            Some(file) => settings::command_config::load_connection_config(file)
-                .map_err(RemoteError::Permanent)?,
+            Some(file) => settings::load_connection_config(file)
+                .map_err(|error| RemoteError::Permanent(error.into()))?,
             None => ConnectionConfig::default(),
         };
         let config = ConnectionConfig {

@@ -11,6 +11,7 @@ use quorate::protocol::messages::{
     AddRaftVoterRequest, ApiKey, ApiRequest, RemoveRaftVoterRequest,
 };
 use quorate::raft::rpc::VoterChangeResponse;
+use quorate::settings::{ControllerSettings, Settings};
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, Uuid};
@@ -18,7 +19,6 @@ use serde::Serialize;
 
 use super::{ClientArgs, error_text, reject_retriable_error};
 use crate::output;
-use crate::settings::{ControllerSettings, Settings};
 
 /// Make a running controller a voter.
 ///

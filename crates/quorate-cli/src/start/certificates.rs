@@ -4,9 +4,9 @@
 
 use anyhow::{Context, bail};
 use quorate::runtime::tls::{ClientTls, ServerTls};
+use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
 
 use super::Start;
-use crate::settings::{ControllerSettings, SecuritySettings, Settings};
 
 /// The TLS configurations in use.
 pub struct ReloadableCertificates {

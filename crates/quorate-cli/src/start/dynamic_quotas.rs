@@ -3,10 +3,9 @@
 
 use quorate::RunningNode;
 use quorate::metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate::settings::{DynamicConfigs, Settings, is_dynamic_key, read_quotas};
 use quorate::types::NodeId;
 use tracing::{info, warn};
-
-use crate::settings::{DynamicConfigs, Settings, is_dynamic_key, read_quotas};
 
 /// The current quotas, and the settings that they depend on.
 pub struct DynamicQuotas {

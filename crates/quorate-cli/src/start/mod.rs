@@ -8,19 +8,16 @@
 //! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends the process
 //!    at once.
 
-mod apply_settings;
 mod certificates;
 mod dynamic_quotas;
 mod event_log;
 mod file_descriptors;
-mod log_directories;
 mod log_queue;
 mod log_rate_limit;
 mod loggers;
 mod logging;
 mod metrics_exporter;
 mod process_metrics;
-mod sockets;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +27,10 @@ use clap::{ArgAction, Args};
 use quorate::RunningNode;
 use quorate::controller::Plugins;
 use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
+use quorate::settings::{
+    ControllerSettings, SecuritySettings, Settings, connection_limits, controller_spec,
+    open_listeners,
+};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
@@ -39,7 +40,6 @@ use self::dynamic_quotas::DynamicQuotas;
 use self::logging::{Log, LogFormat};
 use self::metrics_exporter::MetricsExporter;
 use crate::output::error_with_causes;
-use crate::settings::{ControllerSettings, SecuritySettings, Settings};
 
 /// How often to check whether the node has stopped by itself, and whether quotas have changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -82,7 +82,7 @@ impl Start {
             warn!("{warning}");
         }
         let mut controller = ControllerSettings::new(&settings)?;
-        let cluster_id = log_directories::check_log_directories(&controller)?;
+        let cluster_id = controller.check_log_directories()?;
         let security = SecuritySettings::new(&settings, &controller)?;
         for warning in &security.warnings {
             warn!("{warning}");
@@ -91,7 +91,7 @@ impl Start {
         let names = controller.listener_names();
         let limits = Limits {
             max_accepted_connections: file_descriptors::raise_descriptor_limit(),
-            ..apply_settings::connection_limits(&settings, &names)?
+            ..connection_limits(&settings, &names)?
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -103,11 +103,10 @@ impl Start {
             let _entered = runtime.enter();
             signal(SignalKind::hangup())?
         };
-        let listeners = sockets::open_listeners(&mut controller, &settings)?;
+        let listeners = open_listeners(&mut controller.listeners, &settings)?;
         let exporter =
             controller.metrics_address.as_ref().map(MetricsExporter::open).transpose()?;
-        let mut spec =
-            apply_settings::controller_spec(&settings, controller, security, &cluster_id);
+        let mut spec = controller_spec(&settings, controller, security, &cluster_id);
         spec.settings.loggers = Some(log.loggers.clone());
         spec.settings.plugins = plugins;
         let quotas = DynamicQuotas::new(settings, spec.node, names);

@@ -176,6 +176,23 @@ fn invalid_arguments_are_rejected_and_nothing_is_written() {
 }
 
 #[test]
+fn a_broker_is_formatted_without_voters() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = format!(
+        "process.roles=broker\nnode.id=4\ncontroller.listener.names=CONTROLLER\n{DYNAMIC_QUORUM}\nlog.dirs=one,two\n"
+    );
+    fs::write(directory.path().join("c.properties"), text).unwrap();
+    let (code, output) = run_format(directory.path(), &["--standalone"]);
+    assert!(code == Some(1) && output.contains("only a broker"), "{output}");
+
+    assert_eq!(run_format(directory.path(), &[]).0, Some(0));
+    for name in ["one", "two"] {
+        let properties = fs::read_to_string(directory.path().join(name).join("meta.properties"));
+        assert!(properties.unwrap().contains("node.id=4"));
+    }
+}
+
+#[test]
 fn info_shows_formatted_directories() {
     let directory = directory_with_config(DYNAMIC_QUORUM);
     let info = || run_quorate(directory.path(), &["info", "-c", "c.properties"]);

@@ -10,11 +10,14 @@ use quorate_storage::{MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId};
 
 /// The directories of `log.dirs`.
+#[derive(Default)]
 pub(crate) struct CheckedDirectories {
     /// Those that can be read, with their ids.
     pub(crate) online: Vec<(DirectoryId, PathBuf)>,
     /// The errors of the others.
     pub(crate) offline: Vec<StorageError>,
+    /// Those whose `meta.properties` has no `directory.id`, which cannot hold replicas.
+    pub(crate) without_id: Vec<PathBuf>,
 }
 
 /// Checks that all directories belong to this node, and that only the configured one has a metadata log.
@@ -27,7 +30,7 @@ pub(crate) fn check_log_directories(
     metadata_log_dir: &Path,
     log_dirs: &[PathBuf],
 ) -> Result<CheckedDirectories, StartError> {
-    let mut checked = CheckedDirectories { online: Vec::new(), offline: Vec::new() };
+    let mut checked = CheckedDirectories::default();
     let mut by_id = BTreeMap::new();
     for path in log_dirs {
         let properties = match MetaProperties::read(&OsVfs, path) {
@@ -38,8 +41,22 @@ pub(crate) fn check_log_directories(
             read => read?,
         };
         properties.check_owner(path, cluster_id, node)?;
+
+        // The node would start without that log.
+        let log = path.join(file_names::METADATA_PARTITION_DIR);
+        if path != metadata_log_dir && log.is_dir() {
+            return Err(StartError::other(format!(
+                "{} contains a metadata log, but the metadata log directory is {}; set \
+                 metadata.log.dir={}, or move the log away if it is obsolete",
+                log.display(),
+                metadata_log_dir.display(),
+                path.display()
+            )));
+        }
+
         let Some(id) = properties.directory else {
-            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+            checked.without_id.push(path.clone());
+            continue;
         };
 
         match by_id.insert(id, path) {
@@ -53,18 +70,6 @@ pub(crate) fn check_log_directories(
                     path.display()
                 )));
             }
-        }
-
-        // The node would start without that log.
-        let log = path.join(file_names::METADATA_PARTITION_DIR);
-        if path != metadata_log_dir && log.is_dir() {
-            return Err(StartError::other(format!(
-                "{} contains a metadata log, but the metadata log directory is {}; set \
-                 metadata.log.dir={}, or move the log away if it is obsolete",
-                log.display(),
-                metadata_log_dir.display(),
-                path.display()
-            )));
         }
     }
     Ok(checked)

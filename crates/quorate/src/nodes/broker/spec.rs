@@ -84,7 +84,8 @@ pub struct BrokerSpec {
     pub bootstrap_servers: Vec<Address>,
     /// `controller.quorum.voters`, if the quorum is static.
     pub static_voters: Option<VoterSet>,
-    /// How connections to controllers are encrypted and authenticated.
+    /// How connections to controllers are encrypted and authenticated. If they have an authorizer, this principal
+    /// needs ClusterAction on the cluster.
     pub controller_security: ClientSecurity,
     /// How connections to other brokers are encrypted and authenticated.
     pub inter_broker_security: ClientSecurity,

@@ -10,7 +10,7 @@ use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_controller::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig, dataless_apis};
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_kafka_node::startup::take_previous_broker_epoch;
+use quorate_kafka_node::startup::{read_previous_broker_epoch, take_previous_broker_epoch};
 use quorate_metadata::RegisteredListener;
 use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
@@ -105,7 +105,7 @@ impl BrokerSpec {
         };
 
         let min_insync_replicas = self.min_insync_replicas()?;
-        let previous_epoch = self.take_previous_epoch(&paths)?;
+        let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
         let storage_config = ReplicaStorageConfig {
             replica_lag_time_max: self.replica_lag_time_max,
             min_insync_replicas,
@@ -157,7 +157,8 @@ impl BrokerSpec {
         let opened = self.open_log()?;
 
         let mut rng = Rng::new(seed);
-        let previous_epoch = self.take_previous_epoch(&self.log_dirs)?;
+        let previous_epoch = take_previous_broker_epoch(&OsVfs, &self.metadata_log_dir)
+            .map_err(StartError::other)?;
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.directories = directories.iter().map(|(id, _)| *id).collect();
         let now = runtime.clock.now();
@@ -207,6 +208,9 @@ impl BrokerSpec {
 
         let (metadata, all) = (&self.metadata_log_dir, &self.log_dirs);
         let checked = check_log_directories(self.node, &self.cluster_id, metadata, all)?;
+        if let Some(path) = checked.without_id.first() {
+            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        }
         for error in &checked.offline {
             tracing::error!("broker {}: a directory stays offline: {error}", self.node);
         }
@@ -266,14 +270,6 @@ impl BrokerSpec {
         // With the id of the controller, the leader would count the broker's fetches as that voter's
         // acknowledgements, although nothing is on its disk.
         Ok(OpenedLog { log, state, local: ReplicaKey::new(ANONYMOUS_REPLICA_ID, None) })
-    }
-
-    /// Deletes the clean-shutdown files. Returns their epoch if every directory is online and has the same.
-    fn take_previous_epoch(&self, online: &[PathBuf]) -> Result<Option<BrokerEpoch>, StartError> {
-        let epochs = online.iter().map(|path| take_previous_broker_epoch(&OsVfs, path));
-        let mut epochs = epochs.collect::<Result<BTreeSet<_>, _>>().map_err(StartError::other)?;
-        let is_complete = self.log_dirs.iter().all(|path| online.contains(path));
-        Ok(if is_complete && epochs.len() == 1 { epochs.pop_first().flatten() } else { None })
     }
 
     fn node_config(

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use quorate_broker::clean_shutdown;
 use quorate_broker::replicas::{ReplicaStorage, StorageJob};
+use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_runtime::MessageSender;
 use quorate_storage::StorageError;
 use quorate_storage::vfs::{LockGuard, OsVfs, replace_file};
@@ -45,7 +46,13 @@ impl StorageThread {
         thread::Builder::new().name(format!("{node_name}-storage")).spawn(move || {
             let _entered = tokio.enter();
             let mut result = Ok(());
+            let mut is_unmarked = false;
             for command in commands {
+                // The first job follows the registration. A start that gives up before it, because the controllers
+                // are down, leaves the files for the next one.
+                if !std::mem::replace(&mut is_unmarked, true) {
+                    remove_clean_marks(&directories);
+                }
                 match command {
                     StorageCommand::Run(job) => {
                         node.send(BrokerMessage::JobDone(job.run(&mut *storage)));
@@ -68,6 +75,15 @@ impl StorageThread {
     /// blocked thread cannot be ended and is left behind.
     pub(super) fn join(&self, timeout: Duration) -> Option<Result<(), StorageError>> {
         self.ended.recv_timeout(timeout).ok()
+    }
+}
+
+fn remove_clean_marks(directories: &[PathBuf]) {
+    for directory in directories {
+        // A file that stays is harmless: its epoch is older than the registration, so the controller ignores it.
+        if let Err(error) = take_previous_broker_epoch(&OsVfs, directory) {
+            tracing::warn!("{error}");
+        }
     }
 }
 

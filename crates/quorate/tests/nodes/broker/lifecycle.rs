@@ -185,6 +185,19 @@ fn a_refused_start_changes_nothing() {
 }
 
 #[test]
+fn a_start_that_gives_up_on_the_controllers_keeps_the_last_stop_clean() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, controller) = start_controller();
+    let spec = || broker_spec(&cluster, 4, data.path());
+    cluster.runtime.block_on(start(&cluster, spec()).shut_down()).unwrap();
+    controller.crash();
+
+    let starting = async { tokio::time::timeout(Duration::from_millis(300), spec().start()).await };
+    assert!(cluster.runtime.block_on(starting).is_err());
+    assert!(spec().log_dirs.iter().all(|path| path.join(FILE_NAME).exists()));
+}
+
+#[test]
 fn a_directory_that_cannot_be_read_stays_offline() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, _controller) = start_controller();

@@ -1,6 +1,7 @@
 //! Brokers with a storage of the user's, and what their tests share.
 
 mod lifecycle;
+mod properties;
 mod requests;
 mod security;
 

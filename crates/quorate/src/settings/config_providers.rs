@@ -7,10 +7,10 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use quorate::storage::properties;
+use quorate_storage::properties;
 use regex::Regex;
 
-use super::Settings;
+use super::{Settings, SettingsError};
 
 const PROVIDERS: &str = "config.providers";
 
@@ -62,7 +62,7 @@ impl ConfigProviders {
     ///
     /// # Errors
     /// An unknown class or an invalid parameter, with file and line.
-    pub fn new(settings: &Settings) -> anyhow::Result<ConfigProviders> {
+    pub fn new(settings: &Settings) -> Result<ConfigProviders, SettingsError> {
         let mut providers = BTreeMap::new();
         for name in settings.raw_value(PROVIDERS).unwrap_or_default().split(',') {
             let class_key = format!("{PROVIDERS}.{name}.class");
@@ -255,7 +255,7 @@ mod tests {
         config.providers.dir.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider\n";
 
     /// The config providers, and a directory with the files `secrets`, `more/secrets` and `other`.
-    fn providers(parameters: &str) -> (tempfile::TempDir, anyhow::Result<ConfigProviders>) {
+    fn providers(parameters: &str) -> (tempfile::TempDir, Result<ConfigProviders, SettingsError>) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         fs::create_dir(path.join("more")).unwrap();

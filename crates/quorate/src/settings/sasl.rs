@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::bail;
-use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
+use quorate_sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 
-use super::Settings;
 use super::jaas::{self, LoginModule};
+use super::{Settings, SettingsError};
 
 const ENABLED_MECHANISMS: &str = "sasl.enabled.mechanisms";
 const JAAS_CONFIG: &str = "sasl.jaas.config";
-const CONTROLLER_MECHANISM: &str = "sasl.mechanism.controller.protocol";
+pub(super) const CONTROLLER_MECHANISM: &str = "sasl.mechanism.controller.protocol";
+pub(super) const INTER_BROKER_MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
 const UNSUPPORTED_MECHANISM: &str = "the supported mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512, but not \
     Kerberos (GSSAPI, Kafka's default) and OAUTHBEARER";
 
@@ -19,12 +19,12 @@ const UNSUPPORTED_MECHANISM: &str = "the supported mechanisms are PLAIN, SCRAM-S
 ///
 /// # Errors
 /// Invalid or unsupported settings, with file and line.
-pub fn read_server_sasl(settings: &Settings) -> anyhow::Result<SaslConfig> {
+pub fn read_server_sasl(settings: &Settings) -> Result<SaslConfig, SettingsError> {
     reject_java_classes(settings)?;
     let mut mechanisms = BTreeMap::new();
     for name in settings.list_value(ENABLED_MECHANISMS) {
         let Some(mechanism) = Mechanism::from_name(name) else {
-            bail!(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
+            return Err(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
         };
         // SCRAM credentials are in the metadata, but Kafka requires a login module as well.
         let Some((key, module)) = read_login_module(settings, mechanism)? else {
@@ -32,13 +32,13 @@ pub fn read_server_sasl(settings: &Settings) -> anyhow::Result<SaslConfig> {
                 Mechanism::Plain => ("users", " user_NAME=\"PASSWORD\""),
                 Mechanism::Scram(_) => ("a login module", ""),
             };
-            bail!(settings.setting_error(
+            return Err(settings.setting_error(
                 ENABLED_MECHANISMS,
                 format!(
                     "{mechanism} needs {requirement}: set {} to {} required{options};",
                     settings.listener_key(&jaas_config_key(mechanism)),
                     login_module_class(mechanism)
-                )
+                ),
             ));
         };
         let users = match mechanism {
@@ -52,7 +52,7 @@ pub fn read_server_sasl(settings: &Settings) -> anyhow::Result<SaslConfig> {
         mechanisms.insert(mechanism, MechanismConfig { users, session_lifetime: session });
     }
     if mechanisms.is_empty() {
-        bail!(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
+        return Err(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
     }
     Ok(SaslConfig {
         mechanisms,
@@ -60,18 +60,18 @@ pub fn read_server_sasl(settings: &Settings) -> anyhow::Result<SaslConfig> {
     })
 }
 
-/// The credentials for connections to other controllers.
+/// The credentials for connections to other nodes, with the mechanism that `key` names.
 ///
 /// # Errors
 /// Invalid or unsupported settings, with file and line.
-pub fn read_controller_credentials(settings: &Settings) -> anyhow::Result<Credentials> {
-    let mechanism = read_mechanism(settings, CONTROLLER_MECHANISM)?;
+pub fn read_node_credentials(settings: &Settings, key: &str) -> Result<Credentials, SettingsError> {
+    let mechanism = read_mechanism(settings, key)?;
     let login_module = read_login_module(settings, mechanism)?.map(|(_, module)| module);
     login_credentials(mechanism, login_module).ok_or_else(|| {
         settings.setting_error(
-            CONTROLLER_MECHANISM,
+            key,
             format!(
-                "{} must have the options username and password, for connections to other controllers",
+                "{} must have the options username and password, for connections to other nodes",
                 settings.listener_key(&jaas_config_key(mechanism))
             ),
         )
@@ -82,7 +82,7 @@ pub fn read_controller_credentials(settings: &Settings) -> anyhow::Result<Creden
 ///
 /// # Errors
 /// Invalid or unsupported settings, with file and line.
-pub fn read_tool_credentials(settings: &Settings) -> anyhow::Result<Credentials> {
+pub fn read_tool_credentials(settings: &Settings) -> Result<Credentials, SettingsError> {
     let mechanism = read_mechanism(settings, "sasl.mechanism")?;
     let login_module = read_login_module_at(settings, JAAS_CONFIG, mechanism)?;
     login_credentials(mechanism, login_module).ok_or_else(|| {
@@ -90,7 +90,7 @@ pub fn read_tool_credentials(settings: &Settings) -> anyhow::Result<Credentials>
     })
 }
 
-fn read_mechanism(settings: &Settings, key: &str) -> anyhow::Result<Mechanism> {
+fn read_mechanism(settings: &Settings, key: &str) -> Result<Mechanism, SettingsError> {
     let named = settings.text_value(key).and_then(Mechanism::from_name);
     named.ok_or_else(|| settings.setting_error(key, UNSUPPORTED_MECHANISM))
 }
@@ -109,7 +109,7 @@ fn login_credentials(mechanism: Mechanism, module: Option<LoginModule>) -> Optio
 fn read_login_module(
     settings: &Settings,
     mechanism: Mechanism,
-) -> anyhow::Result<Option<(String, LoginModule)>> {
+) -> Result<Option<(String, LoginModule)>, SettingsError> {
     let key = jaas_config_key(mechanism);
     let module = read_login_module_at(settings, &key, mechanism)?;
     Ok(module.map(|module| (key, module)))
@@ -120,18 +120,18 @@ fn read_login_module_at(
     settings: &Settings,
     key: &str,
     mechanism: Mechanism,
-) -> anyhow::Result<Option<LoginModule>> {
+) -> Result<Option<LoginModule>, SettingsError> {
     let Some(text) = settings.text_value(key) else {
         return Ok(None);
     };
     let module = jaas::parse_jaas(text).map_err(|problem| settings.setting_error(key, problem))?;
     let expected = login_module_class(mechanism);
     if module.class != expected {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             key,
             format!(
                 "JVM classes are not supported, except the built-in {expected} for {mechanism}"
-            )
+            ),
         ));
     }
     Ok(Some(module))
@@ -159,7 +159,7 @@ fn parse_plain_users(module: &LoginModule) -> Option<BTreeMap<String, Secret>> {
 fn read_session_lifetime(
     settings: &Settings,
     mechanism: Mechanism,
-) -> anyhow::Result<Option<Duration>> {
+) -> Result<Option<Duration>, SettingsError> {
     const KEY: &str = "connections.max.reauth.ms";
     let of_mechanism = format!("{}.{KEY}", mechanism.name().to_lowercase());
     let key = match settings.text_value(&of_mechanism) {
@@ -173,7 +173,7 @@ fn read_session_lifetime(
 }
 
 /// Rejects Java classes for SASL callbacks and logins.
-fn reject_java_classes(settings: &Settings) -> anyhow::Result<()> {
+fn reject_java_classes(settings: &Settings) -> Result<(), SettingsError> {
     const SUFFIXES: [&str; 3] = [
         ".sasl.server.callback.handler.class",
         ".sasl.login.callback.handler.class",

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use quorate::controller::DelegationTokenConfig;
-use quorate::runtime::Limits;
-use quorate::storage::Retention;
-use quorate::{ControllerSpec, ListenerSpec};
+use quorate_controller::DelegationTokenConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_raft::Config;
+use quorate_runtime::Limits;
+use quorate_storage::{LogConfig, Retention};
 
-use crate::settings::{
-    ControllerSettings, DynamicConfigs, SecuritySettings, Settings, read_quotas,
+use super::{
+    ControllerSettings, DynamicConfigs, SecuritySettings, Settings, SettingsError, read_quotas,
 };
+use crate::{ControllerSpec, ListenerSpec};
 
 /// The minimum of timeouts. Kafka accepts 0, with which every request would time out.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -40,8 +42,8 @@ pub fn controller_spec(
 
 /// Applies numeric and boolean settings.
 fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
-    apply_quorum_settings(spec, settings);
-    apply_log_settings(spec, settings);
+    apply_quorum_settings(&mut spec.raft, settings);
+    apply_log_settings(&mut spec.log, &mut spec.snapshots, settings);
     let controller = &mut spec.settings;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
     let factor = settings.integer_value("default.replication.factor");
@@ -80,7 +82,10 @@ fn delegation_tokens(settings: &Settings) -> Option<DelegationTokenConfig> {
 ///
 /// # Errors
 /// If the quotas are invalid.
-pub fn connection_limits(settings: &Settings, listeners: &[String]) -> anyhow::Result<Limits> {
+pub fn connection_limits(
+    settings: &Settings,
+    listeners: &[String],
+) -> Result<Limits, SettingsError> {
     let mut limits = Limits {
         // A negative number means never.
         idle_timeout: settings.integer_value("connections.max.idle.ms").map(Duration::from_millis),
@@ -99,8 +104,7 @@ pub fn connection_limits(settings: &Settings, listeners: &[String]) -> anyhow::R
     Ok(limits)
 }
 
-fn apply_quorum_settings(spec: &mut ControllerSpec, settings: &Settings) {
-    let raft = &mut spec.raft;
+pub(super) fn apply_quorum_settings(raft: &mut Config, settings: &Settings) {
     raft.election_timeout = timeout_value(settings, "controller.quorum.election.timeout.ms");
     raft.fetch_timeout = timeout_value(settings, "controller.quorum.fetch.timeout.ms");
     raft.request_timeout = timeout_value(settings, "controller.quorum.request.timeout.ms");
@@ -116,14 +120,17 @@ fn apply_quorum_settings(spec: &mut ControllerSpec, settings: &Settings) {
     raft.auto_join = settings.boolean_value("controller.quorum.auto.join.enable");
 }
 
-fn apply_log_settings(spec: &mut ControllerSpec, settings: &Settings) {
+pub(super) fn apply_log_settings(
+    log: &mut LogConfig,
+    snapshots: &mut SnapshotConfig,
+    settings: &Settings,
+) {
     let internal = settings.integer_value("internal.metadata.log.segment.bytes");
     let segment = internal.filter(|bytes| *bytes > 0);
     let segment = segment.or_else(|| settings.integer_value("metadata.log.segment.bytes"));
-    set_if_some(&mut spec.log.segment_bytes, segment);
+    set_if_some(&mut log.segment_bytes, segment);
     let span = settings.integer_value("metadata.log.segment.ms");
-    set_if_some(&mut spec.log.segment_ms, span.map(|span: i64| span.max(1)));
-    let snapshots = &mut spec.snapshots;
+    set_if_some(&mut log.segment_ms, span.map(|span: i64| span.max(1)));
     let bytes = settings.integer_value("metadata.log.max.record.bytes.between.snapshots");
     set_if_some(&mut snapshots.max_bytes_between_snapshots, bytes);
     snapshots.max_interval = settings.duration_value("metadata.log.max.snapshot.interval.ms");
@@ -141,7 +148,7 @@ fn set_if_some<T>(field: &mut T, value: Option<T>) {
     }
 }
 
-fn timeout_value(settings: &Settings, key: &str) -> Duration {
+pub(super) fn timeout_value(settings: &Settings, key: &str) -> Duration {
     settings.duration_value(key).max(TIMEOUT_MIN)
 }
 
@@ -149,7 +156,7 @@ fn timeout_value(settings: &Settings, key: &str) -> Duration {
 mod tests {
     use std::path::PathBuf;
 
-    use quorate::types::{Endpoint, NodeId};
+    use quorate_types::{Endpoint, NodeId};
 
     use super::*;
 

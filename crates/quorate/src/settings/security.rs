@@ -1,12 +1,13 @@
 //! Reads how listeners authenticate clients and how the controller authenticates itself, including key and
 //! certificate files.
 
-use quorate::ListenerSecurity;
-use quorate::runtime::ClientSecurity;
-use quorate::sasl::Mechanism;
+use quorate_runtime::ClientSecurity;
+use quorate_sasl::Mechanism;
+use quorate_types::SecurityProtocol;
 
 use super::listeners::ListenerSettings;
-use super::{ControllerSettings, Settings, sasl, tls_settings};
+use super::{ControllerSettings, Settings, SettingsError, sasl, tls_settings};
+use crate::ListenerSecurity;
 
 /// The security configuration of a controller.
 #[derive(Debug)]
@@ -27,47 +28,46 @@ impl SecuritySettings {
     pub fn new(
         settings: &Settings,
         controller: &ControllerSettings,
-    ) -> anyhow::Result<SecuritySettings> {
+    ) -> Result<SecuritySettings, SettingsError> {
         let listeners: Vec<ListenerSecurity> = controller
             .listeners
             .iter()
             .map(|listener| listener_security(settings, listener))
-            .collect::<anyhow::Result<_>>()?;
-        let mut security = SecuritySettings {
-            listeners,
-            outgoing: ClientSecurity::default(),
-            warnings: Vec::new(),
-        };
+            .collect::<Result<_, SettingsError>>()?;
         let first = &controller.listeners[0];
-        let settings = &settings.for_listener(&first.endpoint.name);
-        if first.protocol.has_tls() {
-            security.outgoing.tls = Some(tls_settings::read_client_tls(settings)?);
-        }
-        if first.protocol.has_sasl() {
-            security.add_credentials(settings)?;
-        }
-        Ok(security)
-    }
+        let (name, mechanism) = (&first.endpoint.name, sasl::CONTROLLER_MECHANISM);
+        let outgoing = read_client_security(settings, name, first.protocol, mechanism)?;
 
-    fn add_credentials(&mut self, settings: &Settings) -> anyhow::Result<()> {
-        let credentials = sasl::read_controller_credentials(settings)?;
-        if let Mechanism::Scram(_) = credentials.mechanism {
-            self.warnings.push(format!(
-                "controllers authenticate to each other with {}, but its users are part of the \
+        let mut warnings = Vec::new();
+        let mechanism = outgoing.credentials.as_ref().map(|credentials| credentials.mechanism);
+        if let Some(mechanism @ Mechanism::Scram(_)) = mechanism {
+            warnings.push(format!(
+                "controllers authenticate to each other with {mechanism}, but its users are part of the \
                  metadata, which is not available before a leader is elected; use PLAIN or \
-                 certificates between controllers",
-                credentials.mechanism
+                 certificates between controllers"
             ));
         }
-        self.outgoing.credentials = Some(credentials);
-        Ok(())
+        Ok(SecuritySettings { listeners, outgoing, warnings })
     }
 }
 
-fn listener_security(
+/// How this node connects to a listener of other nodes. `mechanism_key` names the mechanism of its login.
+pub(super) fn read_client_security(
+    settings: &Settings,
+    listener: &str,
+    protocol: SecurityProtocol,
+    mechanism_key: &str,
+) -> Result<ClientSecurity, SettingsError> {
+    let settings = &settings.for_listener(listener);
+    let tls = protocol.has_tls().then(|| tls_settings::read_client_tls(settings));
+    let login = protocol.has_sasl().then(|| sasl::read_node_credentials(settings, mechanism_key));
+    Ok(ClientSecurity { tls: tls.transpose()?, credentials: login.transpose()? })
+}
+
+pub(super) fn listener_security(
     settings: &Settings,
     listener: &ListenerSettings,
-) -> anyhow::Result<ListenerSecurity> {
+) -> Result<ListenerSecurity, SettingsError> {
     let settings = &settings.for_listener(&listener.endpoint.name);
     let (has_tls, has_sasl) = (listener.protocol.has_tls(), listener.protocol.has_sasl());
     let tls = has_tls.then(|| tls_settings::read_server_tls(settings, has_sasl));
@@ -77,11 +77,11 @@ fn listener_security(
 
 #[cfg(test)]
 mod tests {
-    use quorate::sasl::Secret;
+    use quorate_sasl::Secret;
 
     use super::*;
 
-    const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/tls");
+    const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-cli/tests/cli/tls");
 
     const BASE_SETTINGS: &str = "process.roles=controller\nnode.id=1\nlog.dirs=/data\n\
         controller.quorum.bootstrap.servers=a:1\ncontroller.listener.names=A,B\n\
@@ -106,7 +106,7 @@ mod tests {
         )
     }
 
-    fn read(text: &str) -> anyhow::Result<SecuritySettings> {
+    fn read(text: &str) -> Result<SecuritySettings, SettingsError> {
         let settings = Settings::from_text(&format!("{BASE_SETTINGS}{text}"))?;
         SecuritySettings::new(&settings, &ControllerSettings::new(&settings)?)
     }

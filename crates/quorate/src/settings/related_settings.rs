@@ -1,10 +1,9 @@
 //! Checks constraints between several keys. Kafka checks them on every node, even those that only concern
 //! brokers, so a controller does too.
 
-use anyhow::bail;
-use quorate::config::java;
+use quorate_config::java;
 
-use super::Settings;
+use super::{Settings, SettingsError};
 
 /// The types of groups with limits for assignments, heartbeats and sessions.
 const GROUP_KEY_PREFIXES: [&str; 3] = ["group.consumer", "group.share", "group.streams"];
@@ -32,7 +31,7 @@ const CLEANER_THREAD_BYTES_MIN: i64 = 1024 * 1024;
 ///
 /// # Errors
 /// The first violated constraint, with file and line.
-pub fn check_related_settings(settings: &Settings) -> anyhow::Result<()> {
+pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> {
     let number = |key: &str| settings.integer_value::<i64>(key);
     for (low, high) in ORDERED_KEYS {
         check_at_most(settings, low, high)?;
@@ -45,36 +44,34 @@ pub fn check_related_settings(settings: &Settings) -> anyhow::Result<()> {
         }
         let (heartbeat, session) = (key("heartbeat.interval.ms"), key("session.timeout.ms"));
         if number(&heartbeat) == number(&session) {
-            bail!(settings.setting_error(&heartbeat, format!("must be less than {session}")));
+            return Err(settings.setting_error(&heartbeat, format!("must be less than {session}")));
         }
         check_at_most(settings, &heartbeat, &session)?;
     }
     if !settings.list_value("group.coordinator.rebalance.protocols").contains(&"classic") {
-        bail!(
+        return Err(
             settings.setting_error("group.coordinator.rebalance.protocols", "must contain classic")
         );
     }
     if settings.list_value("group.share.assignors").len() != 1 {
-        bail!(settings.setting_error("group.share.assignors", "must contain exactly one"));
+        return Err(settings.setting_error("group.share.assignors", "must contain exactly one"));
     }
     let tags = "group.streams.rack.aware.assignment.tags";
     let listed = java::split_list(settings.text_value(tags).unwrap_or_default());
     if listed.len() != settings.list_value(tags).len() {
-        bail!(settings.setting_error(tags, "must not contain a tag twice"));
+        return Err(settings.setting_error(tags, "must not contain a tag twice"));
     }
     let retention = ["log.retention.ms", "log.retention.minutes", "log.retention.hours"];
     let in_force = retention.into_iter().find(|key| number(key).is_some());
     if let Some(key) = in_force.filter(|key| number(key) == Some(0)) {
-        bail!(settings.setting_error(key, "must be at least 1, or -1 for no limit"));
+        return Err(settings.setting_error(key, "must be at least 1, or -1 for no limit"));
     }
     let number = |key| number(key).unwrap_or_default();
     let (buffer, threads) = ("log.cleaner.dedupe.buffer.size", "log.cleaner.threads");
     let of_thread = number(buffer).checked_div(number(threads));
     if of_thread.is_none_or(|bytes| bytes <= CLEANER_THREAD_BYTES_MIN) {
-        bail!(
-            settings
-                .setting_error(buffer, format!("each thread of {threads} needs more than 1 MiB"))
-        );
+        return Err(settings
+            .setting_error(buffer, format!("each thread of {threads} needs more than 1 MiB")));
     }
     let (queued, request) = ("queued.max.request.bytes", "socket.request.max.bytes");
     if number(queued) > 0 {
@@ -83,7 +80,7 @@ pub fn check_related_settings(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_at_most(settings: &Settings, low: &str, high: &str) -> anyhow::Result<()> {
+fn check_at_most(settings: &Settings, low: &str, high: &str) -> Result<(), SettingsError> {
     match (settings.integer_value::<i64>(low), settings.integer_value(high)) {
         (Some(small), Some(large)) if small > large => {
             Err(settings.setting_error(low, format!("must not be greater than {high}={large}")))
@@ -96,7 +93,7 @@ fn check_at_most(settings: &Settings, low: &str, high: &str) -> anyhow::Result<(
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> anyhow::Result<()> {
+    fn read(text: &str) -> Result<(), SettingsError> {
         check_related_settings(&Settings::from_text(text)?)
     }
 

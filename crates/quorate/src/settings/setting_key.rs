@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use quorate::config::ConfigKey;
-use quorate::config::node::{file_key, file_keys};
+use quorate_config::ConfigKey;
+use quorate_config::node::{file_key, file_keys};
 
 use super::controller_keys::CONTROLLER_KEY_SECTIONS;
 

@@ -2,13 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::bail;
-use quorate::runtime::tls::{
-    ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions,
-};
+use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions};
 
-use super::Settings;
 use super::key_stores::{self, KeyStoreKind};
+use super::{Settings, SettingsError};
 
 const KEYSTORE_LOCATION: &str = "ssl.keystore.location";
 const KEY_PASSWORD: &str = "ssl.key.password";
@@ -22,9 +19,9 @@ const PRINCIPAL_MAPPING_RULES: &str = "ssl.principal.mapping.rules";
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> anyhow::Result<ServerTls> {
+pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls, SettingsError> {
     if settings.text_value(PRINCIPAL_MAPPING_RULES).is_some_and(|rules| rules != "DEFAULT") {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             PRINCIPAL_MAPPING_RULES,
             "only DEFAULT is supported: the principal is the subject of the client's certificate, such \
              as User:CN=alice,O=example"
@@ -41,7 +38,7 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> anyhow::Result<Se
         _ => ClientAuth::None,
     };
     let Some(key) = read_key_store(settings)? else {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             KEYSTORE_LOCATION,
             "a TLS listener needs a private key and a certificate; set it and ssl.keystore.type, or \
              ssl.keystore.certificate.chain and ssl.keystore.key"
@@ -49,9 +46,9 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> anyhow::Result<Se
     };
     let trust = read_trust_store(settings)?;
     if client_auth != ClientAuth::None && trust.is_none() {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             TRUSTSTORE_LOCATION,
-            format!("{CLIENT_AUTH} needs the trusted certificates")
+            format!("{CLIENT_AUTH} needs the trusted certificates"),
         ));
     }
     ServerTls::new(&key, trust.as_ref(), client_auth, &tls_options(settings))
@@ -62,23 +59,24 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> anyhow::Result<Se
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn read_client_tls(settings: &Settings) -> anyhow::Result<ClientTls> {
+pub fn read_client_tls(settings: &Settings) -> Result<ClientTls, SettingsError> {
     let Some(trust) = read_trust_store(settings)? else {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             TRUSTSTORE_LOCATION,
             "outgoing TLS connections need the trusted certificates; set it and ssl.truststore.type, \
              or ssl.truststore.certificates"
         ));
     };
     let key = read_key_store(settings)?;
-    let verifies = match settings.text_value(ENDPOINT_IDENTIFICATION_ALGORITHM) {
-        None => false,
-        Some(algorithm) if algorithm.eq_ignore_ascii_case("https") => true,
-        Some(_) => bail!(settings.setting_error(
-            ENDPOINT_IDENTIFICATION_ALGORITHM,
-            "only https is supported; an empty value disables the verification of host names"
-        )),
-    };
+    let verifies =
+        match settings.text_value(ENDPOINT_IDENTIFICATION_ALGORITHM) {
+            None => false,
+            Some(algorithm) if algorithm.eq_ignore_ascii_case("https") => true,
+            Some(_) => return Err(settings.setting_error(
+                ENDPOINT_IDENTIFICATION_ALGORITHM,
+                "only https is supported; an empty value disables the verification of host names",
+            )),
+        };
     ClientTls::new(key.as_ref(), Some(&trust), verifies, &tls_options(settings))
         .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
 }
@@ -91,7 +89,7 @@ fn tls_options(settings: &Settings) -> TlsOptions {
     }
 }
 
-fn read_key_store(settings: &Settings) -> anyhow::Result<Option<KeyStore>> {
+fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError> {
     const CHAIN: &str = "ssl.keystore.certificate.chain";
     const KEY: &str = "ssl.keystore.key";
     let key_password = settings.text_value(KEY_PASSWORD);
@@ -103,10 +101,10 @@ fn read_key_store(settings: &Settings) -> anyhow::Result<Option<KeyStore>> {
             return read.map(Some).map_err(|problem| settings.setting_error(CHAIN, problem));
         }
         (Some(_), None) => {
-            bail!(settings.setting_error(CHAIN, format!("{KEY} must be set as well")))
+            return Err(settings.setting_error(CHAIN, format!("{KEY} must be set as well")));
         }
         (None, Some(_)) => {
-            bail!(settings.setting_error(KEY, format!("{CHAIN} must be set as well")))
+            return Err(settings.setting_error(KEY, format!("{CHAIN} must be set as well")));
         }
         (None, None) => {}
     }
@@ -125,7 +123,7 @@ fn read_key_store(settings: &Settings) -> anyhow::Result<Option<KeyStore>> {
     })
 }
 
-fn read_trust_store(settings: &Settings) -> anyhow::Result<Option<RootCertStore>> {
+fn read_trust_store(settings: &Settings) -> Result<Option<RootCertStore>, SettingsError> {
     const CERTIFICATES: &str = "ssl.truststore.certificates";
     if let Some(certificates) = inline_store(settings, CERTIFICATES) {
         check_inline_store(settings, CERTIFICATES, "truststore")?;
@@ -147,7 +145,7 @@ fn read_trust_store(settings: &Settings) -> anyhow::Result<Option<RootCertStore>
 /// The format of the `keystore` or `truststore`. The type JKS, which is Kafka's default, includes PKCS12
 /// files, because Java detects the format. As in Kafka, PEM must be in capitals and must not have a
 /// password.
-fn read_store_kind(settings: &Settings, store: &str) -> anyhow::Result<KeyStoreKind> {
+fn read_store_kind(settings: &Settings, store: &str) -> Result<KeyStoreKind, SettingsError> {
     let key = format!("ssl.{store}.type");
     let password = format!("ssl.{store}.password");
     match settings.text_value(&key).unwrap_or("JKS") {
@@ -168,19 +166,23 @@ fn inline_store<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
 }
 
 /// Checks that an inline store has the type PEM and that no file is configured as well.
-fn check_inline_store(settings: &Settings, key: &str, store: &str) -> anyhow::Result<()> {
+fn check_inline_store(settings: &Settings, key: &str, store: &str) -> Result<(), SettingsError> {
     let location = format!("ssl.{store}.location");
     if read_store_kind(settings, store)? != KeyStoreKind::Pem {
-        bail!(settings.setting_error(key, format!("ssl.{store}.type must be PEM")));
+        return Err(settings.setting_error(key, format!("ssl.{store}.type must be PEM")));
     }
     if settings.is_set(&location) {
-        bail!(settings.setting_error(key, format!("{location} must not be set as well")));
+        return Err(settings.setting_error(key, format!("{location} must not be set as well")));
     }
     Ok(())
 }
 
 /// Checks that a password for the private key is used. Kafka rejects superfluous ones.
-fn check_key_password(settings: &Settings, kind: KeyStoreKind, store: &[u8]) -> anyhow::Result<()> {
+fn check_key_password(
+    settings: &Settings,
+    kind: KeyStoreKind,
+    store: &[u8],
+) -> Result<(), SettingsError> {
     if !settings.is_set(KEY_PASSWORD) {
         return Ok(());
     }
@@ -204,13 +206,13 @@ fn contains_bytes(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|part| part == wanted)
 }
 
-fn read_file(settings: &Settings, key: &str, path: &str) -> anyhow::Result<Vec<u8>> {
+fn read_file(settings: &Settings, key: &str, path: &str) -> Result<Vec<u8>, SettingsError> {
     std::fs::read(Path::new(path))
         .map_err(|error| settings.setting_error(key, format!("the file cannot be read: {error}")))
 }
 
 /// The error with its probable cause.
-fn add_format_hint(kind: KeyStoreKind, bytes: &[u8], problem: anyhow::Error) -> String {
+fn add_format_hint(kind: KeyStoreKind, bytes: &[u8], problem: SettingsError) -> String {
     let is_pem = contains_bytes(bytes, b"-----BEGIN ");
     match kind {
         KeyStoreKind::Pkcs12 if is_pem => {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate::config::java;
-use quorate::controller::{AuthorizerConfig, Principal};
+use quorate_config::java;
+use quorate_controller::{AuthorizerConfig, Principal};
 
-use super::Settings;
+use super::{Settings, SettingsError};
 
 const AUTHORIZER_CLASS_NAME: &str = "authorizer.class.name";
 const SUPER_USERS: &str = "super.users";
@@ -17,7 +17,7 @@ const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.Standard
 ///
 /// # Errors
 /// Another class, or invalid principals in `super.users`, which is ignored without a class.
-pub fn read_authorizer(settings: &Settings) -> anyhow::Result<Option<AuthorizerConfig>> {
+pub fn read_authorizer(settings: &Settings) -> Result<Option<AuthorizerConfig>, SettingsError> {
     match settings.text_value(AUTHORIZER_CLASS_NAME) {
         None => Ok(None),
         Some(STANDARD_AUTHORIZER) => Ok(Some(AuthorizerConfig {
@@ -33,7 +33,7 @@ pub fn read_authorizer(settings: &Settings) -> anyhow::Result<Option<AuthorizerC
 }
 
 /// Parses `super.users`: principals of the form `TYPE:NAME`, separated by semicolons.
-fn parse_super_users(settings: &Settings) -> anyhow::Result<BTreeSet<Principal>> {
+fn parse_super_users(settings: &Settings) -> Result<BTreeSet<Principal>, SettingsError> {
     let users = settings.text_value(SUPER_USERS).unwrap_or_default().split(';');
     users
         .map(java::trim)
@@ -49,7 +49,7 @@ fn parse_super_users(settings: &Settings) -> anyhow::Result<BTreeSet<Principal>>
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> anyhow::Result<Option<AuthorizerConfig>> {
+    fn read(text: &str) -> Result<Option<AuthorizerConfig>, SettingsError> {
         read_authorizer(&Settings::from_text(text)?)
     }
 

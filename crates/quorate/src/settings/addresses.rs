@@ -1,7 +1,7 @@
 //! Parses `NAME://host:port`, `host:port`, `id@host:port` and `id@host:port:directory`.
 
-use quorate::node::io::Address;
-use quorate::types::{DirectoryId, Endpoint, NodeId};
+use quorate_node::io::Address;
+use quorate_types::{DirectoryId, Endpoint, NodeId};
 
 /// Why a text is not a listener, an address or a voter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -12,7 +12,7 @@ pub struct ShowSettingKeys {}
 impl ShowSettingKeys {
     /// Prints the tables.
     pub fn run(&self) -> anyhow::Result<bool> {
-        output::print_text(super::setting_key::keys_to_markdown());
+        output::print_text(quorate::settings::keys_to_markdown());
         Ok(true)
     }
 }

@@ -1,14 +1,15 @@
 //! Reads keys and certificates from PEM texts and PKCS#12 files, which `ssl.keystore.*` and
 //! `ssl.truststore.*` name.
 
-use anyhow::{Context, anyhow, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry};
-use quorate::runtime::tls::{KeyStore, RootCertStore};
+use quorate_runtime::tls::{KeyStore, RootCertStore};
 use regex::Regex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+
+use super::SettingsError;
 
 /// The format of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,16 +25,18 @@ pub fn parse_key_store(
     kind: KeyStoreKind,
     bytes: &[u8],
     password: Option<&str>,
-) -> anyhow::Result<KeyStore> {
+) -> Result<KeyStore, SettingsError> {
     if kind == KeyStoreKind::Pem {
         let text = String::from_utf8_lossy(bytes);
         return parse_pem_key_store(&text, &text, password);
     }
     let store = open_pkcs12(bytes, password)?;
-    let (_, entry) = store.private_key_chain().context(NO_KEY)?;
+    let (_, entry) = store.private_key_chain().ok_or_else(|| SettingsError::new(NO_KEY))?;
     let key = PrivatePkcs8KeyDer::from(entry.key().to_vec()).into();
     let chain: Vec<_> = entry.chain().iter().map(certificate_der).collect();
-    ensure!(!chain.is_empty(), NO_CERTIFICATE);
+    if chain.is_empty() {
+        return Err(SettingsError::new(NO_CERTIFICATE));
+    }
     Ok(KeyStore { chain, key })
 }
 
@@ -42,11 +45,14 @@ pub fn parse_pem_key_store(
     chain: &str,
     key: &str,
     password: Option<&str>,
-) -> anyhow::Result<KeyStore> {
-    let invalid = |error: String| anyhow!("the private key cannot be read: {error}");
+) -> Result<KeyStore, SettingsError> {
+    let invalid =
+        |error: String| SettingsError::new(format!("the private key cannot be read: {error}"));
     let encrypted = compile_pattern("-----BEGIN ENCRYPTED PRIVATE KEY-----([^-]*)").captures(key);
     let key = if let Some(encrypted) = encrypted {
-        let password = password.context("the private key is encrypted; set ssl.key.password")?;
+        let password = password.ok_or_else(|| {
+            SettingsError::new("the private key is encrypted; set ssl.key.password")
+        })?;
         let base64: String = encrypted[1].split_whitespace().collect();
         let der = STANDARD.decode(base64).map_err(|error| invalid(error.to_string()))?;
         let key = pkcs8::EncryptedPrivateKeyInfo::try_from(&*der)
@@ -56,7 +62,7 @@ pub fn parse_pem_key_store(
     } else {
         let key = PrivateKeyDer::from_pem_slice(split_pem_lines(key).as_bytes());
         key.map_err(|error| match error {
-            pem::Error::NoItemsFound => anyhow!(NO_KEY),
+            pem::Error::NoItemsFound => SettingsError::new(NO_KEY),
             error => invalid(error.to_string()),
         })?
     };
@@ -69,7 +75,7 @@ pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
     password: Option<&str>,
-) -> anyhow::Result<RootCertStore> {
+) -> Result<RootCertStore, SettingsError> {
     let certificates = match kind {
         KeyStoreKind::Pem => parse_certificates(&String::from_utf8_lossy(bytes))?,
         KeyStoreKind::Pkcs12 => {
@@ -81,7 +87,9 @@ pub fn parse_trust_store(
             trusted.collect()
         }
     };
-    ensure!(!certificates.is_empty(), NO_CERTIFICATE);
+    if certificates.is_empty() {
+        return Err(SettingsError::new(NO_CERTIFICATE));
+    }
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate).map_err(invalid_certificate)?;
@@ -92,30 +100,34 @@ pub fn parse_trust_store(
 const NO_KEY: &str = "it contains no private key";
 const NO_CERTIFICATE: &str = "it contains no certificate";
 
-fn invalid_certificate(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!("a certificate cannot be read: {error}")
+fn invalid_certificate(error: impl std::fmt::Display) -> SettingsError {
+    SettingsError::new(format!("a certificate cannot be read: {error}"))
 }
 
-fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> anyhow::Result<Pkcs12> {
-    ensure!(
-        !bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]),
-        "JKS files are not supported; convert it to PKCS12 with: keytool \
-         -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype PKCS12"
-    );
-    Pkcs12::from_pkcs12(bytes, password.unwrap_or_default())
-        .map_err(|error| anyhow!("it is not a PKCS12 file, or the password is wrong: {error}"))
+fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12, SettingsError> {
+    if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) {
+        return Err(SettingsError::new(
+            "JKS files are not supported; convert it to PKCS12 with: keytool \
+         -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype PKCS12",
+        ));
+    }
+    Pkcs12::from_pkcs12(bytes, password.unwrap_or_default()).map_err(|error| {
+        SettingsError::new(format!("it is not a PKCS12 file, or the password is wrong: {error}"))
+    })
 }
 
 fn certificate_der(certificate: &Certificate) -> CertificateDer<'static> {
     CertificateDer::from(certificate.as_der().to_vec())
 }
 
-fn parse_certificates(text: &str) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, SettingsError> {
     let text = split_pem_lines(text);
     let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
     let certificates: Vec<_> =
         certificates.collect::<Result<_, _>>().map_err(invalid_certificate)?;
-    ensure!(!certificates.is_empty(), NO_CERTIFICATE);
+    if certificates.is_empty() {
+        return Err(SettingsError::new(NO_CERTIFICATE));
+    }
     Ok(certificates)
 }
 
@@ -131,7 +143,7 @@ fn compile_pattern(regex: &str) -> Regex {
 
 #[cfg(test)]
 mod tests {
-    use quorate::runtime::tls::{ClientAuth, ServerTls, TlsOptions};
+    use quorate_runtime::tls::{ClientAuth, ServerTls, TlsOptions};
 
     use super::*;
 

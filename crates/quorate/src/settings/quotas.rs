@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
 
-use quorate::runtime::{ConnectionQuotaConfig, ListenerQuotas};
+use quorate_runtime::{ConnectionQuotaConfig, ListenerQuotas};
 
-use super::Settings;
+use super::{Settings, SettingsError};
 
 const MAX_CONNECTIONS: &str = "max.connections";
 const MAX_CONNECTION_CREATION_RATE: &str = "max.connection.creation.rate";
@@ -40,7 +40,7 @@ pub fn read_quotas(
     settings: &Settings,
     listeners: &[String],
     changes: &DynamicConfigs,
-) -> anyhow::Result<ConnectionQuotaConfig> {
+) -> Result<ConnectionQuotaConfig, SettingsError> {
     let current = settings.with_dynamic_configs(changes);
     let number = |name: &str| current.integer_value::<u32>(name);
     let count = |name: &str| number(name).map(|count| count as usize);
@@ -84,7 +84,7 @@ pub fn read_quotas(
 ///
 /// # Errors
 /// The delay is too long.
-pub fn check_failed_authentication_delay(settings: &Settings) -> anyhow::Result<()> {
+pub fn check_failed_authentication_delay(settings: &Settings) -> Result<(), SettingsError> {
     match (
         settings.integer_value::<i64>(FAILED_AUTHENTICATION_DELAY_MS),
         settings.integer_value(CONNECTIONS_MAX_IDLE_MS),
@@ -120,7 +120,7 @@ fn parse_connections_per_ip(text: &str) -> Result<BTreeMap<IpAddr, usize>, Strin
 mod tests {
     use super::*;
 
-    fn read(text: &str, changes: &[(&str, &str)]) -> anyhow::Result<ConnectionQuotaConfig> {
+    fn read(text: &str, changes: &[(&str, &str)]) -> Result<ConnectionQuotaConfig, SettingsError> {
         let settings = Settings::from_text(text)?;
         check_failed_authentication_delay(&settings)?;
         let changes = changes.iter().map(|(k, v)| ((*k).into(), (*v).into()));

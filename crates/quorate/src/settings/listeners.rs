@@ -1,23 +1,22 @@
-//! Reads the listeners of a controller from `controller.listener.names`, `listeners`,
+//! Reads the listeners of a node from `controller.listener.names`, `listeners`,
 //! `advertised.listeners` and `listener.security.protocol.map`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use anyhow::bail;
-use quorate::node::io::Address;
-use quorate::types::Endpoint;
-use quorate::types::SecurityProtocol;
+use quorate_node::io::Address;
+use quorate_types::Endpoint;
+use quorate_types::SecurityProtocol;
 
-use super::Settings;
 use super::addresses::parse_listener;
+use super::{ProcessRoles, Settings, SettingsError};
 
 const CONTROLLER_LISTENER_NAMES: &str = "controller.listener.names";
 const LISTENERS: &str = "listeners";
 const ADVERTISED_LISTENERS: &str = "advertised.listeners";
 const SECURITY_PROTOCOL_MAP: &str = "listener.security.protocol.map";
 
-/// A listener of this controller.
+/// A listener of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerSettings {
     /// The address to bind; an empty host means all interfaces.
@@ -32,16 +31,27 @@ pub struct ListenerSettings {
     pub protocol: SecurityProtocol,
 }
 
-/// Reads the listeners in the order of `controller.listener.names`. There is at least one, and other
-/// controllers use the first. `advertised.listeners` may contain listeners of brokers, which can share the
-/// file.
+/// The listeners of a node, by its roles.
+pub(super) struct NodeListeners {
+    /// In the order of `controller.listener.names`. A controller has at least one, and other controllers use the first.
+    pub(super) of_controller: Vec<ListenerSettings>,
+    /// A broker has at least one, and other brokers use the first.
+    pub(super) of_broker: Vec<ListenerSettings>,
+    /// The name and the protocol of the listener at which this node connects to controllers.
+    pub(super) to_controllers: (String, SecurityProtocol),
+}
+
+/// Reads the listeners. `advertised.listeners` may contain those of other nodes, which can share the file.
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerSettings>> {
+pub(super) fn read_listeners(
+    settings: &Settings,
+    roles: ProcessRoles,
+) -> Result<NodeListeners, SettingsError> {
     let names = settings.list_value(CONTROLLER_LISTENER_NAMES);
     if names.is_empty() {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             CONTROLLER_LISTENER_NAMES,
             "must contain the name of a listener, such as CONTROLLER",
         ));
@@ -49,34 +59,28 @@ pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerSetting
     let protocols = ListenerProtocols::new(settings, &names)?;
     let mut listeners = parse_listeners(settings, LISTENERS, &protocols)?;
     check_ports(settings, &listeners)?;
-    let exists = |name: &&str| listeners.iter().any(|listener| listener.name == *name);
-    if let Some(missing) = names.iter().find(|name| !exists(name)) {
-        bail!(
-            settings
-                .setting_error(LISTENERS, format!("the controller listener {missing} is missing"),)
+    check_listeners_of_roles(settings, &listeners, &names, roles)?;
+    check_early_start_listeners(settings, &listeners)?;
+
+    let inter_broker = read_inter_broker_listener(settings, &names, &protocols)?;
+    let is_inter_broker = |it: &Endpoint| it.name == inter_broker && !names.contains(&&*it.name);
+    if roles != ProcessRoles::Controller && !listeners.iter().any(is_inter_broker) {
+        let problem = format!(
+            "the inter-broker listener {inter_broker} is missing; add it, or set inter.broker.listener.name"
         );
+        return Err(settings.setting_error(LISTENERS, problem));
     }
-    let is_unnamed = |listener: &&Endpoint| !names.contains(&&*listener.name);
-    if let Some(other) = listeners.iter().find(is_unnamed) {
-        bail!(settings.setting_error(
-            LISTENERS,
-            format!(
-                "the listener {} is not in {CONTROLLER_LISTENER_NAMES}; add it there, or remove it here",
-                other.name
-            ),
-        ));
-    }
-    check_early_start_listeners(settings, &names)?;
-    check_inter_broker_listener(settings, &names, &protocols)?;
-    listeners.sort_by_key(|listener| names.iter().position(|name| *name == listener.name));
+    listeners
+        .sort_by_key(|it| (names.iter().position(|name| *name == it.name), !is_inter_broker(it)));
+
     let advertised = self::parse_listeners(settings, ADVERTISED_LISTENERS, &protocols)?;
     if advertised.iter().any(|listener| listener.host == "0.0.0.0") {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             ADVERTISED_LISTENERS,
             "clients cannot connect to 0.0.0.0; advertise a host name or an IP address",
         ));
     }
-    listeners
+    let listeners = listeners
         .into_iter()
         .map(|listener| {
             let advertised = advertised.iter().find(|it| it.name == listener.name);
@@ -93,7 +97,43 @@ pub fn read_listeners(settings: &Settings) -> anyhow::Result<Vec<ListenerSetting
                 bind: Address::new(listener.host, listener.port),
             })
         })
-        .collect()
+        .collect::<Result<Vec<_>, SettingsError>>()?;
+
+    let (of_controller, of_broker) =
+        listeners.into_iter().partition(|it| names.contains(&&*it.endpoint.name));
+    let protocol = protocols.listener_protocol(names[0], settings, CONTROLLER_LISTENER_NAMES)?;
+    Ok(NodeListeners { of_controller, of_broker, to_controllers: (names[0].to_owned(), protocol) })
+}
+
+/// Checks that a controller has all listeners in `names`, and that no node has a listener of a role that it lacks.
+fn check_listeners_of_roles(
+    settings: &Settings,
+    listeners: &[Endpoint],
+    names: &[&str],
+    roles: ProcessRoles,
+) -> Result<(), SettingsError> {
+    for name in names {
+        let exists = listeners.iter().any(|listener| listener.name == *name);
+        let problem = match (exists, roles == ProcessRoles::Broker) {
+            (false, false) => format!("the controller listener {name} is missing"),
+            (true, true) => {
+                format!("{name} is a controller listener, but this node is only a broker")
+            }
+            _ => continue,
+        };
+        return Err(settings.setting_error(LISTENERS, problem));
+    }
+
+    match listeners.iter().find(|listener| !names.contains(&&*listener.name)) {
+        Some(other) if roles == ProcessRoles::Controller => Err(settings.setting_error(
+            LISTENERS,
+            format!(
+                "the listener {} is not in {CONTROLLER_LISTENER_NAMES}; add it there, or remove it here",
+                other.name
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Parses a list of listeners, each of which must have a security protocol.
@@ -101,12 +141,12 @@ fn parse_listeners(
     settings: &Settings,
     key: &str,
     protocols: &ListenerProtocols,
-) -> anyhow::Result<Vec<Endpoint>> {
+) -> Result<Vec<Endpoint>, SettingsError> {
     let mut listeners: Vec<Endpoint> = Vec::new();
     for listener in settings.parse_list(key, parse_listener)? {
         protocols.listener_protocol(&listener.name, settings, key)?;
         if listeners.iter().any(|other| other.name == listener.name) {
-            bail!(settings.setting_error(key, format!("{} is listed twice", listener.name)));
+            return Err(settings.setting_error(key, format!("{} is listed twice", listener.name)));
         }
         listeners.push(listener);
     }
@@ -114,17 +154,19 @@ fn parse_listeners(
 }
 
 /// Checks that listeners do not share a port, except for an IPv4 and an IPv6 address.
-fn check_ports(settings: &Settings, listeners: &[Endpoint]) -> anyhow::Result<()> {
+fn check_ports(settings: &Settings, listeners: &[Endpoint]) -> Result<(), SettingsError> {
     for (index, listener) in listeners.iter().enumerate() {
         let same = |other: &&Endpoint| other.port != 0 && other.port == listener.port;
         for other in listeners[..index].iter().filter(same) {
             match (listener.host.parse(), other.host.parse()) {
                 (Ok(IpAddr::V4(_)), Ok(IpAddr::V6(_))) | (Ok(IpAddr::V6(_)), Ok(IpAddr::V4(_))) => {
                 }
-                _ => bail!(settings.setting_error(
-                    LISTENERS,
-                    format!("{} and {} have the same port", other.name, listener.name),
-                )),
+                _ => {
+                    return Err(settings.setting_error(
+                        LISTENERS,
+                        format!("{} and {} have the same port", other.name, listener.name),
+                    ));
+                }
             }
         }
     }
@@ -132,31 +174,37 @@ fn check_ports(settings: &Settings, listeners: &[Endpoint]) -> anyhow::Result<()
 }
 
 /// Checks that the listeners in `early.start.listeners` exist.
-fn check_early_start_listeners(settings: &Settings, names: &[&str]) -> anyhow::Result<()> {
+fn check_early_start_listeners(
+    settings: &Settings,
+    listeners: &[Endpoint],
+) -> Result<(), SettingsError> {
     const EARLY: &str = "early.start.listeners";
-    match settings.list_value(EARLY).iter().find(|name| !names.contains(name)) {
+    match settings
+        .list_value(EARLY)
+        .iter()
+        .find(|name| !listeners.iter().any(|it| it.name == **name))
+    {
         Some(name) => Err(settings.setting_error(EARLY, format!("there is no listener {name}"))),
         None => Ok(()),
     }
 }
 
-/// Checks the settings of the inter-broker listener. A controller has none, but Kafka rejects contradictory
-/// settings.
-fn check_inter_broker_listener(
+/// The name of the inter-broker listener. A controller has none, but Kafka rejects contradictory settings.
+fn read_inter_broker_listener(
     settings: &Settings,
     names: &[&str],
     protocols: &ListenerProtocols,
-) -> anyhow::Result<()> {
+) -> Result<String, SettingsError> {
     const NAME: &str = "inter.broker.listener.name";
     const PROTOCOL: &str = "security.inter.broker.protocol";
     const MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
     let (name, protocol) = if settings.is_set(NAME) {
         if settings.is_set(PROTOCOL) {
-            bail!(settings.setting_error(NAME, format!("{PROTOCOL} must not be set as well")));
+            return Err(settings.setting_error(NAME, format!("{PROTOCOL} must not be set as well")));
         }
         let name = settings.text_value(NAME).unwrap_or_default().to_uppercase();
         if names.contains(&&*name) {
-            bail!(settings.setting_error(NAME, format!("{name} is a controller listener")));
+            return Err(settings.setting_error(NAME, format!("{name} is a controller listener")));
         }
         let protocol = protocols.listener_protocol(&name, settings, NAME)?;
         (name, protocol)
@@ -169,12 +217,12 @@ fn check_inter_broker_listener(
     let enabled = of_listener.list_value("sasl.enabled.mechanisms");
     let mechanism = settings.text_value(MECHANISM).unwrap_or_default();
     if protocol.has_sasl() && !enabled.contains(&mechanism) {
-        bail!(settings.setting_error(
+        return Err(settings.setting_error(
             MECHANISM,
             format!("must be in sasl.enabled.mechanisms of the listener {name}"),
         ));
     }
-    Ok(())
+    Ok(name)
 }
 
 /// The security protocols by listener name, in capitals.
@@ -183,16 +231,16 @@ struct ListenerProtocols(BTreeMap<String, SecurityProtocol>);
 impl ListenerProtocols {
     /// Reads `listener.security.protocol.map`. By default, a listener named like a protocol uses it, and
     /// controller listeners use PLAINTEXT unless any listener is named like another protocol.
-    fn new(settings: &Settings, controllers: &[&str]) -> anyhow::Result<ListenerProtocols> {
+    fn new(settings: &Settings, controllers: &[&str]) -> Result<ListenerProtocols, SettingsError> {
         let mut protocols = BTreeMap::new();
         for pair in settings.text_value(SECURITY_PROTOCOL_MAP).unwrap_or_default().split(',') {
             let Some((name, protocol)) = pair.rsplit_once(':') else {
                 if pair.is_empty() {
                     continue;
                 }
-                bail!(settings.setting_error(
+                return Err(settings.setting_error(
                     SECURITY_PROTOCOL_MAP,
-                    format!("{pair} is not of the form NAME:PROTOCOL")
+                    format!("{pair} is not of the form NAME:PROTOCOL"),
                 ));
             };
             let (name, protocol) = (name.trim().to_uppercase(), protocol.trim());
@@ -225,7 +273,7 @@ impl ListenerProtocols {
         name: &str,
         settings: &Settings,
         key: &str,
-    ) -> anyhow::Result<SecurityProtocol> {
+    ) -> Result<SecurityProtocol, SettingsError> {
         let known = self.0.get(name).copied();
         known.ok_or_else(|| {
             settings.setting_error(
@@ -279,8 +327,8 @@ fn full_host_name<'a>(name: &'a str, hosts: &'a str) -> &'a str {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> anyhow::Result<Vec<ListenerSettings>> {
-        read_listeners(&Settings::from_text(text)?)
+    fn read(text: &str) -> Result<Vec<ListenerSettings>, SettingsError> {
+        Ok(read_listeners(&Settings::from_text(text)?, ProcessRoles::Controller)?.of_controller)
     }
 
     const TWO_LISTENERS: &str = "listeners=B://:9094,A://here:9093\ncontroller.listener.names=A,B\n\

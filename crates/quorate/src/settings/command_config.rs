@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use quorate::client::ConnectionConfig;
-use quorate::types::SecurityProtocol;
+use quorate_client::ConnectionConfig;
+use quorate_types::SecurityProtocol;
 
-use super::{Settings, sasl, tls_settings};
+use super::{Settings, SettingsError, sasl, tls_settings};
 
 const SECURITY_PROTOCOL: &str = "security.protocol";
 
@@ -14,11 +14,11 @@ const SECURITY_PROTOCOL: &str = "security.protocol";
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn load_connection_config(file: &Path) -> anyhow::Result<ConnectionConfig> {
+pub fn load_connection_config(file: &Path) -> Result<ConnectionConfig, SettingsError> {
     connection_config(&Settings::load_file(file, &[])?)
 }
 
-fn connection_config(settings: &Settings) -> anyhow::Result<ConnectionConfig> {
+fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsError> {
     let named = settings.text_value(SECURITY_PROTOCOL).unwrap_or("PLAINTEXT");
     let protocol = SecurityProtocol::from_name(named).ok_or_else(|| {
         settings.setting_error(
@@ -39,16 +39,16 @@ fn connection_config(settings: &Settings) -> anyhow::Result<ConnectionConfig> {
 
 #[cfg(test)]
 mod tests {
-    use quorate::sasl::{Mechanism, Secret};
+    use quorate_sasl::{Mechanism, Secret};
 
     use super::*;
 
-    const CA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/tls/ca.pem");
+    const CA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-cli/tests/cli/tls/ca.pem");
     const SASL_PLAIN_SETTINGS: &str = "bootstrap.servers=a:1\nsasl.mechanism=PLAIN\nsecurity.protocol=SASL_PLAINTEXT\n\
         sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
         username=\"me\" password=\"my-secret\";\n";
 
-    fn read(text: &str) -> anyhow::Result<ConnectionConfig> {
+    fn read(text: &str) -> Result<ConnectionConfig, SettingsError> {
         connection_config(&Settings::from_text(text)?)
     }
 

@@ -3,42 +3,69 @@
 //! Errors contain the file, the line and the allowed values, and all errors of a file are reported
 //! together. Keys for brokers are accepted, so that brokers and controllers can share a file. Unknown keys
 //! cause a warning.
+//!
+//! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties) is all that a broker needs. The program `quorate`
+//! starts a controller in these steps: [`Settings`], [`ControllerSettings`], [`SecuritySettings`], [`open_listeners`],
+//! [`controller_spec`].
 
 mod addresses;
 mod authorizer;
-pub mod command_config;
+mod broker_spec;
+mod command_config;
 mod config_providers;
 mod controller;
 mod controller_keys;
+mod controller_spec;
 mod jaas;
 mod key_stores;
 mod listeners;
+mod log_directories;
+mod node;
 mod quotas;
 mod related_settings;
 mod sasl;
 mod security;
 mod setting_key;
-mod show;
+mod sockets;
 mod tls_settings;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use quorate::config::node::file_key;
-use quorate::config::{ConfigKey, java};
-use quorate::controller::configs::NodeSetting;
-use quorate::storage::properties;
+use quorate_config::node::file_key;
+use quorate_config::{ConfigKey, java};
+use quorate_controller::configs::NodeSetting;
+use quorate_storage::properties;
 
 use self::config_providers::ConfigProviders;
-use crate::output;
+use self::log_directories::read_cluster_id;
+use self::node::ProcessRoles;
 
 pub use addresses::{AddressError, parse_address, parse_initial_controller};
-pub use controller::{ControllerSettings, voter_at};
+pub use command_config::load_connection_config;
+pub use controller::{ControllerSettings, QuorumServers, voter_at};
+pub use controller_spec::{connection_limits, controller_spec};
+pub use listeners::ListenerSettings;
+pub use node::NodeSettings;
 pub use quotas::{DynamicConfigs, is_dynamic_key, read_quotas};
 pub use security::SecuritySettings;
-pub use show::ShowSettingKeys;
+pub use setting_key::keys_to_markdown;
+pub use sockets::open_listeners;
+
+/// Why a configuration cannot be used: a line for each problem, with the file, the line and the key. It contains no
+/// secrets.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct SettingsError {
+    message: String,
+}
+
+impl SettingsError {
+    fn new(message: impl std::fmt::Display) -> SettingsError {
+        SettingsError { message: message.to_string() }
+    }
+}
 
 /// A configuration whose values have been validated.
 #[derive(Debug, Clone)]
@@ -59,14 +86,19 @@ struct SettingEntry {
 
 impl Settings {
     /// Reads a file. `overrides` have the form `key=value` and take precedence.
-    pub fn load_file(file: &Path, overrides: &[String]) -> anyhow::Result<Settings> {
-        let bytes =
-            std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    pub fn load_file(file: &Path, overrides: &[String]) -> Result<Settings, SettingsError> {
+        let bytes = std::fs::read(file).map_err(|error| {
+            SettingsError::new(format!("cannot read {}: {error}", file.display()))
+        })?;
         Settings::parse(file, &bytes, overrides)
     }
 
     /// Parses the contents of a file.
-    pub fn parse(file: &Path, bytes: &[u8], overrides: &[String]) -> anyhow::Result<Settings> {
+    pub fn parse(
+        file: &Path,
+        bytes: &[u8],
+        overrides: &[String],
+    ) -> Result<Settings, SettingsError> {
         let mut settings = Settings::parse_unresolved(file, bytes, overrides)?;
         settings.resolve_references()?;
         settings.check_settings()?;
@@ -78,7 +110,7 @@ impl Settings {
         file: &Path,
         bytes: &[u8],
         overrides: &[String],
-    ) -> anyhow::Result<Settings> {
+    ) -> Result<Settings, SettingsError> {
         let mut settings = Settings {
             file: file.to_owned(),
             entries: BTreeMap::new(),
@@ -86,13 +118,15 @@ impl Settings {
             warnings: Vec::new(),
         };
         let assignments = properties::parse_properties(bytes)
-            .map_err(|bad| anyhow::anyhow!("{}:{}: {bad}", file.display(), bad.line))?;
+            .map_err(|bad| SettingsError::new(format!("{}:{}: {bad}", file.display(), bad.line)))?;
         for it in assignments {
             settings.insert_entry(it.key, it.value, Some(it.line));
         }
         for assignment in overrides {
             let Some((key, value)) = assignment.split_once('=') else {
-                bail!("--override {assignment}: expected KEY=VALUE");
+                return Err(SettingsError::new(format!(
+                    "--override {assignment}: expected KEY=VALUE"
+                )));
             };
             settings.insert_entry(key.to_owned(), value.to_owned(), None);
         }
@@ -101,17 +135,17 @@ impl Settings {
 
     /// The contents of a file `c.properties`.
     #[cfg(test)]
-    pub fn from_text(text: &str) -> anyhow::Result<Settings> {
+    fn from_text(text: &str) -> Result<Settings, SettingsError> {
         Settings::parse(Path::new("c.properties"), text.as_bytes(), &[])
     }
 
     /// The settings of a listener: `listener.name.<listener>.<key>` takes precedence over `<key>`.
-    pub fn for_listener(&self, listener: &str) -> Settings {
+    fn for_listener(&self, listener: &str) -> Settings {
         Settings { prefix: format!("listener.name.{}.", listener.to_lowercase()), ..self.clone() }
     }
 
     /// The settings with these dynamic configs, except invalid ones.
-    pub fn with_dynamic_configs(&self, changes: &DynamicConfigs) -> Settings {
+    fn with_dynamic_configs(&self, changes: &DynamicConfigs) -> Settings {
         let mut settings = self.clone();
         for (name, value) in changes {
             let key = setting_key::find_controller_setting(name)
@@ -126,13 +160,6 @@ impl Settings {
     /// Problems that do not prevent the use of the file.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
-    }
-
-    /// Prints the warnings on stderr.
-    pub fn print_warnings(&self) {
-        for warning in &self.warnings {
-            output::print_error(warning);
-        }
     }
 
     /// The value of a key or its default; `None` if it is empty.
@@ -161,11 +188,11 @@ impl Settings {
     ///
     /// # Errors
     /// An invalid member, with file and line.
-    pub fn parse_list<T>(
+    fn parse_list<T>(
         &self,
         name: &str,
         parse: impl Fn(&str) -> Result<T, AddressError>,
-    ) -> anyhow::Result<Vec<T>> {
+    ) -> Result<Vec<T>, SettingsError> {
         let members = self.list_value(name).into_iter();
         members
             .map(|member| parse(member).map_err(|problem| self.setting_error(name, problem)))
@@ -211,7 +238,7 @@ impl Settings {
     }
 
     /// The settings that are defaults of topic configs or limits of group configs.
-    pub fn static_configs(&self) -> BTreeMap<String, String> {
+    fn static_configs(&self) -> BTreeMap<String, String> {
         let entries = self.entries.iter();
         entries
             .filter(|(name, _)| setting_key::is_topic_default(name) || name.starts_with("group."))
@@ -222,7 +249,7 @@ impl Settings {
 
     /// The settings for DescribeConfigs: all of Kafka's keys for controllers, and other keys that are set. As
     /// in Kafka, `node.id` and `broker.id` have the same value.
-    pub fn described_settings(&self) -> Vec<NodeSetting> {
+    fn described_settings(&self) -> Vec<NodeSetting> {
         let is_shown =
             |key: &&ConfigKey| !key.name.starts_with("quorate.") || self.is_set(key.name);
         let known = setting_key::controller_keys().filter(is_shown).map(|key| {
@@ -245,14 +272,14 @@ impl Settings {
     }
 
     /// An error about the value of a key, with file and line.
-    pub fn setting_error(&self, name: &str, problem: impl std::fmt::Display) -> anyhow::Error {
+    pub fn setting_error(&self, name: &str, problem: impl std::fmt::Display) -> SettingsError {
         let value = match self.effective_entry(name) {
             Some((name, entry)) => {
                 format!("{name}={}", setting_key::redact_secret(name, java::trim(&entry.value)))
             }
             None => format!("{name} is not set"),
         };
-        anyhow::anyhow!("{}: {value}: {problem}", self.setting_location(name))
+        SettingsError::new(format!("{}: {value}: {problem}", self.setting_location(name)))
     }
 
     fn insert_entry(&mut self, key: String, value: String, line: Option<usize>) {
@@ -260,7 +287,7 @@ impl Settings {
     }
 
     /// Replaces references to config providers.
-    fn resolve_references(&mut self) -> anyhow::Result<()> {
+    fn resolve_references(&mut self) -> Result<(), SettingsError> {
         let providers = ConfigProviders::new(self)?;
         if providers.is_empty() {
             return Ok(());
@@ -270,7 +297,8 @@ impl Settings {
             let resolved = resolved.map_err(|problem| self.setting_error(name, problem))?;
             Ok((name.clone(), resolved))
         };
-        let resolved: Vec<_> = self.entries.iter().map(resolve).collect::<anyhow::Result<_>>()?;
+        let resolved: Vec<_> =
+            self.entries.iter().map(resolve).collect::<Result<_, SettingsError>>()?;
         for (name, resolved) in resolved {
             let place = self.setting_location(&name);
             let missing = resolved.unresolved_references.into_iter();
@@ -282,7 +310,7 @@ impl Settings {
         Ok(())
     }
 
-    fn check_settings(&mut self) -> anyhow::Result<()> {
+    fn check_settings(&mut self) -> Result<(), SettingsError> {
         let mut errors = Vec::new();
         for (name, entry) in &self.entries {
             match file_key(name).or_else(|| setting_key::find_listener_setting(name)) {
@@ -304,7 +332,7 @@ impl Settings {
             }
         }
         if !errors.is_empty() {
-            bail!("{}", errors.join("\n"));
+            return Err(SettingsError::new(errors.join("\n")));
         }
         Ok(())
     }
@@ -321,11 +349,11 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use quorate::config::ConfigType;
+    use quorate_config::ConfigType;
 
     use super::*;
 
-    fn read(text: &str, overrides: &[&str]) -> anyhow::Result<Settings> {
+    fn read(text: &str, overrides: &[&str]) -> Result<Settings, SettingsError> {
         let overrides: Vec<String> = overrides.iter().map(|it| (*it).to_owned()).collect();
         Settings::parse(Path::new("server.properties"), text.as_bytes(), &overrides)
     }

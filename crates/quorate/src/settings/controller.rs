@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use quorate::controller::AuthorizerConfig;
-use quorate::node::io::Address;
-use quorate::types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
+use quorate_controller::AuthorizerConfig;
+use quorate_node::io::Address;
+use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 
 use super::authorizer::read_authorizer;
 use super::listeners::{ListenerSettings, read_listeners};
 use super::quotas::{DynamicConfigs, check_failed_authentication_delay, read_quotas};
-use super::{Settings, addresses, related_settings};
+use super::{ProcessRoles, Settings, SettingsError, addresses, related_settings};
 
 /// The validated configuration of a controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,11 +44,19 @@ impl ControllerSettings {
     ///
     /// # Errors
     /// Invalid settings, with file and line.
-    pub fn new(settings: &Settings) -> anyhow::Result<ControllerSettings> {
+    pub fn new(settings: &Settings) -> Result<ControllerSettings, SettingsError> {
         check_role(settings)?;
+        ControllerSettings::with_roles(settings, ProcessRoles::Controller)
+    }
+
+    /// The same for a controller that may share its process with a broker.
+    pub(super) fn with_roles(
+        settings: &Settings,
+        roles: ProcessRoles,
+    ) -> Result<ControllerSettings, SettingsError> {
         let node = read_node_id(settings)?;
-        let mut listeners = read_listeners(settings)?;
-        let quorum = read_quorum(settings, node, &listeners[0].endpoint.name)?;
+        let mut listeners = read_listeners(settings, roles)?.of_controller;
+        let quorum = read_quorum(settings, node, &listeners[0].endpoint.name, roles)?;
         advertise_voter_address(&mut listeners[0], &quorum, node);
         let (metadata_log_dir, log_dirs) = read_directories(settings);
         related_settings::check_related_settings(settings)?;
@@ -77,7 +85,7 @@ impl ControllerSettings {
     }
 }
 
-fn check_role(settings: &Settings) -> anyhow::Result<()> {
+fn check_role(settings: &Settings) -> Result<(), SettingsError> {
     const ROLES: &str = "process.roles";
     match &settings.list_value(ROLES)[..] {
         ["controller"] => Ok(()),
@@ -92,7 +100,7 @@ fn check_role(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
-fn read_node_id(settings: &Settings) -> anyhow::Result<NodeId> {
+pub(super) fn read_node_id(settings: &Settings) -> Result<NodeId, SettingsError> {
     let broker = settings.integer_value("broker.id");
     match (settings.integer_value("node.id"), broker.filter(|_| settings.is_set("broker.id"))) {
         (Some(node), Some(broker)) if node != broker => {
@@ -103,7 +111,12 @@ fn read_node_id(settings: &Settings) -> anyhow::Result<NodeId> {
     }
 }
 
-fn read_quorum(settings: &Settings, node: NodeId, listener: &str) -> anyhow::Result<QuorumServers> {
+pub(super) fn read_quorum(
+    settings: &Settings,
+    node: NodeId,
+    listener: &str,
+    roles: ProcessRoles,
+) -> Result<QuorumServers, SettingsError> {
     const VOTERS: &str = "controller.quorum.voters";
     const BOOTSTRAP: &str = "controller.quorum.bootstrap.servers";
     let voters = settings.parse_list(VOTERS, addresses::parse_voter)?;
@@ -126,7 +139,14 @@ fn read_quorum(settings: &Settings, node: NodeId, listener: &str) -> anyhow::Res
     if voters.is_empty() {
         return Ok(QuorumServers { static_voters: None, bootstrap_servers: bootstrap });
     }
-    if !voters.iter().any(|(id, _)| *id == node) {
+    let is_voter = voters.iter().any(|(id, _)| *id == node);
+    if is_voter && roles == ProcessRoles::Broker {
+        // The leader would count the broker's fetches as that controller's acknowledgements.
+        let problem =
+            format!("contains node.id={node}, but this node is only a broker; give it another id");
+        return Err(settings.setting_error(VOTERS, problem));
+    }
+    if !is_voter && roles != ProcessRoles::Broker {
         return Err(
             settings.setting_error(VOTERS, format!("must contain this controller, node.id={node}"))
         );
@@ -156,7 +176,7 @@ fn advertise_voter_address(listener: &mut ListenerSettings, quorum: &QuorumServe
     }
 }
 
-fn read_metrics_address(settings: &Settings) -> anyhow::Result<Option<Address>> {
+fn read_metrics_address(settings: &Settings) -> Result<Option<Address>, SettingsError> {
     const METRICS: &str = "quorate.metrics.listener";
     let text = settings.text_value(METRICS).filter(|text| !text.is_empty());
     text.map(|text| {
@@ -169,7 +189,7 @@ fn read_metrics_address(settings: &Settings) -> anyhow::Result<Option<Address>> 
 pub fn voter_at(
     address: Address,
     listener: &str,
-    directory: Option<quorate::types::DirectoryId>,
+    directory: Option<quorate_types::DirectoryId>,
 ) -> Voter {
     Voter {
         directory,
@@ -182,15 +202,20 @@ pub fn voter_at(
     }
 }
 
-/// The directory of the metadata log, and all log directories.
-fn read_directories(settings: &Settings) -> (PathBuf, Vec<PathBuf>) {
+/// The directories of a broker's replicas, in the order of the file.
+pub(super) fn read_data_directories(settings: &Settings) -> Vec<PathBuf> {
     let mut dirs = settings.list_value("log.dirs");
     if dirs.is_empty() {
         dirs = settings.list_value("log.dir");
     }
-    let first = dirs.first().copied().unwrap_or("/tmp/kafka-logs");
-    let metadata = PathBuf::from(settings.text_value("metadata.log.dir").unwrap_or(first));
-    let mut dirs: Vec<PathBuf> = dirs.iter().map(PathBuf::from).collect();
+    dirs.into_iter().map(PathBuf::from).collect()
+}
+
+/// The directory of the metadata log, and all log directories.
+pub(super) fn read_directories(settings: &Settings) -> (PathBuf, Vec<PathBuf>) {
+    let mut dirs = read_data_directories(settings);
+    let first = dirs.first().cloned().unwrap_or_else(|| "/tmp/kafka-logs".into());
+    let metadata = settings.text_value("metadata.log.dir").map_or(first, PathBuf::from);
     dirs.push(metadata.clone());
     dirs.sort();
     dirs.dedup();
@@ -207,7 +232,7 @@ mod tests {
         listeners=CONTROLLER://localhost:9093\ncontroller.listener.names=CONTROLLER\n\
         controller.quorum.bootstrap.servers=localhost:9093,other:9094\nlog.dirs=/data/b,/data/a\n";
 
-    fn controller(text: &str) -> anyhow::Result<ControllerSettings> {
+    fn controller(text: &str) -> Result<ControllerSettings, SettingsError> {
         ControllerSettings::new(&Settings::from_text(text)?)
     }
 
