@@ -51,6 +51,11 @@ struct IndexEntry {
 }
 
 impl Summary {
+    fn can_append(&self, batch: &UserBatchHeader) -> bool {
+        batch.base_offset >= self.end
+            && Some(&batch.leader_epoch) >= self.epoch_starts.keys().next_back()
+    }
+
     fn add(&mut self, batch: &UserBatchHeader) {
         let last_entry = self.index.last();
         if last_entry.is_none_or(|entry| self.size - entry.position >= INDEX_INTERVAL_BYTES) {
@@ -67,16 +72,28 @@ impl Summary {
 }
 
 impl PartitionLog {
-    /// Opens a log, and removes what a crash has left of incomplete batches.
-    pub fn open(files: Arc<dyn Vfs>, path: PathBuf) -> io::Result<PartitionLog> {
+    /// Opens a log. After a crash it removes the first damaged batch and all later ones.
+    ///
+    /// After a clean stop, damage is an error. The controller may elect this replica then, and the
+    /// others would truncate their logs to match it.
+    pub fn open(
+        files: Arc<dyn Vfs>,
+        path: PathBuf,
+        was_closed_cleanly: bool,
+    ) -> io::Result<PartitionLog> {
         let mut log = PartitionLog { files, path, file: None, summary: Summary::default() };
-        if !log.files.exists(&log.path) {
-            return Ok(log);
-        }
+        let length = match log.files.open(&log.path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(log),
+            opened => opened?.len()?,
+        };
 
-        let length = log.file()?.len()?;
-        log.load(length)?;
+        log.file()?;
+        log.summary = log.summarize(length)?;
         if log.summary.size < length {
+            if was_closed_cleanly {
+                return Err(log.damage_error(log.summary.size));
+            }
+            log.cut_file(log.summary.size)?;
             let (path, lost) = (log.path.display(), length - log.summary.size);
             tracing::warn!("{path}: removed {lost} damaged bytes after offset {}", log.end());
         }
@@ -112,7 +129,7 @@ impl PartitionLog {
 
     /// Whether a batch can follow the last one. The compaction of a stock leader leaves gaps.
     pub fn can_append(&self, batch: &UserBatchHeader) -> bool {
-        batch.base_offset >= self.end() && Some(batch.leader_epoch) >= self.last_epoch()
+        self.summary.can_append(batch)
     }
 
     /// Appends a batch that has its offset and its leader epoch.
@@ -125,10 +142,18 @@ impl PartitionLog {
     /// Removes the batch that contains `offset`, and all later ones. This reads the whole file
     /// again, which is simple but slow; Kafka keeps snapshots of the producers instead.
     pub fn truncate(&mut self, offset: Offset) -> io::Result<()> {
-        match self.find_offset(offset)? {
-            Some((position, _)) => self.load(position),
-            None => Ok(()),
+        let Some((position, _)) = self.find_offset(offset)? else {
+            return Ok(());
+        };
+
+        // Cutting at earlier damage would remove committed records from a member of the ISR.
+        let summary = self.summarize(position)?;
+        if summary.size < position {
+            return Err(self.damage_error(summary.size));
         }
+        self.cut_file(position)?;
+        self.summary = summary;
+        Ok(())
     }
 
     /// The batches from the one that contains `from` up to `end`. The result may end within a batch
@@ -178,30 +203,40 @@ impl PartitionLog {
         }
     }
 
-    /// Rebuilds the summary from the valid batches in the first `length` bytes, and cuts off the rest.
-    fn load(&mut self, length: u64) -> io::Result<()> {
-        self.summary = Summary::default();
-        while let Some(batch) = self.read_next_batch(length)? {
-            self.summary.add(batch.header());
+    /// The summary of the first `length` bytes, up to the first damaged batch.
+    fn summarize(&self, length: u64) -> io::Result<Summary> {
+        let mut summary = Summary::default();
+        while let Some(batch) = self.read_next_batch(&summary, length)? {
+            summary.add(batch.header());
         }
-
-        // Without the sync, a power loss could bring the removed batches back behind newer ones.
-        let file = self.file()?;
-        if self.summary.size < file.len()? {
-            file.truncate(self.summary.size)?;
-            file.sync()?;
-        }
-        Ok(())
+        Ok(summary)
     }
 
-    /// The batch after those in the summary; `None` if it is damaged or does not end within `length`.
-    fn read_next_batch(&self, length: u64) -> io::Result<Option<UserBatch>> {
-        let position = self.summary.size;
+    fn cut_file(&mut self, length: u64) -> io::Result<()> {
+        let file = self.file()?;
+        file.truncate(length)?;
+
+        // Without the sync, a power loss could bring the removed batches back behind newer ones.
+        file.sync()
+    }
+
+    fn damage_error(&self, position: u64) -> io::Error {
+        let text = format!(
+            "{} is damaged at byte {position}; the next start removes the records from there on, and \
+             copies them from the leader",
+            self.path.display()
+        );
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    }
+
+    /// The batch after those in `summary`; `None` if it is damaged or does not end within `length`.
+    fn read_next_batch(&self, summary: &Summary, length: u64) -> io::Result<Option<UserBatch>> {
+        let position = summary.size;
         let bytes = self.read_at(position, BATCH_HEADER_BYTES)?;
         let Ok(Some(header)) = UserBatchHeader::parse(&bytes) else {
             return Ok(None);
         };
-        if position + header.size as u64 > length || !self.can_append(&header) {
+        if position + header.size as u64 > length || !summary.can_append(&header) {
             return Ok(None);
         }
         Ok(UserBatch::first(&self.read_at(position, header.size)?).unwrap_or(None))
@@ -226,8 +261,7 @@ impl PartitionLog {
         while position < self.summary.size {
             let bytes = self.read_at(position, BATCH_HEADER_BYTES)?;
             let Ok(Some(header)) = UserBatchHeader::parse(&bytes) else {
-                let path = self.path.display();
-                return Err(io::Error::other(format!("{path} is damaged at byte {position}")));
+                return Err(self.damage_error(position));
             };
             if is_wanted(&header) {
                 return Ok(Some((position, header)));

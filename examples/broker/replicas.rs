@@ -62,18 +62,15 @@ impl ReplicaStorage for Replicas {
     }
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
-        let replica = match self.get(assigned.partition) {
-            Ok(replica) => replica,
-            Err(_) => self.open(assigned.partition, &assigned.directory)?,
-        };
-        replica.lock().assign(assigned);
+        self.open(assigned.partition, &assigned.directory)?.lock().assign(assigned);
         (self.on_assign)();
         Ok(())
     }
 
-    fn remove(&mut self, partition: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
-        let removed = self.by_id.write().remove(&partition);
-        removed.map_or(Ok(()), |replica| replica.lock().delete())
+    fn remove(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
+        let replica = self.open(partition, directory)?;
+        self.by_id.write().remove(&partition);
+        replica.lock().delete()
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
@@ -215,8 +212,20 @@ impl Replicas {
         }
     }
 
+    /// The replica in this directory. It takes the place of a copy in another one.
     fn open(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<SharedReplica> {
-        let log = PartitionLog::open(self.files.clone(), directory.path().join(file_name(id)))?;
+        if let Ok(replica) = self.get(id) {
+            let mut opened = replica.lock();
+            if opened.directory().id() == directory.id() {
+                return Ok(replica.clone());
+            }
+            if let Err(error) = opened.close() {
+                opened.directory().fail(error);
+            }
+        }
+
+        let path = directory.path().join(file_name(id));
+        let log = PartitionLog::open(self.files.clone(), path, directory.was_closed_cleanly())?;
         let replica = Arc::new(Mutex::new(PartitionReplica::new(log, directory.clone())));
         self.by_id.write().insert(id, replica.clone());
         Ok(replica)

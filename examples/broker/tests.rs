@@ -14,7 +14,7 @@ const PATH: &str = "/data/log";
 
 fn open(files: &MemVfs) -> PartitionLog {
     files.create_dir_all(Path::new("/data")).unwrap();
-    PartitionLog::open(Arc::new(files.clone()), PATH.into()).unwrap()
+    PartitionLog::open(Arc::new(files.clone()), PATH.into(), false).unwrap()
 }
 
 /// Two records of a producer. Their timestamp is the sequence.
@@ -53,6 +53,19 @@ fn a_torn_or_damaged_last_batch_is_removed() {
         assert_eq!((log.end(), log.last_epoch()), (Offset(2), Some(LeaderEpoch(0))));
         assert_eq!(file.len().unwrap(), size);
     }
+}
+
+#[test]
+fn damage_after_a_clean_stop_or_before_a_truncation_is_an_error_and_removes_nothing() {
+    let files = MemVfs::new();
+    let mut log = log_with_epochs(&files, &[0, 0, 0]);
+    files.open(Path::new(PATH), OpenMode::Write).unwrap().write_at(99, b"x").unwrap();
+    let before = files.files();
+
+    let error = PartitionLog::open(Arc::new(files.clone()), PATH.into(), true).unwrap_err();
+    assert!(error.to_string().contains("/data/log is damaged at byte 0"), "{error}");
+    assert!(log.truncate(Offset(4)).is_err());
+    assert_eq!((log.end(), files.files()), (Offset(6), before));
 }
 
 #[test]

@@ -164,7 +164,11 @@ impl Broker {
         }
         Broker {
             metadata_cache: MetadataCache::new(&lifecycle.cluster_id, cache),
-            replicas: LocalReplicas::new(broker, storage),
+            replicas: LocalReplicas::new(
+                broker,
+                storage,
+                lifecycle.previous_broker_epoch.is_some(),
+            ),
             dataless_replicas,
             alter_partition_manager: AlterPartitionManager::new(broker),
             assignments_manager: AssignmentsManager::new(broker),
@@ -282,7 +286,10 @@ impl Broker {
     pub fn clean_shutdown_epoch(&self) -> Option<BrokerEpoch> {
         // A process that has not registered has not touched the records of the previous one.
         let epoch = self.lifecycle.epoch().or(self.lifecycle.config().previous_broker_epoch);
-        epoch.filter(|_| self.is_storage_closed())
+
+        // As in Kafka, a stop before the recovery does not make up for a crash: its damage is still there.
+        let is_intact = self.replicas.is_repaired() || self.dataless_replicas.is_some();
+        epoch.filter(|_| is_intact && self.is_storage_closed())
     }
 
     /// The metadata cache, which handles requests of clients.
@@ -462,6 +469,14 @@ impl Broker {
                 }
                 ReplicasOutput::ReportDirectory(partition, directory) => {
                     self.assignments_manager.queue_assignment(now, partition, directory)
+                }
+                ReplicasOutput::CopyIgnored { partition, path, used } => {
+                    let text = format!(
+                        "the copy of {partition} in {} is ignored, because the replica is in the directory \
+                         {used}; delete the copy while the broker is stopped",
+                        path.display()
+                    );
+                    self.outputs.push_back(BrokerOutput::Warning(text));
                 }
                 ReplicasOutput::DirectoryFailed { directory, path, reason } => {
                     let text = format!(

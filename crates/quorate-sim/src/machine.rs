@@ -53,6 +53,8 @@ pub struct Machine<P> {
     pub power: PowerState,
     /// The id of the current or last process.
     pub pid: u64,
+    /// The id of the last process that has shut down, with a working disk.
+    pub shut_down_pid: Option<u64>,
     /// The running process.
     pub process: Option<P>,
     /// Until when the process is busy and handles no inputs.
@@ -99,6 +101,7 @@ impl<P: Process> Machine<P> {
             role,
             power: PowerState::On,
             pid: 0,
+            shut_down_pid: None,
             process: None,
             busy_until: MonoTime::ZERO,
             pending_inputs: VecDeque::new(),

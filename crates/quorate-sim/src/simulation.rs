@@ -583,6 +583,9 @@ impl<C: SimulatedCluster> Simulation<C> {
         machine.process = None;
         let (pid, has_fault) = (machine.pid, machine.disk.has_write_fault());
         machine.disk.close();
+        if fault.is_none() && !machine.disk.has_write_fault() {
+            machine.shut_down_pid = Some(pid);
+        }
         self.close_connections(id, pid, true);
         match fault {
             None => {

@@ -13,6 +13,9 @@ const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub struct ReplicaStorageConfig {
     /// `log.dirs`, with their ids. The broker registers with these.
     pub directories: Vec<(DirectoryId, PathBuf)>,
+    /// Whether `log.dirs` has another directory, whose id cannot be read. Replicas that may be there are
+    /// not created again.
+    pub has_offline_directory: bool,
     /// `replica.lag.time.max.ms`
     pub replica_lag_time_max: Duration,
     /// `min.insync.replicas`, unless the metadata sets it for the topic, the broker or the cluster.
@@ -26,6 +29,7 @@ impl ReplicaStorageConfig {
     pub fn new(directories: Vec<(DirectoryId, PathBuf)>) -> ReplicaStorageConfig {
         ReplicaStorageConfig {
             directories,
+            has_offline_directory: false,
             replica_lag_time_max: Duration::from_secs(30),
             min_insync_replicas: 1,
             inter_broker_listener: None,

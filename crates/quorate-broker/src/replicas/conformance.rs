@@ -99,7 +99,13 @@ impl Model {
     fn new(paths: &[PathBuf], seed: u64) -> Model {
         let mut rng = Rng::new(seed);
         let directory = |path: &PathBuf| {
-            ReplicaDirectory::new(DirectoryId(rng.uuid()), path.clone(), Notifications::default())
+            // Every restart follows a close.
+            ReplicaDirectory::new(
+                DirectoryId(rng.uuid()),
+                path.clone(),
+                true,
+                Notifications::default(),
+            )
         };
         let directories = paths.iter().map(directory).collect();
         let topic = TopicId(rng.uuid());

@@ -220,7 +220,7 @@ impl DatalessReplicas {
             let ReplicaRole::Leader(isr) = &replica.role else {
                 return Err(ErrorCode::NotLeaderOrFollower);
             };
-            isr.on_follower_caught_up(now, follower, follower_epoch, leader_epoch)
+            isr.on_follower_caught_up(now, follower, follower_epoch, leader_epoch, Offset::ZERO)
         })
     }
 

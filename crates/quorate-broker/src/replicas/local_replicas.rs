@@ -44,6 +44,12 @@ pub(crate) enum ReplicasOutput {
     WithdrawIsr(PartitionId),
     /// The replica is in another directory than the metadata says.
     ReportDirectory(PartitionId, DirectoryId),
+    /// The directory at `path` has a second copy of a replica.
+    CopyIgnored {
+        partition: PartitionId,
+        path: PathBuf,
+        used: DirectoryId,
+    },
     DirectoryFailed {
         directory: DirectoryId,
         path: PathBuf,
@@ -89,6 +95,8 @@ pub struct LocalReplicas {
     config: ReplicaStorageConfig,
     phase: Phase,
     is_shutting_down: bool,
+    /// Whether the last crash, if any, has been followed by a Recover.
+    is_repaired: bool,
     image: MetadataImage,
     image_end: Offset,
     directories: ReplicaDirectories,
@@ -105,16 +113,25 @@ pub struct LocalReplicas {
 }
 
 impl LocalReplicas {
-    pub(crate) fn new(broker: NodeId, config: ReplicaStorageConfig) -> LocalReplicas {
+    pub(crate) fn new(
+        broker: NodeId,
+        config: ReplicaStorageConfig,
+        was_closed_cleanly: bool,
+    ) -> LocalReplicas {
         let notifications = Notifications::default();
         LocalReplicas {
             broker,
             epoch: None,
             phase: Phase::WaitingForRegistration,
             is_shutting_down: false,
+            is_repaired: was_closed_cleanly,
             image: MetadataImage::default(),
             image_end: Offset::ZERO,
-            directories: ReplicaDirectories::new(&config.directories, &notifications),
+            directories: ReplicaDirectories::new(
+                &config.directories,
+                was_closed_cleanly,
+                &notifications,
+            ),
             replicas: BTreeMap::new(),
             under_replicated: BTreeSet::new(),
             to_remove: Vec::new(),
@@ -201,8 +218,7 @@ impl LocalReplicas {
                     self.outputs.extend(output);
                 }
                 Notification::DirectoryFailed { directory, reason } => {
-                    let path = self.directories.get(directory).map(|it| it.path().to_owned());
-                    let path = path.unwrap_or_default();
+                    let path = self.directories.path(directory);
                     let output = ReplicasOutput::DirectoryFailed { directory, path, reason };
                     self.outputs.push_back(output);
                     self.update_all_replicas();
@@ -248,6 +264,7 @@ impl LocalReplicas {
     }
 
     pub(crate) fn on_job_done(&mut self, result: StorageJobResult) {
+        self.is_repaired |= matches!(self.running_job, Some(RunningJob::Recover));
         match self.running_job.take() {
             Some(RunningJob::Recover) if self.phase == Phase::Recovering => {
                 self.on_recovered(result.found);
@@ -261,9 +278,7 @@ impl LocalReplicas {
 
     /// Ends all leaderships and closes the storage.
     pub(crate) fn close(&mut self) {
-        for isr in self.replicas.values().filter_map(Replica::isr) {
-            isr.update(PartitionIsr::resign);
-        }
+        self.resign_all();
         self.next_lag_check = None;
 
         // A storage that was never asked to recover has nothing to close.
@@ -277,6 +292,16 @@ impl LocalReplicas {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
+    }
+
+    pub(crate) fn is_repaired(&self) -> bool {
+        self.is_repaired
+    }
+
+    fn resign_all(&self) {
+        for isr in self.replicas.values().filter_map(Replica::isr) {
+            isr.update(PartitionIsr::resign);
+        }
     }
 
     /// Whether the image has the registration of this process.
@@ -303,33 +328,41 @@ impl LocalReplicas {
     }
 
     fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
+        let image = self.image.clone();
+        let named = |id| {
+            let partition = image.topics().partition(id);
+            partition.and_then(|it| it.directory(self.broker)).unwrap_or(DirectoryId::UNASSIGNED)
+        };
+
         // Of two copies, the one that the metadata names has been in use.
-        let mut directories = BTreeMap::new();
-        for (id, directory) in found {
-            let partition = self.image.topics().partition(id);
-            let named = partition.and_then(|partition| partition.directory(self.broker));
-            if named == Some(directory) || !directories.contains_key(&id) {
-                directories.insert(id, directory);
+        let mut chosen = BTreeMap::new();
+        for &(id, directory) in &found {
+            if named(id) == directory || !chosen.contains_key(&id) {
+                chosen.insert(id, directory);
             }
-        }
-        for (id, directory) in directories {
-            self.add_replica(id, directory, true);
         }
 
-        // A replica that was not found may be in a failed directory. An empty one in its place would look
-        // like a replica with all records to the controller, so it stays offline.
-        if self.directories().any(ReplicaDirectory::has_failed) {
-            let image = self.image.clone();
-            for (id, partition) in image.topics().replicas_on(self.broker) {
-                let named = partition.directory(self.broker).unwrap_or(DirectoryId::UNASSIGNED);
-                if self.has_replica(id) {
-                    continue;
-                } else if named.is_reserved() {
-                    self.add_replica(id, DirectoryId::LOST, false);
-                } else if self.directories.get(named).is_some() {
-                    self.add_replica(id, named, false);
+        // A replica may be in a directory that cannot be read. An empty or older one in its place would
+        // look like a replica with all records to the controller, so it stays offline.
+        if self.config.has_offline_directory || self.directories().any(ReplicaDirectory::has_failed)
+        {
+            for id in self.assigned() {
+                let named = named(id);
+                if named.is_reserved() {
+                    chosen.entry(id).or_insert(DirectoryId::LOST);
+                } else if !self.directories.is_online(named) {
+                    chosen.insert(id, named);
                 }
             }
+        }
+
+        let found = BTreeSet::from_iter(found);
+        for &(partition, directory) in found.iter().filter(|(id, it)| chosen[id] != *it) {
+            let (path, used) = (self.directories.path(directory), chosen[&partition]);
+            self.outputs.push_back(ReplicasOutput::CopyIgnored { partition, path, used });
+        }
+        for (id, directory) in chosen {
+            self.add_replica(id, directory, found.contains(&(id, directory)));
         }
 
         self.phase = Phase::Running;
@@ -567,6 +600,14 @@ impl LocalReplicas {
         if is_idle && matches!(self.phase, Phase::WaitingForRegistration | Phase::Running) {
             self.outputs.push_back(self.applied());
         }
+    }
+}
+
+/// The storage and its tasks can outlive a broker that has crashed or failed. They must neither accept
+/// appends nor wait for commits then.
+impl Drop for LocalReplicas {
+    fn drop(&mut self) {
+        self.resign_all();
     }
 }
 

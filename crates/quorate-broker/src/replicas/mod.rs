@@ -27,6 +27,10 @@
 //! storage costs the directory: its replicas become [`Idle`](ReplicaRole::Idle), and the controller
 //! moves their leaderships (KIP-858). A broker without a working directory shuts down.
 //!
+//! Of two copies, the one that the metadata names is used, and the other is logged. While a directory
+//! is offline at the start, a replica that may be in it stays offline: an empty or older copy in its
+//! place could become the leader.
+//!
 //! # Leaders
 //! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
 //! [`PartitionIsr`] lists the rules.

@@ -101,6 +101,8 @@ enum Phase {
 #[derive(Debug, Clone)]
 struct Proposal {
     isr: NodeList,
+    /// The epoch of each member when the proposal was made.
+    broker_epochs: Vec<Option<BrokerEpoch>>,
     is_taken: bool,
 }
 
@@ -291,9 +293,13 @@ impl PartitionIsr {
         Ok(())
     }
 
-    /// A follower has all records that were passed to [`on_append`](Self::on_append). This replaces
+    /// A follower has the leader's records before `offset`. This replaces
     /// [`on_follower_fetch`](Self::on_follower_fetch) in a system that copies or shares its data in
-    /// another way.
+    /// another way, and has the same rules.
+    ///
+    /// A follower that copies sends the end of its copy, because the leader may append while the report is
+    /// on its way. Pass the leader's log end only if every append is readable for the follower at once, as
+    /// on shared storage. A system without offsets starts at zero, never appends, and passes zero.
     ///
     /// The follower sends both epochs, from its [`FollowedLeader`](super::FollowedLeader) and
     /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after appends,
@@ -307,8 +313,9 @@ impl PartitionIsr {
         follower: NodeId,
         broker_epoch: BrokerEpoch,
         leader_epoch: LeaderEpoch,
+        offset: Offset,
     ) -> Result<(), ErrorCode> {
-        self.on_follower_fetch(now, follower, broker_epoch, leader_epoch, self.log_end)
+        self.on_follower_fetch(now, follower, broker_epoch, leader_epoch, offset)
     }
 
     /// Proposes to remove the members that have lagged for more than `lag_max` (rule 6). Call it at
@@ -334,7 +341,7 @@ impl PartitionIsr {
         }
 
         if isr != self.isr && self.proposal.is_none() {
-            self.proposal = Some(Proposal { isr, is_taken: false });
+            self.propose(isr);
         }
         self.advance_high_watermark();
     }
@@ -376,18 +383,10 @@ impl PartitionIsr {
         let proposal = self.proposal.as_mut().filter(|proposal| !proposal.is_taken)?;
         proposal.is_taken = true;
 
-        // The controller checks these epochs, because its registrations may be newer (KIP-903).
-        let broker_epoch = |member: NodeId| {
-            if member == self.leader {
-                return self.leader_broker_epoch;
-            }
-            let follower = self.followers.iter().find(|follower| follower.id == member)?;
-            follower.last_fetch?.broker_epoch
-        };
         Some(IsrChange {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
-            isr: proposal.isr.iter().map(|member| (*member, broker_epoch(*member))).collect(),
+            isr: proposal.isr.iter().copied().zip(proposal.broker_epochs.iter().copied()).collect(),
             // After an unclean election the leader's log is the truth, so there is nothing to recover.
             leader_recovery: LeaderRecovery::Recovered,
         })
@@ -458,7 +457,21 @@ impl PartitionIsr {
 
         let mut isr = self.isr.clone();
         isr.push(follower.id);
-        self.proposal = Some(Proposal { isr, is_taken: false });
+        self.propose(isr);
+    }
+
+    fn propose(&mut self, isr: NodeList) {
+        // The controller checks these epochs, because its registrations may be newer (KIP-903). They are
+        // fixed now: a later fetch may come from a new process that has lost the records.
+        let broker_epoch = |member: &NodeId| {
+            if *member == self.leader {
+                return self.leader_broker_epoch;
+            }
+            let follower = self.followers.iter().find(|follower| follower.id == *member)?;
+            follower.last_fetch?.broker_epoch
+        };
+        let broker_epochs = isr.iter().map(broker_epoch).collect();
+        self.proposal = Some(Proposal { isr, broker_epochs, is_taken: false });
     }
 
     fn advance_high_watermark(&mut self) {

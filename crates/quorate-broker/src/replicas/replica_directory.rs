@@ -18,14 +18,26 @@ pub struct ReplicaDirectory(Arc<Shared>);
 struct Shared {
     id: DirectoryId,
     path: PathBuf,
+    was_closed_cleanly: bool,
     has_failed: AtomicBool,
     notifications: Notifications,
 }
 
 impl ReplicaDirectory {
-    pub(super) fn new(id: DirectoryId, path: PathBuf, notifications: Notifications) -> Self {
+    pub(super) fn new(
+        id: DirectoryId,
+        path: PathBuf,
+        was_closed_cleanly: bool,
+        notifications: Notifications,
+    ) -> Self {
         let has_failed = AtomicBool::new(false);
-        ReplicaDirectory(Arc::new(Shared { id, path, has_failed, notifications }))
+        ReplicaDirectory(Arc::new(Shared {
+            id,
+            path,
+            was_closed_cleanly,
+            has_failed,
+            notifications,
+        }))
     }
 
     /// The id in its `meta.properties`.
@@ -36,6 +48,13 @@ impl ReplicaDirectory {
     /// Its path.
     pub fn path(&self) -> &Path {
         &self.0.path
+    }
+
+    /// Whether the previous process has marked its stop as clean. The controller then trusts that this
+    /// broker has all its records, so damage must [fail](Self::fail) the directory instead of being
+    /// repaired. The next start is not clean, and may repair it.
+    pub fn was_closed_cleanly(&self) -> bool {
+        self.0.was_closed_cleanly
     }
 
     /// Takes the directory offline until the broker restarts, for example after a failed append. The
@@ -69,9 +88,14 @@ impl fmt::Debug for ReplicaDirectory {
 pub(super) struct ReplicaDirectories(BTreeMap<DirectoryId, (ReplicaDirectory, usize)>);
 
 impl ReplicaDirectories {
-    pub(super) fn new(paths: &[(DirectoryId, PathBuf)], notifications: &Notifications) -> Self {
+    pub(super) fn new(
+        paths: &[(DirectoryId, PathBuf)],
+        was_closed_cleanly: bool,
+        notifications: &Notifications,
+    ) -> Self {
         let directories = paths.iter().map(|(id, path)| {
-            (*id, (ReplicaDirectory::new(*id, path.clone(), notifications.clone()), 0))
+            let (path, notifications) = (path.clone(), notifications.clone());
+            (*id, (ReplicaDirectory::new(*id, path, was_closed_cleanly, notifications), 0))
         });
         ReplicaDirectories(directories.collect())
     }
@@ -82,6 +106,11 @@ impl ReplicaDirectories {
 
     pub(super) fn get(&self, id: DirectoryId) -> Option<&ReplicaDirectory> {
         self.0.get(&id).map(|(directory, _)| directory)
+    }
+
+    /// The path of a directory, for messages.
+    pub(super) fn path(&self, id: DirectoryId) -> PathBuf {
+        self.get(id).map(|directory| directory.path().to_owned()).unwrap_or_default()
     }
 
     pub(super) fn is_online(&self, id: DirectoryId) -> bool {

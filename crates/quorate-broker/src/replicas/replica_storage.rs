@@ -20,6 +20,10 @@ pub trait ReplicaStorage: Send {
     /// other files alone, because the directory may also hold the metadata log. A replica without records
     /// may be left out of the result.
     ///
+    /// Remove damaged records only if the directory was not
+    /// [closed cleanly](ReplicaDirectory::was_closed_cleanly); otherwise return an error. If several
+    /// directories have a replica, return it for each: [`assign`](Self::assign) names the copy to use.
+    ///
     /// # Errors
     /// If the directory cannot be used.
     fn recover(

@@ -111,8 +111,11 @@ impl SharedIsr {
         follower: NodeId,
         broker_epoch: BrokerEpoch,
         leader_epoch: LeaderEpoch,
+        offset: Offset,
     ) -> Result<(), ErrorCode> {
-        self.update(|isr| isr.on_follower_caught_up(now, follower, broker_epoch, leader_epoch))
+        self.update(|isr| {
+            isr.on_follower_caught_up(now, follower, broker_epoch, leader_epoch, offset)
+        })
     }
 
     /// See [`PartitionIsr::is_committed`].

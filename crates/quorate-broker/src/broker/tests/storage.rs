@@ -98,3 +98,15 @@ fn a_failed_directory_costs_its_replicas_and_the_last_one_the_broker() {
     assert_eq!(cluster.stopped_brokers.get(&1), Some(&ShutdownReason::AllDirectoriesFailed));
     assert_eq!(cluster.brokers[&1].clean_shutdown_epoch(), None);
 }
+
+#[test]
+fn a_stop_before_the_recovery_does_not_make_up_for_a_crash() {
+    let mut cluster = Cluster::new(1, 0);
+    cluster.start_broker_with_storage(1, &[broker_directory(1)]);
+    cluster.run_for(15_000);
+    assert!(cluster.broker_epoch(1).is_some());
+
+    cluster.send_input(1, BrokerInput::Stop);
+    assert!(cluster.brokers[&1].is_storage_closed());
+    assert_eq!(cluster.brokers[&1].clean_shutdown_epoch(), None);
+}

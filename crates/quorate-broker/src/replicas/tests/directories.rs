@@ -111,3 +111,27 @@ fn a_replica_that_may_be_in_a_failed_directory_is_not_created_again() {
     assert_eq!(test.publish(), ["recover 3", "recover 3", "lead t-2@0"]);
     assert_eq!(reported_directories(&mut test), [(1, DirectoryId::LOST)]);
 }
+
+#[test]
+fn a_replica_in_a_directory_that_is_offline_at_the_start_is_not_replaced() {
+    let mut test = TestReplicas::with_config(&[1], |config| config.has_offline_directory = true);
+    test.log.add_topic(1, "t");
+    add_partition(&mut test, 0, broker_directory(9));
+    add_partition(&mut test, 1, broker_directory(9));
+    add_partition(&mut test, 2, DirectoryId::UNASSIGNED);
+    add_partition(&mut test, 3, broker_directory(1));
+    test.storage.on_disk = vec![(partition_id(1, 1), broker_directory(1))];
+    assert_eq!(test.publish(), ["recover 4", "lead t-3@0"]);
+
+    let (partition, used) = (partition_id(1, 1), broker_directory(9));
+    let ignored = ReplicasOutput::CopyIgnored { partition, path: "/d1".into(), used };
+    assert!(test.take_outputs().contains(&ignored));
+}
+
+#[test]
+fn the_replicas_of_a_directory_that_was_replaced_are_created_again() {
+    let mut test = TestReplicas::with_directories(&[1]);
+    test.log.add_topic(1, "t");
+    add_partition(&mut test, 0, broker_directory(9));
+    assert_eq!(test.publish(), ["recover 1", "lead t-0@0"]);
+}

@@ -190,7 +190,10 @@ fn a_follower_joins_under_steady_load() {
 fn a_follower_is_proposed_once_with_the_known_broker_epochs() {
     let mut leader = Leader::new(&[1, 2]);
     let epoch = leader.broker_epoch(3);
-    assert_eq!(leader.isr.on_follower_caught_up(at(0), NodeId(3), epoch, LeaderEpoch(0)), Ok(()));
+    assert_eq!(
+        leader.isr.on_follower_caught_up(at(0), NodeId(3), epoch, LeaderEpoch(0), Offset(0)),
+        Ok(())
+    );
     let change = IsrChange {
         leader_epoch: LeaderEpoch(0),
         partition_epoch: PartitionEpoch(0),
@@ -223,7 +226,8 @@ fn followers_that_are_fenced_shutting_down_or_restarted_neither_join_nor_delay_c
         let before = leader.broker_epoch(3);
         leader.change_metadata(change);
 
-        let result = leader.isr.on_follower_caught_up(at(0), NodeId(3), before, LeaderEpoch(0));
+        let result =
+            leader.isr.on_follower_caught_up(at(0), NodeId(3), before, LeaderEpoch(0), Offset(0));
         assert_eq!(result.is_err(), case == "restarted");
         assert_eq!(leader.take_proposed(), NOTHING, "{case}");
         leader.append(1);
@@ -410,4 +414,41 @@ fn waiters_are_woken_by_a_commit_and_by_the_end_of_the_epoch() {
     leader.change_metadata(|log| log.change_partition(1, 0, &[1], Some(-1)));
     assert_eq!(wakes.0.load(Ordering::SeqCst), 2, "the third waiter was dropped");
     assert_eq!(second.poll(context), Poll::Ready(Err(ErrorCode::NotLeaderOrFollower)));
+}
+
+#[test]
+fn a_report_does_not_count_records_that_were_appended_after_it_was_sent() {
+    let mut leader = Leader::with_log_end(&[1, 2], 5);
+    leader.append(8);
+
+    let epoch = leader.broker_epoch(2);
+    let result =
+        leader.isr.on_follower_caught_up(at(0), NodeId(2), epoch, LeaderEpoch(0), Offset(5));
+    assert_eq!((result, leader.high_watermark()), (Ok(()), 5));
+}
+
+#[test]
+fn a_proposal_keeps_the_broker_epoch_of_the_fetch_that_caused_it() {
+    let mut leader = Leader::with_log_end(&[1], 5);
+    let before = leader.broker_epoch(2);
+    leader.fetch(2, 5);
+
+    // The follower restarts without its records before the broker sends the proposal.
+    leader.test.log.add_broker(2).unfence_broker(2);
+    leader.fetch(2, 0);
+    assert_eq!(leader.take_changes()[0].isr[1], (NodeId(2), Some(before)));
+}
+
+#[test]
+fn a_broker_that_is_dropped_ends_its_leaderships() {
+    let Leader { test, isr, .. } = Leader::new(&[1, 2]);
+    isr.on_append(Offset(1));
+    let mut committed = pin!(isr.committed(Offset(1)));
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(committed.as_mut().poll(&mut context).is_pending());
+
+    drop(test);
+    let refused = Err(ErrorCode::NotLeaderOrFollower);
+    assert_eq!(committed.poll(&mut context), Poll::Ready(refused));
+    assert_eq!(isr.check_append(false), refused);
 }

@@ -94,6 +94,10 @@ impl TestReplicas {
     /// Brokers 1, 2 and 3, unfenced. Broker 1 has the directories with these numbers, and has published
     /// nothing.
     fn with_directories(numbers: &[i32]) -> TestReplicas {
+        TestReplicas::with_config(numbers, |_| {})
+    }
+
+    fn with_config(numbers: &[i32], change: fn(&mut ReplicaStorageConfig)) -> TestReplicas {
         let mut log = TestMetadataLog::new();
         for id in [1, 2, 3] {
             log.add_broker(id).unfence_broker(id);
@@ -102,7 +106,8 @@ impl TestReplicas {
         let directories = numbers.iter().map(|n| (broker_directory(*n), format!("/d{n}").into()));
         let mut config = ReplicaStorageConfig::new(directories.collect());
         config.inter_broker_listener = Some("PLAINTEXT".to_owned());
-        let mut replicas = LocalReplicas::new(LOCAL_BROKER, config);
+        change(&mut config);
+        let mut replicas = LocalReplicas::new(LOCAL_BROKER, config, false);
         replicas.on_registered(BrokerEpoch(log.broker_epoch(1)));
 
         let (published, storage) = Default::default();

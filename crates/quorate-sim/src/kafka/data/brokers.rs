@@ -17,7 +17,7 @@ use super::simulation::{DataEvent, DataSimulation};
 use crate::kafka::KafkaCluster;
 use crate::kafka::process::KafkaProcess;
 use crate::simulation::Simulation;
-use crate::violation::CheckResult;
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// How long a follower waits for a response that does not come.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(100);
@@ -32,6 +32,8 @@ pub(super) struct DataBroker<R: Replication> {
     /// How many times as long as usual its jobs take.
     pub(super) job_slowdown: u32,
     pub(super) process: Option<DataProcess<R>>,
+    /// The last process, if the simulator has seen it stop cleanly.
+    stopped_cleanly: Option<IncarnationId>,
 }
 
 /// The user's part of a running broker.
@@ -41,6 +43,9 @@ pub(super) struct DataProcess<R: Replication> {
     pub(super) replication: R,
     pub(super) appends: Vec<PendingAppend<R>>,
     job: Option<StorageJob>,
+    has_recovered: bool,
+    /// Whether the simulator has failed one of its directories or filled its disk.
+    pub(super) has_storage_fault: bool,
     is_woken: Arc<WakeFlag>,
 }
 
@@ -67,7 +72,7 @@ impl<R: Replication> DataBroker<R> {
         for (_, path) in &config.directories {
             files.create_dir_all(path).expect("a new disk has no faults");
         }
-        DataBroker { files, job_slowdown: 1, process: None }
+        DataBroker { files, job_slowdown: 1, process: None, stopped_cleanly: None }
     }
 }
 
@@ -113,6 +118,15 @@ impl<R: Replication> DataSimulation<R> {
             return;
         };
 
+        // The broker's own mark is not asked: one that never writes it would excuse every unclean election.
+        if let Some(process) = &broker.process {
+            let has_shut_down = self.nodes.machines[&id].shut_down_pid == Some(process.pid);
+            let had_time_to_close = broker.job_slowdown == 1 && process.job.is_none();
+            let is_intact = process.has_recovered && !process.has_storage_fault;
+            let is_clean = has_shut_down && had_time_to_close && is_intact;
+            broker.stopped_cleanly = is_clean.then_some(process.incarnation);
+        }
+
         // The power may fail right after a stop, also after one that the broker has marked as clean.
         if broker.process.take().is_some() && self.nodes.rng.one_in(3) {
             broker.files.crash(Crash::Torn(&mut self.nodes.rng));
@@ -127,13 +141,16 @@ impl<R: Replication> DataSimulation<R> {
         let is_woken = Arc::new(WakeFlag::default());
         node.set_waker(Waker::from(is_woken.clone()));
         let config = node.broker().lifecycle().config();
-        self.invariants.on_start(config.incarnation, config.previous_broker_epoch);
+        let is_marked_clean = config.previous_broker_epoch.is_some();
+        self.invariants.on_start(config.incarnation, broker.stopped_cleanly, is_marked_clean);
         broker.process = Some(DataProcess {
             pid,
             incarnation: config.incarnation,
             replication: R::new(id, Arc::new(broker.files.clone())),
             appends: Vec::new(),
             job: None,
+            has_recovered: false,
+            has_storage_fault: false,
             is_woken,
         });
 
@@ -184,10 +201,20 @@ impl<R: Replication> DataSimulation<R> {
 
         let text = job.to_string();
         let result = job.run(process.replication.storage());
+        process.has_recovered = true;
+        let has_storage_fault = process.has_storage_fault;
         self.nodes.note(Some(id), || format!("storage: {text}"));
 
         let now = self.nodes.clock(id);
         if let Some((node, _)) = broker_node(&mut self.nodes, id) {
+            let failed = node.broker().replicas().directories().find(|it| it.has_failed());
+            if let Some(directory) = failed.filter(|_| !has_storage_fault) {
+                let detail = format!("{directory:?} of {id}, at the job to {text}");
+                return Err(InvariantViolation::new(
+                    "a directory fails only after a fault",
+                    detail,
+                ));
+            }
             node.on_storage_job_done(now, result);
         }
         self.nodes.drive(id)

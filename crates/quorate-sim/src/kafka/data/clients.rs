@@ -7,7 +7,7 @@ use quorate_metadata::{Partition, PartitionId};
 use quorate_protocol::batch::{ProducerSequence, UserBatch};
 use quorate_protocol::messages::FetchRequest;
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
-use quorate_types::{ErrorCode, LeaderEpoch, NodeId, Offset, WallTime};
+use quorate_types::{LeaderEpoch, NodeId, Offset, WallTime};
 
 use super::Replication;
 use super::brokers::broker_node;
@@ -15,15 +15,20 @@ use super::simulation::{DataEvent, DataSimulation};
 use crate::violation::CheckResult;
 
 const PRODUCERS_PER_PARTITION: usize = 2;
-/// How long a producer waits for a response before it sends its batch again.
+/// How many batches a producer sends without waiting for a response; one of these at random.
+const IN_FLIGHT_COUNTS: [usize; 6] = [1, 1, 1, 1, 2, 3];
+/// How long a producer waits for its responses before it sends the batches again.
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// A producer. It sends one batch until that is acknowledged.
+/// A producer. It sends a few batches at once, and repeats each until it is acknowledged.
 pub(super) struct Producer {
     partition: PartitionId,
+    /// The sequence of the next new batch.
     sequence: ProducerSequence,
-    batch: Option<UserBatch>,
-    /// Increases with each request and each response. Timers and responses of earlier turns are ignored.
+    /// The batches without an acknowledgement, in order.
+    batches: Vec<UserBatch>,
+    awaited_responses: usize,
+    /// Increases when it sends and when it has all responses. Timers and responses of earlier turns are ignored.
     turn: u64,
     /// The number of unclean elections of its partition when it got its id.
     unclean_elections: u64,
@@ -51,7 +56,8 @@ impl<R: Replication> DataSimulation<R> {
             self.producers.push(Producer {
                 partition: self.partitions[producer / PRODUCERS_PER_PARTITION],
                 sequence: first_sequence(producer as i64),
-                batch: None,
+                batches: Vec::new(),
+                awaited_responses: 0,
                 turn: 0,
                 unclean_elections: 0,
                 acknowledged: 0,
@@ -86,16 +92,20 @@ impl<R: Replication> DataSimulation<R> {
         if producer.unclean_elections != unclean_elections {
             producer.unclean_elections = unclean_elections;
             producer.sequence = first_sequence(producer.sequence.producer_id + producer_count);
-            producer.batch = None;
+            producer.batches.clear();
         }
 
-        let batch = producer.batch.get_or_insert_with(|| {
-            let value = Bytes::copy_from_slice(&turn.to_be_bytes());
-            let values = vec![value; 1 + self.nodes.rng.index(3)];
-            UserBatch::encode(Some(producer.sequence), WallTime(0), &values)
-                .expect("a small batch can be encoded")
-        });
-        let (batch, partition) = (batch.clone(), producer.partition);
+        if producer.batches.is_empty() {
+            for _ in 0..IN_FLIGHT_COUNTS[self.nodes.rng.index(IN_FLIGHT_COUNTS.len())] {
+                let value = Bytes::copy_from_slice(&turn.to_be_bytes());
+                let values = vec![value; 1 + self.nodes.rng.index(3)];
+                let batch = UserBatch::encode(Some(producer.sequence), WallTime(0), &values);
+                producer.batches.push(batch.expect("a small batch can be encoded"));
+                producer.sequence.base_sequence += values.len() as i32;
+            }
+        }
+        producer.awaited_responses = producer.batches.len();
+        let (batches, partition) = (producer.batches.clone(), producer.partition);
 
         let Some(to) = self.find_leader(partition) else {
             return self.schedule_next_produce(index);
@@ -104,10 +114,13 @@ impl<R: Replication> DataSimulation<R> {
         let (producer, turn) = (index, turn + 1);
         self.schedule(PRODUCE_TIMEOUT, DataEvent::SendProduce { producer, turn });
 
-        // A late request arrives after its repetition, and perhaps after the next batch.
-        let delay =
-            if self.nodes.rng.one_in(50) { PRODUCE_TIMEOUT * 3 / 2 } else { self.latency() };
-        self.schedule(delay, DataEvent::ProduceArrives { producer, turn, to, batch });
+        // A late request arrives after its repetition. The batches behind it arrive first, with a gap.
+        let mut in_order = Duration::ZERO;
+        for batch in batches {
+            in_order += self.latency();
+            let delay = if self.nodes.rng.one_in(50) { PRODUCE_TIMEOUT * 3 / 2 } else { in_order };
+            self.schedule(delay, DataEvent::ProduceArrives { producer, turn, to, batch });
+        }
     }
 
     fn schedule_next_produce(&mut self, producer: usize) {
@@ -126,7 +139,7 @@ impl<R: Replication> DataSimulation<R> {
             Ok(pending) => {
                 process.appends.push(PendingAppend { producer, turn, batch, leader_epoch, pending })
             }
-            Err(error) => self.respond_to_producer(producer, turn, Err(error)),
+            Err(_) => self.respond_to_producer(producer, turn, &batch, false),
         }
     }
 
@@ -165,22 +178,32 @@ impl<R: Replication> DataSimulation<R> {
                 self.invariants.on_acknowledged(id, leader_epoch, offset, &batch)?;
             }
             if !self.nodes.rng.one_in(50) {
-                self.respond_to_producer(producer, turn, result);
+                self.respond_to_producer(producer, turn, &batch, result.is_ok());
             }
         }
         Ok(())
     }
 
-    fn respond_to_producer(&mut self, index: usize, turn: u64, result: Result<Offset, ErrorCode>) {
+    fn respond_to_producer(
+        &mut self,
+        index: usize,
+        turn: u64,
+        batch: &UserBatch,
+        is_acknowledged: bool,
+    ) {
         let producer = &mut self.producers[index];
         if producer.turn != turn {
             return;
         }
-        if let Some(batch) = producer.batch.take_if(|_| result.is_ok()) {
-            producer.sequence.base_sequence += batch.header().record_count;
+
+        if is_acknowledged {
+            producer.batches.retain(|sent| sent.header().producer != batch.header().producer);
             producer.acknowledged += 1;
         }
-        self.schedule_next_produce(index);
+        producer.awaited_responses -= 1;
+        if producer.awaited_responses == 0 {
+            self.schedule_next_produce(index);
+        }
     }
 
     /// A consumer fetches from the last batch that was acknowledged or consumed.
@@ -209,10 +232,18 @@ impl<R: Replication> DataSimulation<R> {
             return Ok(());
         };
         let response = process.replication.handle_fetch(now, &request);
+        let mut has_read_new_batch = false;
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             let (batches, high_watermark) =
                 (data.records.unwrap_or_default(), Offset(data.high_watermark));
-            self.invariants.on_consumed(id, leader_epoch, batches, high_watermark)?;
+            has_read_new_batch |=
+                self.invariants.on_consumed(id, leader_epoch, batches, high_watermark)?;
+        }
+
+        // The response's high watermark is the leader's own claim. The replicas must have the batch now,
+        // before their next fetch hides that it was shown too early.
+        if has_read_new_batch {
+            self.check_logs(id)?;
         }
         Ok(())
     }

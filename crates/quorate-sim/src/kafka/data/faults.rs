@@ -115,6 +115,11 @@ impl<R: Replication> DataSimulation<R> {
 
     /// Fails one directory, or lets the disk of both become full.
     fn fail_storage(&mut self, id: NodeId) {
+        self.update_processes();
+        if let Some(process) = self.process(id) {
+            process.has_storage_fault = true;
+        }
+
         if self.nodes.rng.one_in(3) {
             let bytes = self.nodes.rng.below(1000);
             self.brokers[&id].files.set_space_left(Some(bytes));

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
 use quorate_protocol::batch::{UserBatch, UserBatchHeader};
-use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset};
+use quorate_types::{IncarnationId, LeaderEpoch, NodeId, Offset};
 
 use crate::violation::{CheckResult, InvariantViolation};
 
 const NOT_LOST: &str = "an acknowledged record is never lost";
 const ELECTABLE_HAS_ALL: &str = "a replica that can be elected has all acknowledged records";
-const NOT_DOUBLED: &str = "no record is doubled or reordered";
+const IN_SEQUENCE: &str = "no record is doubled, skipped or reordered";
+const CLEAN_STOPS_MARKED: &str = "a clean stop is marked as clean";
 const CLEAN_ELECTIONS: &str = "no election is unclean after at most one unclean stop";
 const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high watermark";
 const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
@@ -39,13 +40,19 @@ pub(super) struct ChangedPartition {
 
 #[derive(Default)]
 pub(super) struct DataInvariants {
-    /// The broker epoch that each process has found in its clean-shutdown file.
-    clean_epochs: BTreeMap<IncarnationId, BrokerEpoch>,
-    registrations: BTreeMap<NodeId, (IncarnationId, BrokerEpoch)>,
+    clean_starts: BTreeMap<IncarnationId, CleanStart>,
+    registrations: BTreeMap<NodeId, IncarnationId>,
     partitions: BTreeMap<PartitionId, PartitionHistory>,
     pub(super) acknowledged: u64,
     pub(super) consumed: u64,
     pub(super) leader_changes: u64,
+}
+
+/// The start of a process after a stop that the simulator has seen to be clean.
+struct CleanStart {
+    predecessor: IncarnationId,
+    /// Whether it has found the clean-shutdown file.
+    is_marked_clean: bool,
 }
 
 #[derive(Default)]
@@ -75,8 +82,16 @@ impl DataInvariants {
         last.copied().unwrap_or(Offset::ZERO)
     }
 
-    pub(super) fn on_start(&mut self, process: IncarnationId, clean_epoch: Option<BrokerEpoch>) {
-        self.clean_epochs.extend(clean_epoch.map(|epoch| (process, epoch)));
+    /// A process starts. `clean_predecessor` is the one before it, if that has stopped cleanly.
+    pub(super) fn on_start(
+        &mut self,
+        process: IncarnationId,
+        clean_predecessor: Option<IncarnationId>,
+        is_marked_clean: bool,
+    ) {
+        let start =
+            clean_predecessor.map(|predecessor| CleanStart { predecessor, is_marked_clean });
+        self.clean_starts.extend(start.map(|start| (process, start)));
     }
 
     /// New metadata is committed.
@@ -86,13 +101,20 @@ impl DataInvariants {
     ) -> Result<Vec<ChangedPartition>, InvariantViolation> {
         // A stop counts from the next registration. Until then the ISR may be full with the dead broker.
         for broker in image.brokers() {
-            let before = self.registrations.insert(broker.id, (broker.incarnation, broker.epoch));
-            if let Some((incarnation, epoch)) = before
-                && incarnation != broker.incarnation
-                && self.clean_epochs.get(&broker.incarnation) != Some(&epoch)
-            {
-                for history in self.partitions.values_mut() {
-                    history.unclean_stops.insert(broker.id);
+            let before = self.registrations.insert(broker.id, broker.incarnation);
+            let Some(before) = before.filter(|before| *before != broker.incarnation) else {
+                continue;
+            };
+            match self.clean_starts.get(&broker.incarnation).filter(|it| it.predecessor == before) {
+                Some(start) if start.is_marked_clean => {}
+                Some(_) => {
+                    let detail = format!("{} has found no mark at its start", broker.id);
+                    return Err(InvariantViolation::new(CLEAN_STOPS_MARKED, detail));
+                }
+                None => {
+                    for history in self.partitions.values_mut() {
+                        history.unclean_stops.insert(broker.id);
+                    }
                 }
             }
         }
@@ -129,14 +151,16 @@ impl DataInvariants {
         self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, batch)
     }
 
-    /// A leader has responded to a consumer.
+    /// A leader has responded to a consumer. Returns whether a batch was not known as committed yet.
     pub(super) fn on_consumed(
         &mut self,
         id: PartitionId,
         leader_epoch: LeaderEpoch,
         batches: Bytes,
         high_watermark: Offset,
-    ) -> CheckResult {
+    ) -> Result<bool, InvariantViolation> {
+        let history = self.partitions.entry(id).or_default();
+        let known = history.committed.len();
         for batch in UserBatch::split(batches) {
             let batch = batch.map_err(|error| violation(VALID_BATCHES, id, error))?;
             let header = batch.header();
@@ -145,12 +169,11 @@ impl DataInvariants {
                 return Err(violation(BELOW_HIGH_WATERMARK, id, detail));
             }
 
-            // The high watermark itself may be wrong. Then this record can be lost, which is noticed.
+            // The high watermark itself may be wrong. So the caller looks for a new batch in the logs.
             self.consumed += 1;
-            let history = self.partitions.entry(id).or_default();
             history.add_committed(id, leader_epoch, header.base_offset, &batch)?;
         }
-        Ok(())
+        Ok(history.committed.len() > known)
     }
 
     pub(super) fn check_logs(&self, id: PartitionId, logs: &[ReplicaLog]) -> CheckResult {
@@ -163,7 +186,7 @@ impl DataInvariants {
             let batches = split_log(id, log)?;
 
             // A process after a crash is in the ISR only until the controller learns of it.
-            let registered = self.registrations.get(&log.broker).map(|(process, _)| *process);
+            let registered = self.registrations.get(&log.broker).copied();
             let is_electable = registered == Some(log.incarnation)
                 && (history.state.is_in_isr(log.broker) || history.state.is_in_elr(log.broker));
             if is_electable {
@@ -255,13 +278,13 @@ impl PartitionHistory {
     }
 }
 
-/// The headers and contents of a log's batches. The sequences of each producer must ascend.
+/// The headers and contents of a log's batches. The sequences of each producer must be contiguous.
 fn split_log(
     id: PartitionId,
     log: &ReplicaLog,
 ) -> Result<Vec<(UserBatchHeader, &[u8])>, InvariantViolation> {
     let mut batches = Vec::new();
-    let mut last_sequences = BTreeMap::new();
+    let mut next_sequences = BTreeMap::new();
     let (mut rest, mut end) = (&log.batches[..], Offset::ZERO);
     while !rest.is_empty() {
         let header = UserBatchHeader::parse(rest).ok().flatten();
@@ -269,12 +292,13 @@ fn split_log(
         else {
             return Err(violation(VALID_BATCHES, id, format!("at {end} on {}", log.broker)));
         };
-        if let Some(producer) = header.producer
-            && last_sequences.insert(producer.producer_id, producer.base_sequence)
-                >= Some(producer.base_sequence)
-        {
-            let detail = format!("{} has {producer:?} at {end}", log.broker);
-            return Err(violation(NOT_DOUBLED, id, detail));
+        if let Some(producer) = header.producer {
+            let expected = next_sequences.entry(producer.producer_id).or_insert(0);
+            if producer.base_sequence != *expected {
+                let detail = format!("{} has {producer:?} at {end}, not {expected}", log.broker);
+                return Err(violation(IN_SEQUENCE, id, detail));
+            }
+            *expected += header.record_count;
         }
 
         batches.push((header, &rest[CONTENT_START..header.size]));
@@ -301,13 +325,15 @@ mod tests {
     const ID: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
     const PROCESS: IncarnationId = IncarnationId(Uuid::ZERO);
 
-    fn batch(offset: i64, base_sequence: i32) -> UserBatch {
-        let producer = ProducerSequence { producer_id: 1, producer_epoch: 0, base_sequence };
+    /// The tens of `number` are the producer, and the ones its sequence.
+    fn batch(offset: i64, number: i32) -> UserBatch {
+        let (producer_id, base_sequence) = (i64::from(number / 10), number % 10);
+        let producer = ProducerSequence { producer_id, producer_epoch: 0, base_sequence };
         let batch = UserBatch::encode(Some(producer), WallTime(0), &[Bytes::new()]).unwrap();
         batch.with_position(Offset(offset), LeaderEpoch(0))
     }
 
-    /// A log of batches with these sequences, all below its high watermark.
+    /// A log of batches with these numbers, all below its high watermark.
     fn log(broker: i32, sequences: &[i32]) -> ReplicaLog {
         let batches = (0..).zip(sequences).flat_map(|(at, it)| batch(at, *it).bytes().to_vec());
         let high_watermark = Offset(sequences.len() as i64);
@@ -321,7 +347,7 @@ mod tests {
 
     /// Broker 1 leads, 2 is in the ELR, and 3 in neither. The first record is acknowledged.
     fn invariants() -> DataInvariants {
-        let registrations = [1, 2, 3].map(|id| (NodeId(id), (PROCESS, BrokerEpoch(0)))).into();
+        let registrations = [1, 2, 3].map(|id| (NodeId(id), PROCESS)).into();
         let mut invariants = DataInvariants { registrations, ..DataInvariants::default() };
         invariants.partitions.entry(ID).or_default().state = Partition {
             replicas: [1, 2, 3].map(NodeId).into_iter().collect(),
@@ -334,7 +360,7 @@ mod tests {
         invariants
     }
 
-    fn violated(result: CheckResult) -> Option<&'static str> {
+    fn violated<T>(result: Result<T, InvariantViolation>) -> Option<&'static str> {
         result.err().map(|violation| violation.invariant)
     }
 
@@ -342,11 +368,13 @@ mod tests {
     fn wrong_logs_are_found() {
         let check = |logs: &[ReplicaLog]| violated(invariants().check_logs(ID, logs));
         assert_eq!(check(&[log(1, &[0, 1]), log(2, &[0]), log(3, &[])]), None);
-        assert_eq!(check(&[log(1, &[1])]), Some(NOT_LOST));
+        assert_eq!(check(&[log(1, &[10])]), Some(NOT_LOST));
         assert_eq!(check(&[log(2, &[])]), Some(ELECTABLE_HAS_ALL));
-        assert_eq!(check(&[log(1, &[0, 0])]), Some(NOT_DOUBLED));
-        assert_eq!(check(&[log(1, &[0, 2, 1])]), Some(NOT_DOUBLED));
-        assert_eq!(check(&[log(1, &[0, 1]), log(3, &[0, 2])]), Some(REPLICAS_AGREE));
+        assert_eq!(check(&[log(1, &[0, 0])]), Some(IN_SEQUENCE));
+        assert_eq!(check(&[log(1, &[0, 2])]), Some(IN_SEQUENCE));
+        assert_eq!(check(&[log(1, &[0, 11])]), Some(IN_SEQUENCE));
+        assert_eq!(check(&[log(1, &[0, 2, 1])]), Some(IN_SEQUENCE));
+        assert_eq!(check(&[log(1, &[0, 1]), log(3, &[0, 10])]), Some(REPLICAS_AGREE));
     }
 
     #[test]

@@ -185,7 +185,7 @@ impl<R: Replication> DataSimulation<R> {
         self.partitions.clone().into_iter().try_for_each(|id| self.check_logs(id))
     }
 
-    fn check_logs(&mut self, id: PartitionId) -> CheckResult {
+    pub(super) fn check_logs(&mut self, id: PartitionId) -> CheckResult {
         let logs = self.read_logs(id);
         self.invariants.check_logs(id, &logs)
     }

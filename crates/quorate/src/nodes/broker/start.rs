@@ -25,7 +25,7 @@ use quorate_runtime::{
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
 use quorate_storage::vfs::OsVfs;
-use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng};
+use quorate_types::{BrokerEpoch, IncarnationId, NodeId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
 use super::handle::SharedBroker;
@@ -33,7 +33,9 @@ use super::hosted_node::HostedNode;
 use super::listeners::Listeners;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
-use crate::nodes::log_directories::{check_log_directories, lock_log_directories};
+use crate::nodes::log_directories::{
+    CheckedDirectories, check_log_directories, lock_log_directories,
+};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
 use crate::nodes::{OnEvent, RunningNode, run_blocking};
 
@@ -91,7 +93,7 @@ impl BrokerSpec {
         if let Some((controller, _)) = &self.controller {
             self.metadata_log_dir.clone_from(&controller.metadata_log_dir);
         }
-        let directories = self.check_and_complete()?;
+        let CheckedDirectories { online: directories, offline, .. } = self.check_and_complete()?;
         let runtime = RuntimeConfig { tokio, clock: self.clock, limits: self.limits.clone() };
         let listeners = Listeners::new(&mut self.listeners, tokio)?;
 
@@ -109,6 +111,7 @@ impl BrokerSpec {
         let storage_config = ReplicaStorageConfig {
             replica_lag_time_max: self.replica_lag_time_max,
             min_insync_replicas,
+            has_offline_directory: !offline.is_empty(),
             ..ReplicaStorageConfig::new(directories)
         };
         let (mut rng, now) = (os_seeded_rng(), self.clock.now());
@@ -153,7 +156,7 @@ impl BrokerSpec {
                 "a broker with a storage, a controller or several directories needs BrokerSpec::start",
             ));
         }
-        let directories = self.check_and_complete()?;
+        let directories = self.check_and_complete()?.online;
         let opened = self.open_log()?;
 
         let mut rng = Rng::new(seed);
@@ -182,9 +185,8 @@ impl BrokerSpec {
         Ok(RunningNode::start(&name, node, worker, sockets, runtime, on_event)?)
     }
 
-    /// Checks the listeners and the directories, and fills in the ports that the system has chosen. Returns the
-    /// directories that are online.
-    fn check_and_complete(&mut self) -> Result<Vec<(DirectoryId, PathBuf)>, StartError> {
+    /// Checks the listeners and the directories, and fills in the ports that the system has chosen.
+    fn check_and_complete(&mut self) -> Result<CheckedDirectories, StartError> {
         let mut names = BTreeSet::new();
         for listener in &mut self.listeners {
             let endpoint = &mut listener.spec.endpoint;
@@ -220,7 +222,7 @@ impl BrokerSpec {
                 None => StartError::other("the broker needs a directory for its replicas"),
             });
         }
-        Ok(checked.online)
+        Ok(checked)
     }
 
     fn min_insync_replicas(&self) -> Result<usize, StartError> {

@@ -80,7 +80,7 @@ impl StorageThread {
 
 fn remove_clean_marks(directories: &[PathBuf]) {
     for directory in directories {
-        // A file that stays is harmless: its epoch is older than the registration, so the controller ignores it.
+        // A file that stays loses no records: its epoch is older than the registration, so the controller ignores it.
         if let Err(error) = take_previous_broker_epoch(&OsVfs, directory) {
             tracing::warn!("{error}");
         }

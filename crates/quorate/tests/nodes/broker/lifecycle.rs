@@ -147,7 +147,8 @@ fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_cle
     let ReplicaRole::Leader(isr) = second.replica("shards").unwrap().role else { unreachable!() };
     assert!(eventually(|| {
         let epoch = worker.epoch().unwrap();
-        let _ = isr.on_follower_caught_up(other.now(), NodeId(4), epoch, isr.leader_epoch());
+        let (leader_epoch, end) = (isr.leader_epoch(), isr.epoch_start());
+        let _ = isr.on_follower_caught_up(other.now(), NodeId(4), epoch, leader_epoch, end);
         partition(&controller, "shards").isr.len() == 2
     }));
 
