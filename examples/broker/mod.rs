@@ -1,4 +1,4 @@
-//! A Kafka broker that stores records, on the public API of `quorate`.
+//! A Kafka broker that stores records, on the public API of `quorate`. `docs/broker.md` is the guide.
 //!
 //! The library does membership, metadata, the ISR and the high watermark. This module does the rest:
 //!
@@ -8,8 +8,10 @@
 //! | `producers.rs` | duplicate detection |
 //! | `partition.rs` | a replica as the leader and as a follower |
 //! | `replicas.rs` | all replicas: the storage that the library calls, and Fetch on both sides |
+//! | `requests.rs` | Produce, Fetch, ListOffsets, OffsetForLeaderEpoch and InitProducerId |
+//! | `server.rs` | the start, and the tasks for connections and followers |
 //!
-//! They use no sockets, tasks or clocks, so the simulator runs them too.
+//! The first four use no sockets, tasks or clocks, so the simulator runs them too.
 //!
 //! It has no consumer groups and no transactions, and says so to clients. It has no retention and no
 //! compaction either, so it cannot follow a stock leader that has deleted records which it still
@@ -20,8 +22,11 @@ mod log;
 mod partition;
 mod producers;
 mod replicas;
+mod requests;
+mod server;
 #[cfg(test)]
 mod tests;
 
 pub use partition::{AppendedBatch, PartitionReplica};
 pub use replicas::Replicas;
+pub use server::start;

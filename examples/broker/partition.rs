@@ -126,7 +126,12 @@ impl PartitionReplica {
 
     /// Gives up the directory after an I/O error. The controller then elects other leaders.
     fn fail(&self, error: io::Error) -> ErrorCode {
-        self.directory.fail(format_args!("{}: {error}", self.name));
+        // Too many open files (ENFILE, EMFILE) are no fault of the disk, and nothing was written.
+        if matches!(error.raw_os_error(), Some(23 | 24)) {
+            tracing::warn!("{}: {error}; raise the limit with `ulimit -n`", self.name);
+        } else {
+            self.directory.fail(format_args!("{}: {error}", self.name));
+        }
         ErrorCode::KafkaStorageError
     }
 }

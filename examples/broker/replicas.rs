@@ -1,6 +1,6 @@
 //! All replicas of the broker, and their replication by Fetch.
 //!
-//! This type has no sockets, tasks or clocks, and its files are behind [`Vfs`]. So both a server
+//! This type has no sockets, tasks or clocks, and its files are behind [`Vfs`]. So both `server.rs`
 //! and the simulator can drive it.
 
 use std::collections::{BTreeMap, BTreeSet};

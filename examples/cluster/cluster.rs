@@ -13,13 +13,16 @@ use tokio::runtime::Handle;
 
 use crate::args::Args;
 use crate::cluster_state::ClusterState;
-use crate::event_printer::{EventPrinter, millis};
+use crate::event_printer::{EventPrinter, millis, pluralize};
 use crate::layout::NodeConfig;
 use crate::nodes::{Nodes, ReportedEvent};
 use crate::output::Output;
 
 /// How long the start may take.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The topic of the commands to try.
+pub const TRY_TOPIC: &str = "greetings";
 
 /// A running cluster.
 pub struct Cluster {
@@ -63,10 +66,12 @@ impl Cluster {
     pub fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let brokers: Vec<NodeId> = self.nodes.layout.brokers.iter().map(|node| node.id).collect();
         let ready = self.wait(START_TIMEOUT, |cluster| {
-            cluster.has_controller() && brokers.iter().all(|id| cluster.state.is_unfenced(*id))
+            let is_ready =
+                cluster.has_controller() && brokers.iter().all(|id| cluster.is_serving(*id));
+            is_ready || cluster.nodes.check().is_err()
         });
-        if !ready && !self.stop.load(Ordering::Relaxed) {
-            self.check_nodes()?;
+        self.nodes.check()?;
+        if !ready && !self.is_stopping() {
             bail!("the cluster was not ready within {} s", START_TIMEOUT.as_secs());
         }
 
@@ -84,6 +89,11 @@ impl Cluster {
             &format!("ready, {elapsed_ms} ms after the start"),
         );
         Ok(())
+    }
+
+    /// Whether a broker is running and unfenced.
+    pub fn is_serving(&self, broker: NodeId) -> bool {
+        self.nodes.is_running(broker) && self.state.is_unfenced(broker)
     }
 
     /// Whether a controller is active, in this process or in another one.
@@ -118,23 +128,56 @@ impl Cluster {
             ));
         } else {
             output.print_text(&format!("  brokers      {}", list(&layout.brokers)));
-            let (broker, controller) = (&layout.brokers[0], &layout.controllers[0]);
-            output.print_text("\nTry");
-            output.print_text(&format!("  kcat -L -b {}", broker.address()));
-            output.print_text(&format!(
-                "  kafka-topics.sh --bootstrap-server {} --create --topic orders --partitions 6 \
-                 --replication-factor 3",
-                broker.address()
-            ));
-            output.print_text(&format!(
-                "  kafka-metadata-quorum.sh --bootstrap-controller {} describe --status",
-                controller.address()
-            ));
+            self.print_commands();
         }
 
         let hint =
             if temporary { "Ctrl-C stops it and removes its data" } else { "Ctrl-C stops it" };
         output.print_text(&format!("\n{hint}.\n"));
+    }
+
+    fn print_commands(&self) {
+        let layout = &self.nodes.layout;
+        let (broker, controller) = (layout.brokers[0].address(), layout.controllers[0].address());
+        let (brokers, process) = (self.nodes.bootstrap_servers(), std::process::id());
+
+        self.printer.output.print_text(&format!(
+            "
+Try
+  seq 5 | kcat -P -b {brokers} -t {TRY_TOPIC}
+  kill -USR1 {process}   # crashes the leader of {TRY_TOPIC}; it is replaced within 10 s, and restarts
+  kcat -C -b {brokers} -t {TRY_TOPIC} -e
+
+or Kafka's tools
+  kafka-console-producer.sh --bootstrap-server {broker} --topic {TRY_TOPIC}
+  kafka-console-consumer.sh --bootstrap-server {broker} --topic {TRY_TOPIC} --partition 0 --from-beginning
+  kafka-metadata-quorum.sh --bootstrap-controller {controller} describe --status"
+        ));
+    }
+
+    /// Stops a broker as in a crash.
+    pub fn crash_broker(&mut self, id: NodeId) {
+        let led = pluralize(self.state.image().topics().leaders_on(id).count(), "partition");
+        self.nodes.kill(id);
+        self.state.on_node_killed(Instant::now(), id);
+        let text = format!("broker {id} crashes; it was the leader of {led}");
+        self.printer.print_event("broker_killed", json!({ "id": id.0 }), &text);
+    }
+
+    /// Crashes the leader of a topic's first partition, and restarts it once it is replaced.
+    pub fn crash_leader_of(&mut self, topic: &str) -> anyhow::Result<()> {
+        let partition = self.state.image().topics().by_name(topic).and_then(|it| it.partition(0));
+        let leader = partition.and_then(|partition| partition.leader);
+        let Some(leader) = leader.filter(|leader| self.nodes.is_running(*leader)) else {
+            self.printer
+                .output
+                .print_text(&format!("no broker here leads {topic}; write to it first"));
+            return Ok(());
+        };
+
+        self.crash_broker(leader);
+        self.wait(START_TIMEOUT, |cluster| !cluster.state.is_unfenced(leader));
+        if self.is_stopping() { Ok(()) } else { self.nodes.restart(leader) }
     }
 
     /// Processes events for this time.
@@ -147,16 +190,6 @@ impl Cluster {
     pub fn wait(&mut self, timeout: Duration, condition: impl Fn(&Cluster) -> bool) -> bool {
         let deadline = Instant::now() + timeout;
         self.wait_until(deadline, condition)
-    }
-
-    /// Returns an error if a node has stopped by itself.
-    pub fn check_nodes(&self) -> anyhow::Result<()> {
-        for (id, node) in self.nodes.running() {
-            if node.has_ended() {
-                bail!("node {id} has stopped by itself; see the messages above");
-            }
-        }
-        Ok(())
     }
 
     /// Shuts all nodes down.
@@ -183,6 +216,7 @@ impl Cluster {
 
     fn wait_until(&mut self, deadline: Instant, condition: impl Fn(&Cluster) -> bool) -> bool {
         loop {
+            self.nodes.collect_started_brokers();
             if condition(self) {
                 self.process_queued_events();
                 return true;

@@ -1,5 +1,5 @@
 //! A quorum of controllers and their brokers in one process: real sockets, real files, Kafka's
-//! protocol.
+//! protocol. The brokers are those of `examples/broker`, which store records.
 //!
 //! ```text
 //! cargo run --release --example cluster              # runs until Ctrl-C
@@ -16,6 +16,7 @@ mod event_printer;
 mod layout;
 mod nodes;
 mod output;
+mod records;
 mod tour;
 
 use std::process::ExitCode;
@@ -24,13 +25,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::Args;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, TRY_TOPIC};
 use crate::output::Output;
 
 #[global_allocator]
@@ -74,6 +76,7 @@ fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut cluster = Cluster::start(args, data_dir, started, stop.clone())?;
     stop_on_signals(&cluster, &stop)?;
+    let wants_crash = flag_on_sigusr1(&cluster)?;
     cluster.wait_until_ready()?;
 
     if args.tour {
@@ -83,7 +86,10 @@ fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
     cluster.print_introduction(args.data_dir.is_none());
     while !stop.load(Ordering::Relaxed) {
         cluster.process_events(std::time::Duration::from_millis(100));
-        cluster.check_nodes()?;
+        cluster.nodes.check()?;
+        if wants_crash.swap(false, Ordering::Relaxed) {
+            cluster.crash_leader_of(TRY_TOPIC)?;
+        }
     }
 
     Output::new(args.json).print_text("stopping");
@@ -91,10 +97,22 @@ fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// A flag that each SIGUSR1 sets.
+fn flag_on_sigusr1(cluster: &Cluster) -> anyhow::Result<Arc<AtomicBool>> {
+    let _entered = cluster.runtime().enter();
+    let mut signals = signal(SignalKind::user_defined1())?;
+    let flag = Arc::new(AtomicBool::new(false));
+    let shared = flag.clone();
+    cluster.runtime().spawn(async move {
+        while signals.recv().await.is_some() {
+            shared.store(true, Ordering::Relaxed);
+        }
+    });
+    Ok(flag)
+}
+
 /// Stops the cluster after Ctrl-C or SIGTERM. A second signal ends the program at once.
 fn stop_on_signals(cluster: &Cluster, stop: &Arc<AtomicBool>) -> anyhow::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-
     let _entered = cluster.runtime().enter();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let mut signals = signal(kind)?;

@@ -7,13 +7,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use quorate::{BrokerSpec, ControllerSpec, RunningNode};
-use quorate_kafka_node::events::KafkaEvent;
+use anyhow::{Context, bail};
+use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningNode};
+use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_node::io::Address;
 use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::args::Args;
 use crate::layout::{BROKER_LISTENER, CONTROLLER_LISTENER, Layout, NodeConfig};
@@ -32,14 +33,22 @@ pub struct ReportedEvent {
     pub event: KafkaEvent,
 }
 
+/// A broker of `examples/broker`, and the task that serves it.
+type RecordBroker = (RunningBroker, JoinHandle<()>);
+
 /// The nodes of the cluster, in one process.
 pub struct Nodes {
     /// The ids, ports and directories of the nodes.
     pub layout: Layout,
-    runtime: Runtime,
-    clock: Clock,
-    running: BTreeMap<NodeId, RunningNode>,
+    controllers: BTreeMap<NodeId, RunningNode>,
+    brokers: BTreeMap<NodeId, RecordBroker>,
+    /// The start of a broker ends when it is unfenced.
+    starting_brokers: JoinSet<anyhow::Result<RecordBroker>>,
+    start_error: Option<anyhow::Error>,
     event_sender: mpsc::Sender<ReportedEvent>,
+    session_timeout: Duration,
+    clock: Clock,
+    runtime: Runtime,
 }
 
 impl Nodes {
@@ -65,19 +74,24 @@ impl Nodes {
         }
         layout.format_directories(clock.now().wall)?;
 
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .context("cannot start the threads of the sockets")?;
-
+        let runtime = Runtime::new().context("cannot start the threads of the sockets")?;
         let (event_sender, events) = mpsc::channel();
-        let mut nodes = Nodes { layout, runtime, clock, running: BTreeMap::new(), event_sender };
+        let mut nodes = Nodes {
+            layout,
+            controllers: BTreeMap::new(),
+            brokers: BTreeMap::new(),
+            starting_brokers: JoinSet::new(),
+            start_error: None,
+            event_sender,
+            session_timeout: Duration::from_millis(args.session_timeout_ms),
+            clock,
+            runtime,
+        };
         for (id, listener) in listeners {
             nodes.start_node(id, listener)?;
         }
 
-        // Changed ports are saved only now that the nodes have locked their directories. A second
+        // Changed ports are saved only now that the controllers have locked their directories. A second
         // process on the same data fails before it gets here.
         nodes.layout.save()?;
         Ok((nodes, events))
@@ -90,29 +104,63 @@ impl Nodes {
         self.start_node(id, listener)
     }
 
-    /// Stops a node as in a crash.
-    pub fn kill(&mut self, id: NodeId) {
-        if let Some(node) = self.running.remove(&id) {
-            node.crash();
+    /// Takes over the brokers whose start has ended.
+    pub fn collect_started_brokers(&mut self) {
+        while let Some(ended) = self.starting_brokers.try_join_next() {
+            match ended.map_err(anyhow::Error::from).and_then(|started| started) {
+                Ok((broker, task)) => drop(self.brokers.insert(broker.node(), (broker, task))),
+                Err(error) => self.start_error = Some(error),
+            }
         }
     }
 
-    /// Shuts a node down.
-    pub fn stop(&mut self, id: NodeId) -> anyhow::Result<()> {
-        match self.running.remove(&id) {
-            Some(node) => node.shutdown().with_context(|| format!("node {id}")),
+    /// Returns an error if a broker could not start, or a node has stopped by itself.
+    pub fn check(&self) -> anyhow::Result<()> {
+        if let Some(error) = &self.start_error {
+            bail!("{error:#}");
+        }
+
+        let controllers = self.controllers.iter().map(|(id, node)| (id, node.has_ended()));
+        let brokers = self.brokers.iter().map(|(id, (_, task))| (id, task.is_finished()));
+        match controllers.chain(brokers).find(|(_, has_ended)| *has_ended) {
+            Some((id, _)) => bail!("node {id} has stopped by itself; see the messages above"),
+            None => Ok(()),
+        }
+    }
+
+    /// Stops a node as in a crash.
+    pub fn kill(&mut self, id: NodeId) {
+        if let Some(controller) = self.controllers.remove(&id) {
+            controller.crash();
+        }
+        if let Some((broker, task)) = self.brokers.remove(&id) {
+            broker.crash();
+            // Nothing of the old broker may write to the files after a restart.
+            let _ = self.runtime.block_on(task);
+        }
+    }
+
+    /// Shuts a broker down.
+    pub fn stop_broker(&mut self, id: NodeId) -> anyhow::Result<()> {
+        match self.brokers.remove(&id) {
+            Some(broker) => self.runtime.block_on(shut_down(broker)),
             None => Ok(()),
         }
     }
 
     /// Shuts all nodes down. Brokers come first, since they need a controller for that.
-    pub fn stop_all(mut self) -> anyhow::Result<()> {
-        let is_broker = |id: &NodeId| self.layout.brokers.iter().any(|node| node.id == *id);
-        let (brokers, controllers): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.running).into_iter().partition(|(id, _)| is_broker(id));
+    pub fn stop_all(self) -> anyhow::Result<()> {
+        drop(self.starting_brokers);
+        let stopping: Vec<_> = self
+            .brokers
+            .into_values()
+            .map(|broker| self.runtime.spawn(shut_down(broker)))
+            .collect();
+        for broker in stopping {
+            self.runtime.block_on(broker)??;
+        }
 
-        stop_together(brokers)?;
-        stop_together(controllers)?;
+        stop_together(self.controllers)?;
         self.runtime.shutdown_timeout(Duration::from_millis(200));
         Ok(())
     }
@@ -122,14 +170,21 @@ impl Nodes {
         self.runtime.handle()
     }
 
-    /// The running nodes.
-    pub fn running(&self) -> impl Iterator<Item = (NodeId, &RunningNode)> {
-        self.running.iter().map(|(id, node)| (*id, node))
+    /// Whether a node is running. A broker is once it has been unfenced.
+    pub fn is_running(&self, id: NodeId) -> bool {
+        self.controllers.contains_key(&id) || self.brokers.contains_key(&id)
+    }
+
+    /// The metadata of all running nodes; `None` if one of them has none yet.
+    pub fn metadata(&self) -> Option<Vec<PublishedMetadata>> {
+        let controllers = self.controllers.values().map(|node| node.published().get());
+        let brokers = self.brokers.values().map(|(broker, _)| Some(broker.metadata()));
+        controllers.chain(brokers).collect()
     }
 
     /// The addresses of the running brokers, for clients.
     pub fn bootstrap_servers(&self) -> String {
-        let running = self.layout.brokers.iter().filter(|node| self.running.contains_key(&node.id));
+        let running = self.layout.brokers.iter().filter(|node| self.is_running(node.id));
         NodeConfig::join_addresses(running)
     }
 
@@ -144,42 +199,40 @@ impl Nodes {
 
     fn start_node(&mut self, id: NodeId, listener: TcpListener) -> anyhow::Result<()> {
         let node = self.node_config(id)?.clone();
-        let runtime_config = RuntimeConfig {
-            tokio: self.runtime.handle(),
-            clock: self.clock,
-            limits: Limits::default(),
-        };
-
         let sender = self.event_sender.clone();
-        let on_event = Box::new(move |event| {
-            #[allow(clippy::disallowed_methods)]
-            let at = Instant::now();
+        let on_event = move |event| {
             // The receiver is gone while the cluster stops.
-            let _ = sender.send(ReportedEvent { at, node: id, event });
-        });
+            let _ = sender.send(ReportedEvent { at: Instant::now(), node: id, event });
+        };
+        let cannot_start = move || format!("node {id} cannot start");
+        let (cluster_id, path) = (&self.layout.cluster_id, node.log_dir.clone());
 
-        let seed = os_seeded_rng().next_u64();
-        let cluster_id = &self.layout.cluster_id;
-        let path = node.log_dir.clone();
-        let started = match self.layout.brokers.iter().position(|broker| broker.id == id) {
-            None => {
-                let endpoint = node.endpoint(CONTROLLER_LISTENER);
-                let spec = ControllerSpec::new(id, cluster_id, path, endpoint);
-                spec.start(listener, &runtime_config, seed, on_event)
-            }
-            Some(index) => {
-                let endpoint = node.endpoint(BROKER_LISTENER);
-                let bootstrap = self.controller_addresses();
-                let mut spec =
-                    BrokerSpec::new(id, cluster_id, path, bootstrap).listener(endpoint, listener);
-                spec.rack = Some(RACKS[index % RACKS.len()].to_owned());
-                spec.shutdown_timeout = Duration::from_secs(5);
-                spec.start_dataless(&runtime_config, seed, on_event)
-            }
+        let Some(index) = self.layout.brokers.iter().position(|broker| broker.id == id) else {
+            let mut spec =
+                ControllerSpec::new(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER));
+            spec.settings.broker_session_timeout = self.session_timeout;
+
+            let (tokio, clock) = (self.runtime.handle(), self.clock);
+            let config = RuntimeConfig { tokio, clock, limits: Limits::default() };
+            let started =
+                spec.start(listener, &config, os_seeded_rng().next_u64(), Box::new(on_event));
+            self.controllers.insert(id, started.with_context(cannot_start)?);
+            return Ok(());
         };
 
-        let node = started.with_context(|| format!("node {id} cannot start"))?;
-        self.running.insert(id, node);
+        let mut spec = BrokerSpec::new(id, cluster_id, path, self.controller_addresses())
+            .listener(node.endpoint(BROKER_LISTENER), listener)
+            .on_event(on_event);
+        spec.rack = Some(RACKS[index % RACKS.len()].to_owned());
+        spec.heartbeat_interval = self.session_timeout / 5;
+        spec.shutdown_timeout = Duration::from_secs(5);
+        // A topic that a producer creates by writing to it then survives the crash of a broker.
+        let replicas = self.layout.brokers.len().min(3);
+        spec.settings.insert("default.replication.factor".to_owned(), replicas.to_string());
+
+        let start =
+            async move { quorate_examples::broker::start(spec).await.with_context(cannot_start) };
+        self.starting_brokers.spawn_on(start, self.runtime.handle());
         Ok(())
     }
 
@@ -189,8 +242,14 @@ impl Nodes {
     }
 }
 
-/// Shuts several nodes down at the same time.
-fn stop_together(nodes: Vec<(NodeId, RunningNode)>) -> anyhow::Result<()> {
+async fn shut_down((broker, task): RecordBroker) -> anyhow::Result<()> {
+    let id = broker.node();
+    broker.shut_down().await.with_context(|| format!("node {id}"))?;
+    Ok(task.await?)
+}
+
+/// Shuts several controllers down at the same time.
+fn stop_together(nodes: BTreeMap<NodeId, RunningNode>) -> anyhow::Result<()> {
     thread::scope(|scope| {
         let stopping: Vec<_> = nodes
             .into_iter()

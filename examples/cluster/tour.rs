@@ -1,20 +1,21 @@
 //! The tour: crashes and restarts nodes, and checks the result of each step.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate_metadata::MetadataImage;
-use quorate_types::{NodeId, Offset};
+use quorate_kafka_node::events::PublishedMetadata;
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_types::NodeId;
 use serde_json::json;
 
 use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::event_printer::{self, millis, pluralize};
 use crate::layout::NodeConfig;
+use crate::records::{NumberWriter, PartitionClient};
 
 /// The maximum time from the crash of the active controller to the next acknowledged request.
 const FAILOVER_MAX: Duration = Duration::from_millis(300);
@@ -67,9 +68,10 @@ impl Tour {
     fn run_steps(&mut self) -> anyhow::Result<()> {
         self.create_topics()?;
         self.crash_the_controller()?;
-        self.crash_a_broker()?;
+        let (partition, count) = self.crash_a_broker()?;
         self.restart_killed_nodes()?;
         self.shut_down_a_broker()?;
+        self.check_records(partition, count)?;
         self.delete_a_topic()?;
         self.compare_images();
         Ok(())
@@ -154,21 +156,21 @@ impl Tour {
         Ok(())
     }
 
-    fn crash_a_broker(&mut self) -> anyhow::Result<()> {
-        self.print_heading("Crash a broker");
+    /// Returns the partition with the records, and their number.
+    fn crash_a_broker(&mut self) -> anyhow::Result<(PartitionId, i32)> {
+        self.print_heading("Crash a broker while records are being written to it");
         let (id, _) = self.broker(1);
-        let before = self.cluster.state.image().topics().leaders_on(id).count();
+        let topics = self.cluster.state.image().topics();
+        let orders = topics.by_name("orders").context("there is no topic orders")?;
+        let led = orders.partitions().find(|(_, partition)| partition.leader == Some(id));
+        let (index, _) = led.with_context(|| format!("broker {id} leads nothing of orders"))?;
+        let partition = PartitionId::new(orders.id(), index);
 
-        self.cluster.nodes.kill(id);
-        self.cluster.state.on_node_killed(Instant::now(), id);
-        self.cluster.printer.print_event(
-            "broker_killed",
-            json!({ "id": id.0 }),
-            &format!(
-                "broker {id} crashes; it was the leader of {}",
-                pluralize(before, "partition")
-            ),
-        );
+        let writer = NumberWriter::start(self.connect(partition)?);
+        let written = self.cluster.wait(TIMEOUT, |_| writer.acknowledged_count() >= 100);
+        self.check(written, &format!("orders-{index} acknowledges records with acks=all"));
+        self.cluster.crash_broker(id);
+        let before = writer.acknowledged_count();
 
         let fenced = self.cluster.wait(FENCING_TIMEOUT, |cluster| !cluster.state.is_unfenced(id));
         self.check(fenced, "its session has timed out and it is fenced");
@@ -176,15 +178,33 @@ impl Tour {
             let topics = cluster.state.image().topics();
             topics.leaders_on(id).next().is_none() && topics.leaderless_count() == 0
         });
-        self.check(moved && before > 0, "its partitions have leaders on the other brokers");
+        self.check(moved, "its partitions have leaders on the other brokers");
+
+        let resumed = self.cluster.wait(TIMEOUT, |_| writer.acknowledged_count() >= before + 100);
+        self.check(resumed, "the new leader acknowledges records");
+        let count = writer.stop()?;
+        self.check_records(partition, count)?;
+        Ok((partition, count))
+    }
+
+    fn connect(&self, partition: PartitionId) -> anyhow::Result<PartitionClient> {
+        PartitionClient::connect(&self.cluster.nodes.bootstrap_servers(), "orders", partition)
+    }
+
+    fn check_records(&mut self, partition: PartitionId, count: i32) -> anyhow::Result<()> {
+        let kept = self.connect(partition)?.has_numbers(count)?;
+        self.check(kept, &format!("a consumer reads each of {count} records once, in order"));
         Ok(())
     }
 
     fn restart_killed_nodes(&mut self) -> anyhow::Result<()> {
         self.print_heading("Restart both");
-        let running: BTreeSet<NodeId> = self.cluster.nodes.running().map(|(id, _)| id).collect();
         let stopped = |nodes: &[NodeConfig]| -> Vec<NodeId> {
-            nodes.iter().map(|node| node.id).filter(|id| !running.contains(id)).collect()
+            nodes
+                .iter()
+                .map(|node| node.id)
+                .filter(|id| !self.cluster.nodes.is_running(*id))
+                .collect()
         };
         let controllers = stopped(&self.cluster.nodes.layout.controllers);
         let brokers = stopped(&self.cluster.nodes.layout.brokers);
@@ -200,7 +220,7 @@ impl Tour {
 
         for id in brokers {
             self.cluster.nodes.restart(id)?;
-            let back = self.cluster.wait(TIMEOUT, |cluster| cluster.state.is_unfenced(id));
+            let back = self.cluster.wait(TIMEOUT, |cluster| cluster.is_serving(id));
             self.check(back, &format!("broker {id} is unfenced again"));
         }
 
@@ -221,7 +241,7 @@ impl Tour {
         self.print_heading("Shut a broker down");
         let (id, _) = self.broker(2);
         let started = Instant::now();
-        self.cluster.nodes.stop(id)?;
+        self.cluster.nodes.stop_broker(id)?;
         let took = started.elapsed();
 
         let fenced = self.cluster.wait(TIMEOUT, |cluster| !cluster.state.is_unfenced(id));
@@ -236,7 +256,7 @@ impl Tour {
         Admin::connect(&self.broker(0).1)?.delete_topic("audit")?;
 
         let gone = self.cluster.wait(TIMEOUT, |cluster| {
-            cluster.images().iter().all(|(_, image, _)| image.topics().by_name("audit").is_none())
+            cluster.is_everywhere(|image| image.topics().by_name("audit").is_none())
         });
         self.check(gone, "the topic is gone from every node");
         Ok(())
@@ -245,40 +265,29 @@ impl Tour {
     /// All nodes must have the same metadata at the same offset.
     fn compare_images(&mut self) {
         self.print_heading("Compare all nodes");
-        let nodes = self.cluster.nodes.running().count();
         let equal = self.cluster.wait(TIMEOUT, |cluster| {
-            let images = cluster.images();
-            let Some((_, first, end)) = images.first() else {
-                return false;
+            let is_equal = |pair: &[PublishedMetadata]| {
+                pair[0].end == pair[1].end && pair[0].image == pair[1].image
             };
-            images.len() == nodes
-                && images.iter().all(|(_, image, other)| other == end && image == first)
+            cluster.nodes.metadata().is_some_and(|all| all.windows(2).all(is_equal))
         });
+        let nodes = self.cluster.nodes.metadata().map_or(0, |all| all.len());
         self.check(equal, &format!("all {nodes} nodes hold equal metadata at the same offset"));
     }
 
     fn wait_for_topics(&mut self, names: &[&str]) -> bool {
         self.cluster.wait(TIMEOUT, |cluster| {
-            let images = cluster.images();
-            let has_all = |image: &MetadataImage| {
+            cluster.is_everywhere(|image| {
                 names.iter().all(|name| image.topics().by_name(name).is_some())
-            };
-            images.len() == cluster.nodes.running().count()
-                && images.iter().all(|(_, image, _)| has_all(image))
+            })
         })
     }
 }
 
 impl Cluster {
-    /// The metadata of all running nodes.
-    fn images(&self) -> Vec<(NodeId, MetadataImage, Offset)> {
-        self.nodes
-            .running()
-            .filter_map(|(id, node)| {
-                let published = node.published().get()?;
-                Some((id, published.image, published.end))
-            })
-            .collect()
+    /// Whether a condition holds for the metadata of all running nodes.
+    fn is_everywhere(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {
+        self.nodes.metadata().is_some_and(|all| all.iter().all(|node| condition(&node.image)))
     }
 }
 

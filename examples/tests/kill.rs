@@ -5,10 +5,11 @@ mod common;
 
 use std::fs;
 use std::path::Path;
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Cluster, TopicIds, connect, create_topic, free_base_port, run_to_end};
+use common::{Cluster, TIMEOUT, TopicIds, connect, create_topic, free_base_port, run_to_end};
 use quorate_runtime::os_seeded_rng;
 
 const ROUNDS: usize = 20;
@@ -37,16 +38,24 @@ fn acknowledged_topics_survive_twenty_kills() {
         cluster.wait_for_topics(round % 3, &acknowledged).unwrap();
         let checked = started.elapsed();
 
+        let (on_created, created) = mpsc::channel();
         let creators: Vec<_> = cluster
             .brokers()
             .iter()
             .enumerate()
             .map(|(index, broker)| {
-                create_until_killed(broker.clone(), format!("r{round}-b{index}"))
+                create_until_killed(
+                    broker.clone(),
+                    format!("r{round}-b{index}"),
+                    on_created.clone(),
+                )
             })
             .collect();
-        // The kill comes before the first create or during later ones.
-        thread::sleep(rng.duration(Duration::ZERO, Duration::from_millis(400)));
+        // The kill comes during later creates, or in every fourth round perhaps before the first one.
+        if round % 4 != 0 {
+            created.recv_timeout(TIMEOUT).unwrap();
+        }
+        thread::sleep(rng.duration(Duration::ZERO, Duration::from_millis(100)));
         cluster.kill();
 
         let before = acknowledged.len();
@@ -88,7 +97,11 @@ fn the_cluster_starts_after_an_interrupted_first_start() {
 }
 
 /// Creates topics at a broker until a request fails. Returns the acknowledged ones.
-fn create_until_killed(broker: String, prefix: String) -> thread::JoinHandle<TopicIds> {
+fn create_until_killed(
+    broker: String,
+    prefix: String,
+    on_created: mpsc::Sender<()>,
+) -> thread::JoinHandle<TopicIds> {
     thread::spawn(move || {
         let mut created = TopicIds::new();
         let Ok(client) = connect(&broker) else {
@@ -100,6 +113,7 @@ fn create_until_killed(broker: String, prefix: String) -> thread::JoinHandle<Top
                 Ok(id) => created.insert(name, id),
                 Err(_) => break,
             };
+            let _ = on_created.send(());
         }
         created
     })

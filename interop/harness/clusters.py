@@ -58,6 +58,8 @@ class QuorateCluster(Quorum):
 class StockBroker:
     """A stock Kafka broker, formatted for the cluster of a quorum."""
 
+    STARTED = "Kafka Server started"
+
     def __init__(self, context, quorum, node_id, log_dirs=1, sasl=False, **more):
         home = context.directory(f"broker-{node_id}")
         self.node_id = node_id
@@ -84,8 +86,10 @@ class StockBroker:
         }
         entries.update({key.replace("_", "."): value for key, value in more.items()})
         self.properties = write_properties(home / "server.properties", entries)
-        log = context.log(f"broker-{node_id}")
-        self.server = context.server(context.kafka.server(f"broker {node_id}", self.properties, log, heap_mib=256))
+        self.server = context.server(self.new_server(f"broker {node_id}", context.log(f"broker-{node_id}")))
+
+    def new_server(self, name, log):
+        return self.context.kafka.server(name, self.properties, log, heap_mib=256)
 
     def format(self):
         """Formats the log directories; returns the tool's output."""
@@ -94,8 +98,30 @@ class StockBroker:
     def start(self):
         """Starts the broker and waits until it accepts requests."""
         self.server.start()
-        self.server.wait_for("Kafka Server started", 60)
+        return self.wait_until_started()
+
+    def wait_until_started(self):
+        self.server.wait_for(self.STARTED, 120)
         return self
+
+
+class ExampleBroker(StockBroker):
+    """The process of the `broker` example, with the properties file of a stock broker."""
+
+    STARTED = "serves records"
+
+    def new_server(self, name, log):
+        program = self.context.example.with_name("broker")
+        if not program.exists():
+            raise Failed(f"no {program}: cargo build --release --example broker")
+        return Server(name, [program, self.properties], log)
+
+    def format(self):
+        words = [self.context.quorate, "format", "--config", self.properties, "--cluster-id", self.quorum.cluster_id]
+        code, out = procs.run([str(word) for word in words])
+        if code != 0:
+            raise Failed(f"quorate format ended with {code}: {out}")
+        return out
 
 
 class StockCluster(Controllers):

@@ -218,6 +218,23 @@ class Controller:
             self.server.wait_for("initializing KRaftMetadataCachePublisher", 90)
 
 
+class StandaloneController(Quorum):
+    """A formatted quorum of one controller."""
+
+    def __init__(self, context, node_id, kind, entries=None):
+        super().__init__(context)
+        self.kind = kind
+        self.controller_entries = dict(entries or {})
+        self.cluster_id = random_uuid()
+        self.controllers = [f"127.0.0.1:{free_ports(1)}"]
+        self.node = Controller(self, node_id, self.controllers[0])
+        self.node.format("--standalone", "--release-version", context.kafka.metadata_release)
+
+    def start(self):
+        self.node.start()
+        return self
+
+
 class Controllers(Quorum):
     """Three controllers with dynamic voters, or with static ones (kraft.version 0)."""
 

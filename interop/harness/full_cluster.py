@@ -9,7 +9,7 @@ import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from .clusters import StockBroker
+from .clusters import ExampleBroker, StockBroker
 from .controllers import Controllers, in_parallel
 from .procs import wait_until
 from .steps import Failed, check
@@ -30,13 +30,16 @@ class FullClusterSuite:
 
 
 class FullCluster(Controllers):
-    """Three controllers, and three brokers in three racks with two log directories each."""
+    """Three controllers, and three brokers in three racks with two log directories each. The brokers are stock ones,
+    except for the ids in `example_brokers`."""
 
-    def __init__(self, context, release=None, controller_entries=None, broker_entries=None, sasl=False, **kwargs):
+    def __init__(
+        self, context, release=None, controller_entries=None, broker_entries=None, sasl=False, example_brokers=(), **kwargs
+    ):
         super().__init__(context, release, controller_entries, **kwargs)
         self._streams = 0
         self.brokers = {
-            n: StockBroker(
+            n: (ExampleBroker if n in example_brokers else StockBroker)(
                 context, self, n, log_dirs=2, sasl=sasl, broker_rack=rack,
                 offsets_topic_replication_factor=3, transaction_state_log_replication_factor=3,
                 transaction_state_log_min_isr=2, **(broker_entries or {}),
@@ -56,7 +59,7 @@ class FullCluster(Controllers):
         for broker in chosen:
             broker.server.start()
         for broker in chosen:
-            broker.server.wait_for("Kafka Server started", 120)
+            broker.wait_until_started()
 
     @property
     def bootstrap(self):

@@ -9,6 +9,7 @@ from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .operators import OperatorsSuite
 from .rebalance import RebalanceSuite
+from .records import RecordsSuite
 from .security import SecuritySuite
 from .flood import FloodSuite
 from .static import StaticSuite
@@ -19,5 +20,5 @@ from .verdicts import VerdictsSuite
 SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite,
-    RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
+    RecordsSuite, RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip

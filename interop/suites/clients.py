@@ -5,7 +5,7 @@ import re
 
 from harness.clusters import wait_for_leaders
 from harness.procs import wait_until
-from harness.steps import Failed, Skipped, check, step
+from harness.steps import Failed, check, step
 
 BROKERS = 3
 
@@ -284,15 +284,16 @@ class ClientsSuite:
         return result
 
     # -- user data ----------------------------------------------------------------------------
-    @step("our brokers reject produced records at once", needs=["topics_create"])
-    def produce_is_rejected(self):
-        if self.context.kind == "jvm":
-            raise Skipped("stock brokers accept records")
-        result = self.librdkafka("produce", "orders")
-        check(result and result[0] and result[0] not in ("_MSG_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN"), result)
-        python = self.kafka_python("produce", "orders")
-        check(python and "Timeout" not in python, python)
-        return f"librdkafka {result[0]}, kafka-python {python}"
+    @step("librdkafka and kafka-python write a record each, and kcat reads both", needs=["topics_describe"])
+    def produce(self):
+        errors = [*self.librdkafka("produce", "orders"), self.kafka_python("produce", "orders")]
+        check(errors == [None, None], errors)
+
+        def read():
+            out = self.clients.kcat("-C", "-b", self.bootstrap, "-t", "orders", "-e", "-q")
+            return out.split().count("hello") == 2 and out
+
+        return wait_until(read, 30, "two records")
 
     # -- the end ------------------------------------------------------------------------------
     @step("kafka-topics --delete removes orders", needs=["topics_create"])

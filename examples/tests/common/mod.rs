@@ -56,6 +56,8 @@ pub fn free_base_port() -> u16 {
 pub fn command(data_dir: &Path) -> Command {
     let mut command = Command::new(program("cluster"));
     command.arg("--json").arg("--data-dir").arg(data_dir);
+    // After each kill, the brokers wait for the end of their sessions.
+    command.args(["--session-timeout-ms", "1000"]);
     command
 }
 

@@ -1,0 +1,33 @@
+//! A Kafka broker that stores records, configured by a properties file as for Kafka.
+//!
+//! ```text
+//! quorate format --config broker.properties --cluster-id ID
+//! cargo run --release -p quorate-examples --example broker -- broker.properties
+//! ```
+//!
+//! `mod.rs` beside this file says what it does, and what it leaves out.
+
+use anyhow::Context;
+use quorate::BrokerSpec;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_ansi(false).init();
+    let path = std::env::args().nth(1).context("usage: broker FILE.properties")?;
+
+    let (broker, _task) =
+        quorate_examples::broker::start(BrokerSpec::from_properties(path)?).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tracing::info!("broker {} serves records", broker.node());
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        () = broker.stopped() => {}
+    }
+
+    // This moves the leaderships away and syncs the logs, or reports why the broker has stopped.
+    Ok(broker.shut_down().await?)
+}

@@ -1,0 +1,187 @@
+//! Starts the broker, and runs a task for each connection and for each leader that it follows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::client::ClientError;
+use quorate::protocol::messages::{ApiKey, FetchResponse, ProduceResponse, Request, Response};
+use quorate::runtime::StartError;
+use quorate::storage::vfs::OsVfs;
+use quorate::types::NodeId;
+use quorate::{BrokerHandle, BrokerSpec, ClientConnection, RunningBroker};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet, block_in_place};
+use tokio::time::sleep;
+
+use super::replicas::Replicas;
+use super::requests::{RecordService, find_coordinator};
+
+/// A follower's pause after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Further connections are closed at once. A process may often open only 1,024 files, and the logs
+/// need some of them.
+const CONNECTIONS_MAX: usize = 500;
+/// The most topics and partitions in a request. Each costs far more memory than its bytes.
+const ENTRIES_MAX: usize = 100_000;
+
+/// Starts a broker that stores records, on a multi-threaded tokio runtime. Returns when it is
+/// unfenced. The task serves it, and ends after the broker has stopped.
+pub async fn start(spec: BrokerSpec) -> Result<(RunningBroker, JoinHandle<()>), StartError> {
+    let (assigned, assignments) = watch::channel(());
+    let replicas = Replicas::new(Arc::new(OsVfs), move || assigned.send_replace(()));
+
+    let broker = spec
+        .storage(replicas.clone())
+        // As in Kafka, versions below 3 are only listed: librdkafka needs them to compress.
+        .serves(ApiKey::Produce, 0..=13)
+        .serves(ApiKey::Fetch, 4..=18)
+        .serves(ApiKey::ListOffsets, 1..=11)
+        .serves(ApiKey::OffsetForLeaderEpoch, 2..=4)
+        .serves(ApiKey::InitProducerId, 0..=5)
+        .serves(ApiKey::FindCoordinator, 0..=6)
+        .start()
+        .await?;
+
+    let service = RecordService { broker: broker.handle(), replicas, appended: Arc::default() };
+    let task = tokio::spawn(async move {
+        tokio::join!(accept_connections(&service), follow_leaders(&service, assignments));
+    });
+    Ok((broker, task))
+}
+
+async fn accept_connections(service: &RecordService) {
+    let mut tasks = JoinSet::new();
+    while let Some(connection) = service.broker.accept().await {
+        while tasks.try_join_next().is_some() {}
+        if tasks.len() < CONNECTIONS_MAX {
+            tasks.spawn(serve_connection(service.clone(), connection));
+        }
+    }
+    tasks.shutdown().await;
+}
+
+/// The library answers everything that is not about records inside `next_request`.
+async fn serve_connection(service: RecordService, mut connection: ClientConnection) {
+    while let Some(client) = connection.next_request().await {
+        let response: Response = match client.decode() {
+            Ok(request) if entry_count(&request) > ENTRIES_MAX => {
+                tracing::info!("closing a connection: {} has too many partitions", client.api());
+                return;
+            }
+            Ok(Request::Produce(request)) => {
+                let response = service.produce(&client, &request).await;
+                match request.acks {
+                    // With acks=0 there is no response. A closed connection reports the error.
+                    0 if has_error(&response) => return,
+                    0 => continue,
+                    _ => response.into(),
+                }
+            }
+            Ok(Request::Fetch(request)) => service.fetch(&client, &request).await.into(),
+            Ok(Request::ListOffsets(request)) => {
+                block_in_place(|| service.list_offsets(&client, &request)).into()
+            }
+            Ok(Request::OffsetForLeaderEpoch(request)) => {
+                block_in_place(|| service.offset_for_leader_epoch(&client, &request)).into()
+            }
+            Ok(Request::InitProducerId(request)) => {
+                service.init_producer_id(&client, &request).await.into()
+            }
+            Ok(Request::FindCoordinator(request)) => {
+                find_coordinator(client.version(), &request).into()
+            }
+            other => {
+                tracing::debug!("closing a connection after {}: {:?}", client.api(), other.err());
+                return;
+            }
+        };
+        connection.respond(&client, response).await;
+    }
+}
+
+fn entry_count(request: &Request) -> usize {
+    match request {
+        Request::Produce(it) => it.topic_data.iter().map(|it| 1 + it.partition_data.len()).sum(),
+        Request::Fetch(it) => it.topics.iter().map(|it| 1 + it.partitions.len()).sum(),
+        Request::ListOffsets(it) => it.topics.iter().map(|it| 1 + it.partitions.len()).sum(),
+        Request::OffsetForLeaderEpoch(it) => {
+            it.topics.iter().map(|it| 1 + it.partitions.len()).sum()
+        }
+        Request::FindCoordinator(it) => it.coordinator_keys.len(),
+        _ => 0,
+    }
+}
+
+fn has_error(response: &ProduceResponse) -> bool {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    partitions.any(|partition| !partition.error_code.is_none())
+}
+
+/// Starts a task for each broker that becomes the leader of one of our partitions.
+async fn follow_leaders(service: &RecordService, mut assignments: watch::Receiver<()>) {
+    let mut tasks = JoinSet::new();
+    let mut followed = BTreeSet::new();
+    loop {
+        for leader in block_in_place(|| service.replicas.leaders()) {
+            if followed.insert(leader) {
+                tasks.spawn(follow(service.clone(), leader, assignments.clone()));
+            }
+        }
+
+        tokio::select! {
+            _ = assignments.changed() => {}
+            () = service.broker.stopped() => break,
+        }
+    }
+    tasks.shutdown().await;
+}
+
+async fn follow(service: RecordService, leader: NodeId, mut assignments: watch::Receiver<()>) {
+    loop {
+        match fetch_from(&service.broker, &service.replicas, leader).await {
+            Ok(()) => drop(assignments.changed().await),
+            Err(error) => {
+                tracing::debug!("cannot fetch from broker {leader}: {error}");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Fetches on one connection for as long as the broker leads any of our partitions.
+async fn fetch_from(
+    broker: &BrokerHandle,
+    replicas: &Replicas,
+    leader: NodeId,
+) -> Result<(), ClientError> {
+    let mut connection = None;
+    let mut round = 0;
+    while let Some(mut request) = block_in_place(|| replicas.fetch_request(leader)) {
+        // The first partitions can fill the response, so each one is first in turn.
+        round = (round + 1) % request.topics.len();
+        request.topics.rotate_left(round);
+
+        let connection = match &connection {
+            Some(open) => open,
+            None => &*connection.insert(broker.connect_to_broker(leader).await?),
+        };
+        let response = connection.send(&request).await?;
+        block_in_place(|| replicas.handle_fetch_response(leader, &request, &response));
+
+        // A leader reports errors at once, for example until it has heard of its election.
+        if has_only_errors(&response) {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a response has an error, and no records.
+fn has_only_errors(response: &FetchResponse) -> bool {
+    let partitions = || response.responses.iter().flat_map(|topic| &topic.partitions);
+    let has_error = partitions().any(|data| !data.error_code.is_none());
+    let has_records =
+        partitions().any(|data| data.records.as_ref().is_some_and(|it| !it.is_empty()));
+    !response.error_code.is_none() || (has_error && !has_records)
+}

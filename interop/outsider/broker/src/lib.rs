@@ -1,0 +1,3 @@
+//! `run` copies the modules of the example broker here.
+
+pub mod broker;
