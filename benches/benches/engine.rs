@@ -3,12 +3,12 @@
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_benches::group;
-use quorate_controller::features::supported_features;
-use quorate_controller::{
+use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
+use quorate_kafka::features::supported_features;
+use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
     RequestContext,
 };
-use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{

@@ -4,7 +4,7 @@
 //! policies. Everything else, from the properties file to the metrics, stays the same:
 //!
 //! ```no_run
-//! use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
+//! use quorate::kafka::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
 //! use quorate::types::ErrorCode;
 //!
 //! /// Topics belong to a team.
@@ -43,7 +43,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use quorate::controller::Plugins;
+use quorate::kafka::Plugins;
 use quorate::settings;
 
 /// A metadata controller for Kafka clusters (KRaft) and the tools to operate it.

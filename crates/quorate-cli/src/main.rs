@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate::controller::Plugins;
+use quorate::kafka::Plugins;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -42,13 +42,27 @@ impl From<ErrorCode> for ApiError {
     }
 }
 
-/// Why the handling of an item ended.
+/// Why the handling of an item, such as one topic of a request, ended.
 #[derive(Debug)]
-pub(crate) enum ItemError {
+pub enum ItemError {
     /// The item is rejected. The other items continue.
     Api(ApiError),
     /// The whole proposal ends here, because it failed or continues in a later step.
     Aborted(EarlyReturn),
+}
+
+impl ItemError {
+    /// Separates the result of an item from the end of the whole proposal.
+    ///
+    /// # Errors
+    /// The [`EarlyReturn`], which the caller passes on with `?`.
+    pub fn separate<T>(result: Result<T, ItemError>) -> Result<Result<T, ApiError>, EarlyReturn> {
+        match result {
+            Ok(value) => Ok(Ok(value)),
+            Err(ItemError::Api(error)) => Ok(Err(error)),
+            Err(ItemError::Aborted(halt)) => Err(halt),
+        }
+    }
 }
 
 impl From<ApiError> for ItemError {
@@ -69,13 +83,15 @@ impl From<EarlyReturn> for ItemError {
     }
 }
 
-/// The error code and message of an item. Passes on a [`EarlyReturn`].
-pub(crate) fn error_code_and_message(
+/// The error code and message of an item, as responses have them.
+///
+/// # Errors
+/// The [`EarlyReturn`], which the caller passes on with `?`.
+pub fn error_code_and_message(
     result: Result<(), ItemError>,
 ) -> Result<(ErrorCode, Option<String>), EarlyReturn> {
-    match result {
-        Ok(()) => Ok((ErrorCode::None, None)),
-        Err(ItemError::Api(error)) => Ok((error.code, error.message)),
-        Err(ItemError::Aborted(halt)) => Err(halt),
-    }
+    Ok(match ItemError::separate(result)? {
+        Ok(()) => (ErrorCode::None, None),
+        Err(error) => (error.code, error.message),
+    })
 }

@@ -1,95 +1,74 @@
-//! Kafka's quorum controller: the managers that turn requests into metadata records.
+//! The managers of a controller: they turn requests into Kafka's metadata records.
 //!
-//! [`KafkaController`] is a [`CommandHandler`](quorate_engine::CommandHandler) of the engine. Its state is
-//! the [`MetadataImage`](quorate_metadata::MetadataImage), its records are Kafka's, and its soft
-//! state is the [`SoftState`], for example the sessions of brokers. A [`Command`] is the body of a
-//! request with its [`RequestContext`]; a [`ControllerResponse`] is the body of the response. The
-//! managers are modules of functions without state:
+//! Kafka's controller in `quorate-kafka` is built from them, and yours can be. A worker of your
+//! system is a broker, a collection is a topic, and a shard is a partition.
 //!
-//! - [`cluster`]: registration of brokers and controllers, heartbeats, fencing;
-//! - [`topics`]: creating and deleting topics, adding partitions;
-//! - `partition`: ISR changes, elections, reassignments, directories;
-//! - [`configs`]: effective values and changes of configurations;
-//! - [`features`]: finalized levels;
-//! - [`authorizer`]: permissions of clients;
-//! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the first records
-//!   of a log.
+//! | Manager | Owns | Calls |
+//! |---|---|---|
+//! | [`heartbeat`] | sessions, the four states of a broker, expiry | no other |
+//! | [`replication`] | topics, partitions, leaders, ISR, ELR, reassignments, directories | a [`ReplicaPlacer`](quorate_placement::ReplicaPlacer), given with each call |
+//! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown | both |
 //!
-//! [`Plugins`] are the parts that users can replace: the replica placer and the policies.
+//! A controller is a [`CommandHandler`](quorate_engine::CommandHandler) of the engine, with its own
+//! commands, records and state. The managers see it through [`ControllerContext`], whose
+//! documentation lists what it must do. `examples/own_controller.rs` is a complete one. The feature
+//! `conformance` adds the module `conformance`, with a test suite for such controllers and the
+//! sandbox in which the examples here run.
 //!
-//! Reads do not use the engine: [`describe_configs`], [`describe_cluster`] and
-//! [`list_reassignments`] are functions of an image.
+//! The managers take and return Kafka's messages. They know neither the log nor the network.
+//! Authorization, quotas, policies and the validation of configurations are up to the controller.
 //!
-//! This crate knows neither the log nor the network: the server decodes and routes requests, and
-//! the engine replicates the records. The server checks the permission on the cluster
-//! ([`authorizer::required_cluster_operation`]) before it passes a request on. The managers check the
-//! permissions on each resource that the request names.
+//! # Commands, tasks and building blocks
+//!
+//! Work that grows with the cluster runs in steps ([`Proposal::pause`](quorate_engine::Proposal::pause)),
+//! and the engine keeps one value of progress for each command. So there are two kinds of methods:
+//!
+//! - A method named `handle_…` is a **whole command**, and one named `run_…` a **whole task**. It
+//!   may pause, and may let its records be split into batches. Call one of them in a command, and
+//!   push no records beside it.
+//! - All other methods are **building blocks**, which never do either. Combine any number of them
+//!   with your own records. A block that can take several steps takes and returns a cursor, which
+//!   you keep in your progress.
 //!
 //! ```
-//! use quorate_controller::{
-//!     Command, ControllerConfig, ControllerResponse, KafkaController, RequestContext,
-//! };
-//! use quorate_engine::SingleNode;
-//! use quorate_protocol::messages::{CreateTopicsRequest, create_topics::CreatableTopic};
-//! use quorate_types::{ErrorCode, NodeId};
+//! use quorate_controller::ItemError;
+//! use quorate_controller::conformance::ManagerSandbox;
+//! use quorate_controller::replication::ReplicationControlManager;
+//! use quorate_placement::StripedPlacer;
+//! use quorate_protocol::messages::create_topics::CreatableTopic;
 //!
-//! let config = ControllerConfig::new(NodeId(1), "example");
-//! let mut node = SingleNode::new(KafkaController::new(config), 7);
-//! assert_eq!(node.state().features().metadata_version().level(), 29);
+//! let mut sandbox = ManagerSandbox::with_brokers(3);
 //!
-//! let topic = CreatableTopic {
-//!     name: "orders".into(),
-//!     num_partitions: 3,
-//!     replication_factor: 1,
-//!     ..Default::default()
-//! };
-//! let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-//! let context = RequestContext::anonymous(7, node.now());
-//! let response = node.execute(Command { context, request: request.into() })?;
-//! let ControllerResponse::CreateTopics(response) = response else { unreachable!() };
-//! // No broker is registered that could have a replica.
-//! assert_eq!(response.topics[0].error_code, ErrorCode::InvalidReplicationFactor);
+//! // The body of a command that creates two topics in one batch.
+//! let created = sandbox.run(|controller, proposal| {
+//!     let replication = ReplicationControlManager::new(controller).with_topic_defaults(4, 3);
+//!     ["books", "books-archive"].into_iter().map(|name| {
+//!         let topic = CreatableTopic {
+//!             name: name.into(),
+//!             num_partitions: -1,
+//!             replication_factor: -1,
+//!             ..Default::default()
+//!         };
+//!         ItemError::separate(replication.create_topic(proposal, &topic, &StripedPlacer))
+//!     }).collect::<Result<Vec<_>, _>>()
+//! })?;
+//!
+//! assert!(created.iter().all(Result::is_ok));
+//! assert_eq!(sandbox.image().topics().by_name("books").unwrap().partition_count(), 4);
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
 #![forbid(unsafe_code)]
 
-pub mod authorizer;
-mod bootstrap;
 pub mod cluster;
-mod command;
-mod config;
-pub mod configs;
-mod controller;
-mod empty_requests;
+#[cfg(feature = "conformance")]
+pub mod conformance;
+mod context;
 mod error;
-mod error_responses;
-pub mod features;
-mod multi_step_requests;
-mod partitions;
-mod plugins;
-mod policy;
-mod producer_ids;
-mod record_builders;
-mod security;
-mod soft_state;
-pub mod topics;
+pub mod heartbeat;
+mod manager_state;
+pub mod records;
+pub mod replication;
 
-pub use cluster::{DescribeClusterContext, describe_cluster};
-pub use command::{
-    Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
-    not_controller_error,
-};
-pub use config::{ControllerConfig, DelegationTokenConfig};
-pub use configs::describe_configs;
-pub use controller::{KafkaController, Task};
-pub use error::ApiError;
-pub use error_responses::no_authorizer_error;
-pub use partitions::list_reassignments;
-pub use plugins::Plugins;
-pub use policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
-pub use quorate_metadata::authorizer::{AuthorizerConfig, ParsePrincipalError, Principal};
-pub use security::{
-    ControllerMutationQuotaManager, TokenIdsBySecret, TokenSecret, describe_acls, hosts_to_resolve,
-    token_secret,
-};
-pub use soft_state::SoftState;
+pub use context::{ControllerContext, TopicRules, has_broker_epoch};
+pub use error::{ApiError, ItemError, error_code_and_message};
+pub use manager_state::ManagerState;

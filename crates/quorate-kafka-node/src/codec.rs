@@ -1,8 +1,8 @@
 //! How Kafka's metadata is stored.
 
 use bytes::Bytes;
-use quorate_controller::KafkaController;
 use quorate_engine::DecodedBatch;
+use quorate_kafka::KafkaController;
 use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;

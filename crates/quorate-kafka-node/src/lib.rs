@@ -26,7 +26,7 @@
 //!
 //! ```
 //! use std::{collections::VecDeque, path::Path, sync::Arc};
-//! use quorate_controller::{ControllerConfig, KafkaController};
+//! use quorate_kafka::{ControllerConfig, KafkaController};
 //! use quorate_engine::EngineConfig;
 //! use quorate_raft::Config;
 //! use quorate_node::disk::DiskWorker;

@@ -9,7 +9,7 @@
 //!
 //! A placer gets the rack, the state, the directories and the number of replicas of each broker. It can look up the
 //! name, the configuration and the existing replicas of the topic ([`TopicDescriber`]). `Plugins` of the crate
-//! `quorate-controller` pass it to a controller.
+//! `quorate-kafka` pass it to a controller.
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};

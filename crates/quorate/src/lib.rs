@@ -12,12 +12,13 @@
 //! | run a controller in a process | [`ControllerSpec`] |
 //! | build a broker with your own storage | [`BrokerSpec`], [`broker::replicas::ReplicaStorage`] |
 //! | run a node without threads and sockets | [`kafka_node::controller::ControllerNode`] |
-//! | handle requests like Kafka's controller | [`controller::KafkaController`] |
+//! | handle requests like Kafka's controller | [`kafka::KafkaController`] |
+//! | compose your own controller from its managers | [`controller::ControllerContext`] |
 //! | read metadata | [`metadata::MetadataImage`] |
 //! | follow the metadata of a running cluster | [`Observer`] |
 //! | find the leader of a partition, or send any request | [`client::Client`], [`client::blocking`] |
 //! | read the metadata in a log directory | [`metadata::directory::StoredMetadata`] |
-//! | place replicas differently | [`placement::ReplicaPlacer`], and [`controller::Plugins`] to run it |
+//! | place replicas differently | [`placement::ReplicaPlacer`], and [`kafka::Plugins`] to run it |
 //! | replicate your own state machine | [`engine::CommandHandler`] in a [`node::replica::Replica`] |
 //! | check the value of one of Kafka's configuration keys | [`config::config_key`] |
 //! | read and write Kafka's protocol and files | [`protocol`], [`storage`] |
@@ -28,10 +29,10 @@
 //! at once; a real controller replicates the records with Raft.
 //!
 //! ```
-//! use quorate::controller::{
+//! use quorate::kafka::{
 //!     Command, ControllerConfig, ControllerResponse, KafkaController, RequestContext,
 //! };
-//! use quorate::controller::ControllerRequest;
+//! use quorate::kafka::ControllerRequest;
 //! use quorate::engine::SingleNode;
 //! use quorate::protocol::messages::{
 //!     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest,
@@ -48,7 +49,7 @@
 //!     (response, kafka.state().clone(), kafka.end())
 //! };
 //!
-//! let features = quorate::controller::features::SUPPORTED_FEATURES;
+//! let features = quorate::kafka::features::SUPPORTED_FEATURES;
 //! let registration = BrokerRegistrationRequest {
 //!     broker_id: 4,
 //!     cluster_id: "example".into(),
@@ -111,6 +112,8 @@ pub use quorate_config as config;
 pub use quorate_controller as controller;
 #[doc(inline)]
 pub use quorate_engine as engine;
+#[doc(inline)]
+pub use quorate_kafka as kafka;
 #[doc(inline)]
 pub use quorate_kafka_node as kafka_node;
 #[doc(inline)]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
-use quorate::controller::features::{SUPPORTED_FEATURES, default_feature_levels};
+use quorate::kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
 use quorate::node::io::Address;
 use quorate::runtime::{Clock, os_seeded_rng};

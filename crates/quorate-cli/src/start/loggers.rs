@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate::controller::configs::{LogLevel, Loggers, ROOT_LOGGER};
+use quorate::kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::reload::{Handle, Layer};

@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use quorate::controller::configs::Loggers;
+use quorate::kafka::configs::Loggers;
 
 use super::log_queue::LogQueue;
 use super::loggers::LogLevels;

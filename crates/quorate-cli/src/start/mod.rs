@@ -25,7 +25,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{ArgAction, Args};
 use quorate::RunningNode;
-use quorate::controller::Plugins;
+use quorate::kafka::Plugins;
 use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate::settings::{
     ControllerSettings, SecuritySettings, Settings, connection_limits, controller_spec,

@@ -1,95 +1,129 @@
 //! BrokerRegistration registers a new process of a broker, or updates the registration.
-//!
-//! The request must pass these checks, in this order. The first error is the response, and nothing
-//! is written:
-//!
-//! 1. The cluster id is that of this cluster.
-//! 2. No other process with this broker id has an active session.
-//! 3. The broker does not migrate from ZooKeeper.
-//! 4. Its directory ids are valid and unique, also among all brokers.
-//! 5. Its listeners are complete.
-//! 6. Its range for each feature includes the finalized level, and there is one for
-//!    `metadata.version`.
-//! 7. Features without a range are not finalized.
-//!
-//! A new process starts fenced. Its epoch is the first offset of the batch that registers it.
-//! Before that the previous process leaves the ISRs, which may take several steps. The same process
-//! keeps its epoch and its state.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use quorate_engine::EarlyReturn;
+use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::messages::broker_registration::{
-    BrokerRegistrationRequest, BrokerRegistrationResponse,
-};
-use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, NodeId};
+use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
-use super::fence::remove_from_isrs;
+use super::ClusterControlManager;
 use super::listeners::check_listener;
-use crate::command::RequestContext;
-use crate::controller::{KafkaController, Proposal};
-use crate::error::{ApiError, ItemError};
-use crate::record_builders::{RegistrationRecordFields, register_broker_record};
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::ApiError;
+use crate::records::{RegistrationRecordFields, register_broker_record};
+use crate::replication::IsrRemovalReason;
 
-/// Registers the broker, if the request passes all checks.
-pub(crate) fn register_broker(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
-    request: &BrokerRegistrationRequest,
-    context: &RequestContext,
-) -> Result<BrokerRegistrationResponse, EarlyReturn> {
-    proposal.allow_split();
-    let reject = |error_code| BrokerRegistrationResponse { error_code, ..Default::default() };
-    if let Err(error) = check_broker_registration(controller, proposal, request, context) {
-        return Ok(reject(error.code));
+impl<C: ControllerContext> ClusterControlManager<'_, C> {
+    /// Handles BrokerRegistration. `version` is the request's, and `kraft_version` the quorum's.
+    ///
+    /// The request must pass these checks, in this order. The first error is the response, and
+    /// nothing is written:
+    ///
+    /// 1. The cluster id is that of this cluster.
+    /// 2. No other process with this broker id has an active session.
+    /// 3. The broker does not migrate from ZooKeeper.
+    /// 4. Its directory ids are valid and unique, also among all brokers.
+    /// 5. Its listeners are complete.
+    /// 6. Its range for each feature includes the finalized level, and there is one for
+    ///    `metadata.version`.
+    /// 7. Features without a range are not finalized.
+    ///
+    /// A new process starts fenced. Its epoch is the first offset of the batch that registers it.
+    /// Before that the previous process leaves the ISRs, which may take several steps. The same
+    /// process keeps its epoch and its state.
+    pub fn handle_broker_registration(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &BrokerRegistrationRequest,
+        version: i16,
+        kraft_version: KRaftVersion,
+    ) -> Result<BrokerRegistrationResponse, EarlyReturn> {
+        proposal.allow_split();
+
+        // Every step checks the request, because the previous process may have returned meanwhile.
+        if let Err(error) = self.check_broker_registration(proposal, request, kraft_version) {
+            return Ok(BrokerRegistrationResponse { error_code: error.code, ..Default::default() });
+        }
+
+        let id = NodeId(request.broker_id);
+        let fields = match proposal.image().broker(id) {
+            Some(same) if same.incarnation == IncarnationId(request.incarnation_id) => {
+                RegistrationRecordFields {
+                    epoch: same.epoch,
+                    fenced: same.fenced,
+                    in_controlled_shutdown: same.in_controlled_shutdown,
+                }
+            }
+            previous => {
+                // A broker remembers its epoch only if it has synced its logs and stopped cleanly.
+                let is_clean = version >= 3
+                    && previous.is_some_and(|it| it.epoch.0 == request.previous_broker_epoch);
+                let reason =
+                    if is_clean { IsrRemovalReason::Clean } else { IsrRemovalReason::Unclean };
+                let epoch = BrokerEpoch(proposal.next_offset().0);
+
+                // The new process must not be registered before the last step: it could be elected
+                // for a partition whose records it has lost.
+                let from = proposal.progress().copied().unwrap_or_default();
+                if let Some(cursor) = self.replication.remove_broker(proposal, id, reason, from)? {
+                    return Err(proposal.pause(cursor));
+                }
+                RegistrationRecordFields { epoch, fenced: true, in_controlled_shutdown: false }
+            }
+        };
+
+        let metadata_version = proposal.image().features().metadata_version();
+        proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
+        Ok(BrokerRegistrationResponse { broker_epoch: fields.epoch.0, ..Default::default() })
     }
-    match write_broker_registration(controller, proposal, request, context.api_version) {
-        Ok(epoch) => Ok(BrokerRegistrationResponse { broker_epoch: epoch.0, ..Default::default() }),
-        Err(ItemError::Api(error)) => Ok(reject(error.code)),
-        Err(ItemError::Aborted(halt)) => Err(halt),
+
+    fn check_broker_registration(
+        &self,
+        proposal: &Proposal<'_, C>,
+        request: &BrokerRegistrationRequest,
+        kraft_version: KRaftVersion,
+    ) -> Result<(), ApiError> {
+        let id = NodeId(request.broker_id);
+        let image = proposal.image();
+
+        if request.cluster_id != self.cluster_id {
+            let message =
+                format!("this is cluster {:?}, not {:?}", self.cluster_id, request.cluster_id);
+            return Err(ApiError::new(ErrorCode::InconsistentClusterId, message));
+        }
+        if request.broker_id < 0 {
+            return Err(ApiError::new(ErrorCode::InvalidRequest, "a negative broker id"));
+        }
+
+        if let Some(existing) = image.broker(id)
+            && existing.incarnation != IncarnationId(request.incarnation_id)
+            && proposal.managers().sessions.is_alive(id, existing.epoch, proposal.now())
+        {
+            let message =
+                format!("another process with an active session is registered as broker {id}");
+            return Err(ApiError::new(ErrorCode::DuplicateBrokerRegistration, message));
+        }
+
+        if request.is_migrating_zk_broker {
+            let message = "migration from ZooKeeper is not supported";
+            return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
+        }
+
+        if image.features().metadata_version().has_directories() {
+            check_log_dirs(image, request)?;
+        }
+        for listener in &request.listeners {
+            let protocol = listener.security_protocol;
+            check_listener(&listener.name, &listener.host, listener.port, protocol)?;
+        }
+        check_supported_features(image, request, kraft_version)
     }
 }
 
-fn check_broker_registration(
-    controller: &KafkaController,
-    proposal: &Proposal<'_>,
-    request: &BrokerRegistrationRequest,
-    context: &RequestContext,
-) -> Result<(), ApiError> {
-    let id = NodeId(request.broker_id);
-    let image = proposal.state();
-    let ours = &controller.config().cluster_id;
-    if request.cluster_id != *ours {
-        let message = format!("this is cluster {ours:?}, not {:?}", request.cluster_id);
-        return Err(ApiError::new(ErrorCode::InconsistentClusterId, message));
-    }
-    if request.broker_id < 0 {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "a negative broker id"));
-    }
-    if let Some(existing) = image.broker(id)
-        && existing.incarnation != IncarnationId(request.incarnation_id)
-        && proposal.soft_state().sessions.is_alive(id, existing.epoch, proposal.now())
-    {
-        let message =
-            format!("another process with an active session is registered as broker {id}");
-        return Err(ApiError::new(ErrorCode::DuplicateBrokerRegistration, message));
-    }
-    if request.is_migrating_zk_broker {
-        let message = "migration from ZooKeeper is not supported";
-        return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
-    }
-    if image.features().metadata_version().has_directories() {
-        check_log_dirs(image, request)?;
-    }
-    for listener in &request.listeners {
-        let protocol = listener.security_protocol;
-        check_listener(&listener.name, &listener.host, listener.port, protocol)?;
-    }
-    check_supported_features(image, request, context)
-}
-
+/// Partitions name the directories of their replicas by id, so each id must mean one directory in
+/// the whole cluster (KIP-858).
 fn check_log_dirs(
     image: &MetadataImage,
     request: &BrokerRegistrationRequest,
@@ -98,6 +132,7 @@ fn check_log_dirs(
     if request.log_dirs.is_empty() {
         return reject("the registration has no log directory".to_string());
     }
+
     let mut seen = BTreeSet::new();
     for directory in &request.log_dirs {
         if directory.is_reserved() {
@@ -107,25 +142,27 @@ fn check_log_dirs(
             return reject(format!("directory {directory} is listed twice"));
         }
     }
-    let other = |id: NodeId| id != NodeId(request.broker_id);
-    for broker in image.brokers().filter(|broker| other(broker.id)) {
-        if let Some(shared) = broker.directories.iter().find(|known| seen.contains(&known.0)) {
-            return reject(format!("directory {shared} belongs to broker {}", broker.id));
+
+    for other in image.brokers().filter(|broker| broker.id.0 != request.broker_id) {
+        if let Some(shared) = other.directories.iter().find(|known| seen.contains(&known.0)) {
+            return reject(format!("directory {shared} belongs to broker {}", other.id));
         }
     }
     Ok(())
 }
 
+/// A broker that does not support a finalized level could not read the log.
 fn check_supported_features(
     image: &MetadataImage,
     request: &BrokerRegistrationRequest,
-    context: &RequestContext,
+    kraft_version: KRaftVersion,
 ) -> Result<(), ApiError> {
     let finalized = |name: &str| match name {
         MetadataVersion::FEATURE => image.features().metadata_version().level(),
-        Features::KRAFT => context.kraft_version.0,
+        Features::KRAFT => kraft_version.0,
         other => image.features().level(other),
     };
+
     let mut missing: BTreeSet<&str> = image.features().iter().map(|(name, _)| name).collect();
     missing.insert(Features::KRAFT);
     for feature in &request.features {
@@ -133,11 +170,13 @@ fn check_supported_features(
         check_finalized_level(&feature.name, finalized(&feature.name), min..=max)?;
         missing.remove(feature.name.as_str());
     }
-    let named = |name: &str| request.features.iter().any(|feature| feature.name == name);
-    if !named(MetadataVersion::FEATURE) {
+
+    if !request.features.iter().any(|feature| feature.name == MetadataVersion::FEATURE) {
         let message = "the registration has no range for metadata.version";
         return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
     }
+
+    // A broker that does not know a feature supports only its level 0, which is "off".
     missing.into_iter().try_for_each(|name| check_finalized_level(name, finalized(name), 0..=0))
 }
 
@@ -149,35 +188,8 @@ fn check_finalized_level(
     if supported.contains(&level) {
         return Ok(());
     }
+
     let (min, max) = (supported.start(), supported.end());
     let message = format!("{name} is finalized at {level}, the broker supports {min} to {max}");
     Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
-}
-
-fn write_broker_registration(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
-    request: &BrokerRegistrationRequest,
-    version: i16,
-) -> Result<BrokerEpoch, ItemError> {
-    let id = NodeId(request.broker_id);
-    let existing = proposal.state().broker(id);
-    let again = existing
-        .filter(|existing| existing.incarnation == IncarnationId(request.incarnation_id))
-        .map(|existing| (existing.epoch, existing.fenced, existing.in_controlled_shutdown));
-    let previous = existing.map(|existing| existing.epoch);
-    let (epoch, fenced, in_controlled_shutdown) = match again {
-        Some(same) => same,
-        None => {
-            let clean = version >= 3
-                && previous.is_some_and(|epoch| epoch.0 == request.previous_broker_epoch);
-            let epoch = BrokerEpoch(proposal.next_offset().0);
-            remove_from_isrs(controller, proposal, id, clean)?;
-            (epoch, true, false)
-        }
-    };
-    let metadata_version = proposal.state().features().metadata_version();
-    let state = RegistrationRecordFields { epoch, fenced, in_controlled_shutdown };
-    proposal.push(register_broker_record(request, state, metadata_version))?;
-    Ok(epoch)
 }

@@ -23,5 +23,6 @@ pub(crate) fn check_listener(
     } else {
         return Ok(());
     };
+
     Err(ApiError::new(ErrorCode::InvalidRequest, format!("listener {name:?} {problem}")))
 }

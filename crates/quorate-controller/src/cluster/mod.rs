@@ -1,33 +1,99 @@
-//! Brokers and controllers: registration, heartbeats, fencing and controlled shutdown.
+//! The cluster manager registers brokers and controllers, and fences and unfences brokers.
+//!
+//! It asks the [`heartbeat`](crate::heartbeat) manager which state a broker should have, lets the
+//! [`replication`](crate::replication) manager move its partitions, and writes the change of its
+//! registration.
+//!
+//! # The registration of a broker
+//!
+//! | From | Event | Records, in order | To |
+//! |---|---|---|---|
+//! | none, or any without a session | a new process registers | the previous process leaves the ISRs; the registration, with a new epoch | fenced |
+//! | any with a session | a new process registers | none: it is rejected | unchanged |
+//! | any | the same process registers again | the registration, with the same epoch | unchanged |
+//! | fenced | a heartbeat, after it has applied its registration | it is unfenced; partitions without a leader get one | unfenced |
+//! | unfenced | a heartbeat requests shutdown, and it leads a partition | its shutdown begins; it leaves the ISRs | controlled shutdown |
+//! | unfenced | a heartbeat requests a fence, or a shutdown while it leads nothing | it leaves the ISRs; it is fenced | fenced |
+//! | controlled shutdown | a heartbeat, after the other brokers have applied the new leaders | it is fenced | fenced |
+//! | any | its session expires | it leaves the ISRs; it is fenced | fenced |
+//! | any | it is unregistered | it leaves the ISRs and ELRs; the registration is removed | none |
+//!
+//! # Rules
+//!
+//! - **A broker's epoch is an offset of the log.** So every new process has a higher one, also
+//!   under another active controller, and requests of the previous process are rejected.
+//! - **A new process waits for the session of the previous one.** Otherwise two processes that were
+//!   given the same id would replace each other for ever.
+//! - **A broker leaves the ISRs before it is fenced or replaced.** That takes several steps, and a
+//!   new active controller does not continue them. In this order it finds a broker that is still
+//!   unfenced, and fences it again. In the other order a fenced broker would remain a leader.
+//! - **Brokers whose sessions have expired start to leave together.** Otherwise a partition would
+//!   move from one dead broker to the next.
+//! - **After an unclean shutdown a broker also leaves the ELRs.** It may have lost records that it
+//!   had acknowledged (KIP-966).
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use quorate_controller::cluster::ClusterControlManager;
+//! use quorate_controller::conformance::ManagerSandbox;
+//! use quorate_protocol::messages::BrokerHeartbeatRequest;
+//! use quorate_types::{KRaftVersion, NodeId};
+//!
+//! let mut sandbox = ManagerSandbox::with_brokers(0);
+//! let is_fenced = |sandbox: &ManagerSandbox| sandbox.image().broker(NodeId(1)).unwrap().fenced;
+//!
+//! let request = sandbox.registration_request(NodeId(1));
+//! let registered = sandbox.run(move |controller, proposal| {
+//!     let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
+//!     cluster.handle_broker_registration(proposal, &request, 4, KRaftVersion::STATIC)
+//! })?;
+//! assert!(is_fenced(&sandbox));
+//!
+//! // The epoch of this broker is the offset of its registration, which it reports as applied.
+//! let request = BrokerHeartbeatRequest {
+//!     broker_id: 1,
+//!     broker_epoch: registered.broker_epoch,
+//!     current_metadata_offset: registered.broker_epoch,
+//!     ..Default::default()
+//! };
+//! sandbox.run(move |controller, proposal| {
+//!     let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
+//!     cluster.handle_heartbeat(proposal, &request, proposal.now())
+//! })?;
+//! assert!(!is_fenced(&sandbox));
+//!
+//! // A periodic task of the sandbox calls `run_session_expiry`.
+//! sandbox.advance_time(Duration::from_secs(10));
+//! assert!(is_fenced(&sandbox));
+//! # Ok::<(), quorate_engine::CommandError>(())
+//! ```
 
-mod active_brokers;
-mod broker_control_state;
+mod broker_heartbeat;
 mod broker_registration;
 mod controller_registration;
-mod describe_cluster;
 mod fence;
-mod heartbeat;
-mod heartbeat_manager;
-mod isr_removals;
 mod listeners;
 
-use quorate_metadata::MetadataImage;
-use quorate_types::{BrokerEpoch, NodeId};
+use crate::context::ControllerContext;
+use crate::replication::ReplicationControlManager;
 
-pub(crate) use active_brokers::ActiveBrokers;
-pub use broker_control_state::BrokerControlState;
-pub(crate) use broker_registration::register_broker;
-pub(crate) use controller_registration::{register_controller, unregister_controller};
-pub use describe_cluster::{DescribeClusterContext, describe_cluster};
-pub(crate) use fence::{fence_stale_brokers, unregister_broker};
-pub(crate) use heartbeat::{
-    handle_heartbeat, on_heartbeat_appended, on_heartbeat_expired_in_queue,
-};
-pub use heartbeat_manager::{BrokerHeartbeatManager, BrokerHeartbeatState};
-pub(crate) use isr_removals::IsrRemovalPosition;
-pub use isr_removals::IsrRemovals;
+/// The cluster manager of the controller `C`; see the [module](self). It has no state of its own,
+/// so create one where you need it.
+///
+/// A rejected request is a response with an error code. The methods return an error only to end a
+/// step or a failed proposal: pass it on with `?`.
+pub struct ClusterControlManager<'a, C> {
+    replication: ReplicationControlManager<'a, C>,
+    cluster_id: &'a str,
+}
 
-/// Whether the broker is registered with that epoch.
-pub(crate) fn has_broker_epoch(image: &MetadataImage, id: NodeId, epoch: BrokerEpoch) -> bool {
-    image.broker(id).is_some_and(|broker| broker.epoch == epoch)
+impl<'a, C: ControllerContext> ClusterControlManager<'a, C> {
+    /// The manager in `controller`. It rejects brokers of other clusters than `cluster_id`.
+    pub fn new(controller: &'a C, cluster_id: &'a str) -> ClusterControlManager<'a, C> {
+        ClusterControlManager {
+            replication: ReplicationControlManager::new(controller),
+            cluster_id,
+        }
+    }
 }

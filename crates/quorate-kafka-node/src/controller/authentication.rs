@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_controller::Principal;
+use quorate_kafka::Principal;
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::io::{AcceptedPeer, ConnId, Now};
 use quorate_sasl::server::{AuthOutcome, SaslServer};

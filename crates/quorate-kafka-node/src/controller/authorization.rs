@@ -5,10 +5,10 @@
 //! Until this node has published what was committed before it started, only super users are served: an ACL
 //! that denies the request may not be loaded yet.
 
-use quorate_controller::authorizer::{
+use quorate_kafka::authorizer::{
     acl_operation_name, cluster_authorization_error, required_cluster_operation,
 };
-use quorate_controller::{ApiError, ControllerRequest, RequestContext};
+use quorate_kafka::{ApiError, ControllerRequest, RequestContext};
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;

@@ -35,7 +35,7 @@ impl ControllerNode {
     /// The time since the last heartbeat of a broker, at most the session timeout. Only the active
     /// controller receives heartbeats.
     fn time_since_heartbeat(&self, now: Now, broker: NodeId) -> Option<Duration> {
-        let sessions = &self.replica.engine.soft_state()?.sessions;
+        let sessions = &self.replica.engine.soft_state()?.managers.sessions;
         let timeout = self.config().broker_session_timeout;
         let last = sessions.get(broker).and_then(|state| state.last_heartbeat);
         Some(last.map_or(timeout, |last| now.mono.since(last).min(timeout)))

@@ -15,11 +15,11 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{
+use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause};
+use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController, Principal,
     command_api_error,
 };
-use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;

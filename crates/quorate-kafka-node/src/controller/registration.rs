@@ -11,9 +11,9 @@
 
 use std::time::Duration;
 
-use quorate_controller::features::supported_features;
-use quorate_controller::{Command, RequestContext};
 use quorate_engine::{CommandId, Priority};
+use quorate_kafka::features::supported_features;
+use quorate_kafka::{Command, RequestContext};
 use quorate_metadata::{ControllerRegistration, Features, MetadataImage};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;

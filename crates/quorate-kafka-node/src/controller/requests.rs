@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_broker::cache::{FORWARDABLE_API_KEYS, unsupported_version_response};
-use quorate_controller::configs::{DescribeConfigsContext, alter_broker_loggers};
-use quorate_controller::{
+use quorate_engine::CommandId;
+use quorate_kafka::configs::{DescribeConfigsContext, alter_broker_loggers};
+use quorate_kafka::{
     ApiError, Command, ControllerRequest, DescribeClusterContext, RequestContext, describe_acls,
     describe_cluster, describe_configs, hosts_to_resolve, list_reassignments, no_authorizer_error,
     not_controller_error,
 };
-use quorate_engine::CommandId;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_controller::{Principal, token_secret};
+use quorate_kafka::{Principal, token_secret};
 use quorate_metadata::MetadataImage;
 use quorate_sasl::server::{ScramUsers, TokenOwner};
 use quorate_sasl::{Nonces, ScramHash, scram};

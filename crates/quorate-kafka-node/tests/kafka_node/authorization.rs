@@ -1,7 +1,7 @@
 //! Authorization of requests to a controller, direct and forwarded by brokers.
 
 use bytes::Bytes;
-use quorate_controller::{AuthorizerConfig, KafkaController};
+use quorate_kafka::{AuthorizerConfig, KafkaController};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{Message, Sink, Writer};

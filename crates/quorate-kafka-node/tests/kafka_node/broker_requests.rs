@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{KafkaController, Plugins};
+use quorate_kafka::{KafkaController, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
 use quorate_placement::{

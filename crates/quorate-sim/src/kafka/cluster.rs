@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate_controller::features::{default_feature_levels, supported_features};
-use quorate_controller::{ControllerConfig, KafkaController};
+use quorate_kafka::features::{default_feature_levels, supported_features};
+use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,

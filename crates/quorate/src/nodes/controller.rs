@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_controller::{ControllerConfig, KafkaController};
 use quorate_engine::EngineConfig;
+use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
     SecurityConfig,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_controller::features::default_feature_levels;
+use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::MetadataVersion;
 use quorate_runtime::{StartError, format_if_new};
 use quorate_storage::FormatSpec;

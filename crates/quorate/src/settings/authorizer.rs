@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
-use quorate_controller::{AuthorizerConfig, Principal};
+use quorate_kafka::{AuthorizerConfig, Principal};
 
 use super::{Settings, SettingsError};
 

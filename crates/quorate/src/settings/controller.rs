@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_controller::AuthorizerConfig;
+use quorate_kafka::AuthorizerConfig;
 use quorate_node::io::Address;
 use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use quorate_config::node::file_key;
 use quorate_config::{ConfigKey, java};
-use quorate_controller::configs::NodeSetting;
+use quorate_kafka::configs::NodeSetting;
 use quorate_storage::properties;
 
 use self::config_providers::ConfigProviders;

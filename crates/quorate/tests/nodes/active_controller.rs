@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::controller::{AuthorizerConfig, Principal};
+use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::{AllocateProducerIdsRequest, ApiKey};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate::broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate::controller::{ControllerConfig, KafkaController};
 use quorate::engine::EngineConfig;
+use quorate::kafka::{ControllerConfig, KafkaController};
 use quorate::kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate::kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,

@@ -3,6 +3,7 @@
 mod compatibility;
 mod dependencies;
 mod documents;
+mod managers;
 mod markdown;
 mod sources;
 mod tree;

@@ -9,7 +9,7 @@ use crate::tree;
 const LINES_MAX: usize = 700;
 
 /// The deterministic crates.
-const DETERMINISTIC_CRATES: [&str; 14] = [
+const DETERMINISTIC_CRATES: [&str; 15] = [
     "quorate-types",
     "quorate-protocol",
     "quorate-storage",
@@ -19,6 +19,7 @@ const DETERMINISTIC_CRATES: [&str; 14] = [
     "quorate-metadata",
     "quorate-placement",
     "quorate-controller",
+    "quorate-kafka",
     "quorate-broker",
     "quorate-client",
     "quorate-sasl",
@@ -53,7 +54,7 @@ const BANNED_IDENTIFIERS: [(&str, &str); 17] = [
 ];
 
 /// The lines of code without comments and test modules, with their numbers.
-fn code_lines(source: &str) -> Vec<(usize, &str)> {
+pub fn code_lines(source: &str) -> Vec<(usize, &str)> {
     let mut code = Vec::new();
     let mut in_tests = false;
     let mut previous = "";
@@ -69,13 +70,13 @@ fn code_lines(source: &str) -> Vec<(usize, &str)> {
 }
 
 /// Whether a file only contains tests or test helpers, according to its name.
-fn is_test_file(path: &Path) -> bool {
+pub fn is_test_file(path: &Path) -> bool {
     let test = |name: &str| matches!(name, "tests" | "tests.rs" | "testing.rs");
     path.iter().filter_map(|part| part.to_str()).any(test)
 }
 
 /// Whether a line contains an identifier, and not only a longer one that includes it.
-fn contains_identifier(line: &str, identifier: &str) -> bool {
+pub fn contains_identifier(line: &str, identifier: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     line.match_indices(identifier).any(|(at, _)| {
         let before = line.as_bytes()[..at].last().copied();

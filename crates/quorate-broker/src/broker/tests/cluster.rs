@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_controller::{
+use quorate_engine::SingleNode;
+use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
     RequestContext, features::supported_features,
 };
-use quorate_engine::SingleNode;
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::{CreateTopicsRequest, UnregisterBrokerRequest};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_controller::ApiError;
-use quorate_controller::authorizer::cluster_authorization_error;
+use quorate_kafka::ApiError;
+use quorate_kafka::authorizer::cluster_authorization_error;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{AclOperation, MetadataImage, QuotaEntity};
 use quorate_protocol::messages::describe_client_quotas::{

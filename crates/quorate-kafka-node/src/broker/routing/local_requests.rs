@@ -1,11 +1,9 @@
 //! The handler of each API that the storage does not serve.
 
 use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
-use quorate_controller::authorizer::cluster_authorization_error;
-use quorate_controller::configs::DescribeConfigsContext;
-use quorate_controller::{
-    ApiError, Principal, describe_acls, describe_configs, no_authorizer_error,
-};
+use quorate_kafka::authorizer::cluster_authorization_error;
+use quorate_kafka::configs::DescribeConfigsContext;
+use quorate_kafka::{ApiError, Principal, describe_acls, describe_configs, no_authorizer_error};
 use quorate_metadata::AclOperation;
 use quorate_protocol::messages::{
     ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use quorate_broker::cache::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
-use quorate_controller::configs::NodeSetting;
+use quorate_kafka::configs::NodeSetting;
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_protocol::messages::ApiKey;
 use quorate_sasl::SaslConfig;

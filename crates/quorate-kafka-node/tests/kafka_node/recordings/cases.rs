@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{ControllerConfig, KafkaController};
+use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_types::NodeId;
 
 use super::error_text;

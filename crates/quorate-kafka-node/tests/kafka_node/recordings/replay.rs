@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{
+use quorate_kafka::{
     AuthorizerConfig, ControllerConfig, DelegationTokenConfig, KafkaController, Plugins,
 };
 use quorate_node::io::ConnId;

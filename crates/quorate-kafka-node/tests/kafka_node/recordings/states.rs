@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{AuthorizerConfig, ControllerConfig};
+use quorate_kafka::{AuthorizerConfig, ControllerConfig};
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, Request, Response};
 use quorate_types::NodeId;
 

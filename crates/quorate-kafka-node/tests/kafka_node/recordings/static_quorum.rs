@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_controller::AuthorizerConfig;
+use quorate_kafka::AuthorizerConfig;
 use quorate_node::io::Address;
 use quorate_storage::FormatSpec;
 use quorate_types::NodeId;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::{ControllerConfig, DelegationTokenConfig, KafkaController};
 use quorate_engine::EngineConfig;
+use quorate_kafka::{ControllerConfig, DelegationTokenConfig, KafkaController};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
     SecurityConfig,

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate_controller::features::supported_features;
-use quorate_controller::{ControllerConfig, KafkaController};
 use quorate_engine::EngineConfig;
+use quorate_kafka::features::supported_features;
+use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,

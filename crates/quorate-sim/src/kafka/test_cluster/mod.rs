@@ -32,7 +32,7 @@ mod nodes;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_controller::features::default_feature_levels;
+use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 use quorate_node::io::Address;
 use quorate_protocol::messages::ApiKey;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_broker::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_controller::features::supported_features;
+use quorate_kafka::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig, dataless_apis};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::{read_previous_broker_epoch, take_previous_broker_epoch};

@@ -1,7 +1,7 @@
 //! TLS, SASL and ACLs between clients, brokers and controllers.
 
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::controller::{AuthorizerConfig, Principal};
+use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::{

@@ -1,0 +1,193 @@
+//! BrokerHeartbeat extends the broker's session and moves the broker to its next state.
+//!
+//! 1. The heartbeat is recorded, and the next state is determined. This happens once.
+//! 2. The broker's partitions are updated for that state, in steps.
+//! 3. Replicas in failed directories leave their ISRs, in steps.
+//! 4. A change of the cordoned directories is written.
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::{BrokerRegistration, MetadataImage, SelectionPosition};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
+
+use super::ClusterControlManager;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::heartbeat::{BrokerControlState, has_applied_registration};
+use crate::records::{
+    controlled_shutdown_record, cordoned_directories_record, unfence_broker_record,
+};
+use crate::replication::{FailedDirectoriesCursor, IsrRemovalCursor};
+
+/// The progress of a heartbeat that takes several steps.
+#[derive(Debug, Clone, Copy)]
+struct HeartbeatProgress {
+    /// The broker's next state.
+    next_state: BrokerControlState,
+    stage: HeartbeatStage,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum HeartbeatStage {
+    /// The broker leaves its partitions and is fenced.
+    Fencing(IsrRemovalCursor),
+    /// Partitions without a leader get one, which may be this broker.
+    Electing(SelectionPosition),
+    /// The broker leaves its partitions before it shuts down.
+    ShuttingDown(SelectionPosition),
+    /// Replicas in failed directories leave their ISRs. This is the last stage of every heartbeat.
+    FailedDirectories(FailedDirectoriesCursor),
+}
+
+impl<C: ControllerContext> ClusterControlManager<'_, C> {
+    /// Handles BrokerHeartbeat: moves the broker to its next state, in steps, and responds with that
+    /// state.
+    ///
+    /// `received_at` is when this node received the heartbeat. The session is extended from then,
+    /// because a heartbeat proves nothing about the time that it spent in the queue.
+    pub fn handle_heartbeat(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &BrokerHeartbeatRequest,
+        received_at: MonoTime,
+    ) -> Result<BrokerHeartbeatResponse, EarlyReturn> {
+        proposal.allow_split();
+        let received_at = received_at.min(proposal.now());
+
+        // Every step checks this, because a new process may have registered since the last one.
+        let Some(broker) = sending_broker(proposal.image(), request) else {
+            let error_code = ErrorCode::StaleBrokerEpoch;
+            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+        };
+        let (id, epoch, was_fenced) = (broker.id, broker.epoch, broker.fenced);
+        let is_caught_up = has_applied_registration(broker, request);
+        let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
+            is_caught_up,
+            is_fenced,
+            should_shut_down,
+            ..Default::default()
+        };
+
+        let HeartbeatProgress { next_state, stage } = match proposal.progress() {
+            None => {
+                let applied = Offset::from_wire(request.current_metadata_offset);
+                proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+                start_state_change(proposal, request, was_fenced)?
+            }
+            // A newer heartbeat may request another state, so it takes precedence.
+            Some(_) if proposal.managers().sessions.has_heartbeat_after(id, received_at) => {
+                return Ok(response(was_fenced, false));
+            }
+            Some(progress) => *progress,
+        };
+
+        if let Some(stage) = self.update_partitions(proposal, request, stage)? {
+            return Err(proposal.pause(HeartbeatProgress { next_state, stage }));
+        }
+
+        update_cordoned_directories(proposal, request)?;
+        Ok(response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow))
+    }
+
+    /// Updates as many of the broker's partitions as this step allows. Returns the stage to continue
+    /// with, if there are more.
+    fn update_partitions(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &BrokerHeartbeatRequest,
+        stage: HeartbeatStage,
+    ) -> Result<Option<HeartbeatStage>, EarlyReturn> {
+        let (id, epoch) = (NodeId(request.broker_id), BrokerEpoch(request.broker_epoch));
+        let replication = &self.replication;
+
+        let mut directories = FailedDirectoriesCursor::default();
+        let unfinished = match stage {
+            HeartbeatStage::Fencing(from) => {
+                self.fence_broker(proposal, id, epoch, from)?.map(HeartbeatStage::Fencing)
+            }
+            HeartbeatStage::Electing(from) => {
+                replication.elect_missing_leaders(proposal, from)?.map(HeartbeatStage::Electing)
+            }
+            HeartbeatStage::ShuttingDown(from) => {
+                replication.drain_broker(proposal, id, from)?.map(HeartbeatStage::ShuttingDown)
+            }
+            HeartbeatStage::FailedDirectories(from) => {
+                directories = from;
+                None
+            }
+        };
+        if unfinished.is_some() || !proposal.image().features().metadata_version().has_directories()
+        {
+            return Ok(unfinished);
+        }
+
+        let failed = &request.offline_log_dirs;
+        let next = replication.remove_failed_directories(proposal, id, failed, directories)?;
+        Ok(next.map(HeartbeatStage::FailedDirectories))
+    }
+}
+
+/// Determines the next state, and pushes the record that must precede changes of partitions.
+fn start_state_change<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerHeartbeatRequest,
+    was_fenced: bool,
+) -> Result<HeartbeatProgress, EarlyReturn> {
+    let (id, epoch) = (NodeId(request.broker_id), BrokerEpoch(request.broker_epoch));
+    let sessions = &proposal.managers().sessions;
+    let next_state = sessions.next_control_state(proposal.image(), request);
+    let changes = next_state != sessions.broker_control_state(id, was_fenced);
+
+    // A broker that is being fenced for an expired session has turned out to be alive. It may be
+    // the only one that can lead some of the partitions that it has left.
+    let is_cancelled = !changes && proposal.managers_mut().isr_removals.cancel_isr_removal(id);
+
+    let start = SelectionPosition::default();
+    let stage = match next_state {
+        BrokerControlState::Fenced | BrokerControlState::ShutdownNow if changes => {
+            HeartbeatStage::Fencing(IsrRemovalCursor::default())
+        }
+        BrokerControlState::Unfenced if changes => {
+            // The record comes first, because only an unfenced broker is elected.
+            proposal.push_metadata(unfence_broker_record(id, epoch))?;
+            HeartbeatStage::Electing(start)
+        }
+        BrokerControlState::Unfenced if is_cancelled => HeartbeatStage::Electing(start),
+        BrokerControlState::ControlledShutdown if changes => {
+            // The record keeps the broker from being elected again. A previous active controller
+            // may have written it.
+            if !proposal.image().broker(id).is_some_and(|broker| broker.in_controlled_shutdown) {
+                proposal.push_metadata(controlled_shutdown_record(id, epoch))?;
+            }
+            HeartbeatStage::ShuttingDown(start)
+        }
+        _ => HeartbeatStage::FailedDirectories(FailedDirectoriesCursor::default()),
+    };
+    Ok(HeartbeatProgress { next_state, stage })
+}
+
+/// Writes the cordoned directories of the heartbeat, if they differ from the registration.
+fn update_cordoned_directories<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerHeartbeatRequest,
+) -> Result<(), EarlyReturn> {
+    let Some(cordoned) = &request.cordoned_log_dirs else {
+        return Ok(());
+    };
+    let (id, epoch) = (NodeId(request.broker_id), BrokerEpoch(request.broker_epoch));
+
+    let image = proposal.image();
+    let is_same = image.broker(id).is_some_and(|broker| broker.has_same_cordoned_dirs(cordoned));
+    if is_same || !image.features().metadata_version().has_cordoned_directories() {
+        return Ok(());
+    }
+    proposal.push_metadata(cordoned_directories_record(id, epoch, cordoned))
+}
+
+/// The registered broker that sent the heartbeat, if the broker epoch is current.
+fn sending_broker<'a>(
+    image: &'a MetadataImage,
+    request: &BrokerHeartbeatRequest,
+) -> Option<&'a BrokerRegistration> {
+    let broker = image.broker(NodeId(request.broker_id));
+    broker.filter(|broker| broker.epoch.0 == request.broker_epoch)
+}

@@ -1,0 +1,153 @@
+//! A conformance suite for implementations of [`ControllerContext`], and a simple one.
+//!
+//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), plays three
+//! brokers, and names the first violated [`ContextProperty`]. It needs a function that turns a
+//! [`ManagerRequest`] into your command. It looks only at the state, never at your responses.
+//!
+//! [`ManagerSandbox`] runs any calls of the managers as a command, for tests and examples.
+//!
+//! ```
+//! use quorate_controller::conformance::{ContextSuite, ManagerSandbox, SandboxController};
+//!
+//! let suite = ContextSuite::new(
+//!     ManagerSandbox::CLUSTER_ID,
+//!     || SandboxController,
+//!     |request, received_at| Some(SandboxController::command(request, received_at)),
+//! );
+//! suite.check().unwrap();
+//! ```
+
+mod driver;
+mod properties;
+mod sandbox;
+#[cfg(test)]
+mod tests;
+
+use quorate_engine::EngineConfig;
+use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+pub use quorate_types::Violation;
+use quorate_types::{MonoTime, catch_panic};
+
+use self::driver::{Driver, ToCommand};
+pub use self::sandbox::{ManagerSandbox, SandboxCommand, SandboxController, SandboxTask};
+use crate::context::ControllerContext;
+
+/// What the suite asks of a controller.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub enum ManagerRequest {
+    /// Register a broker.
+    RegisterBroker(BrokerRegistrationRequest),
+    /// Handle a heartbeat.
+    Heartbeat(BrokerHeartbeatRequest),
+    /// Create a topic with this name, six partitions and three replicas.
+    CreateTopic(CreatableTopic),
+    /// Change the minimum ISR of a topic. A controller that cannot do so has no command for it.
+    SetMinIsr {
+        /// The name of the topic.
+        topic: String,
+        /// Its new `min.insync.replicas`.
+        min_isr: usize,
+    },
+}
+
+/// What the managers need from the controller around them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ContextProperty {
+    /// The bootstrap of an empty log finalizes `metadata.version`.
+    Bootstrap,
+    /// Applying a converted record changes the image as Kafka's record does.
+    RecordsReachImage,
+    /// The two accessors return the same [`ManagerState`](crate::ManagerState).
+    OneManagerState,
+    /// The managers learn of every appended record.
+    AppendedRecords,
+    /// A broker without heartbeats is fenced soon after its session timeout. Other brokers are not.
+    SessionsExpire,
+    /// After a fail-over, every unfenced broker has one full session.
+    SessionsAfterFailOver,
+    /// A heartbeat that expires in the queue extends the session.
+    ExpiredHeartbeats,
+    /// A controlled shutdown ends when the other brokers have applied the new leaders, not before.
+    ControlledShutdown,
+    /// A new active controller at once elects leaders of the partitions that an interrupted fencing
+    /// has left without one.
+    MissingLeaders,
+    /// With ELR on, the minimum ISR of a topic is the one that brokers read from the image.
+    /// Otherwise a leader could commit records that the ELR lacks.
+    MinIsrOfBrokers,
+    /// With ELR on, a change of the minimum ISR clears the topic's ELRs, for the same reason.
+    MinIsrChangeClearsElr,
+}
+
+impl ContextProperty {
+    /// All properties. The check of each relies on those before it.
+    pub const ALL: [ContextProperty; 11] = [
+        ContextProperty::Bootstrap,
+        ContextProperty::RecordsReachImage,
+        ContextProperty::OneManagerState,
+        ContextProperty::AppendedRecords,
+        ContextProperty::SessionsExpire,
+        ContextProperty::SessionsAfterFailOver,
+        ContextProperty::ExpiredHeartbeats,
+        ContextProperty::ControlledShutdown,
+        ContextProperty::MissingLeaders,
+        ContextProperty::MinIsrOfBrokers,
+        ContextProperty::MinIsrChangeClearsElr,
+    ];
+}
+
+/// A controller to check, and the way to send it requests.
+pub struct ContextSuite<C: ControllerContext> {
+    cluster_id: String,
+    new_controller: Box<dyn Fn() -> C>,
+    to_command: ToCommand<C>,
+}
+
+impl<C: ControllerContext> ContextSuite<C> {
+    /// A suite for the controllers of `new_controller`, which accept brokers of `cluster_id`.
+    ///
+    /// `to_command` returns the command for a request that was received at the given time, or `None`
+    /// if the controller has none.
+    pub fn new(
+        cluster_id: &str,
+        new_controller: impl Fn() -> C + 'static,
+        to_command: fn(ManagerRequest, MonoTime) -> Option<C::Command>,
+    ) -> ContextSuite<C> {
+        let new_controller = Box::new(new_controller);
+        ContextSuite { cluster_id: cluster_id.to_owned(), new_controller, to_command }
+    }
+
+    /// Checks all properties.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check(&self) -> Result<(), Violation<ContextProperty>> {
+        ContextProperty::ALL.into_iter().try_for_each(|property| self.check_property(property))
+    }
+
+    /// Checks one property, with a new controller.
+    ///
+    /// # Errors
+    /// If it is violated, or the controller panics or fails on the way to it.
+    pub fn check_property(
+        &self,
+        property: ContextProperty,
+    ) -> Result<(), Violation<ContextProperty>> {
+        // With such short steps, every fencing and election pauses.
+        let limits = EngineConfig { step_records_max: 2, ..EngineConfig::default() };
+
+        let checked = catch_panic(|| {
+            let controller = (self.new_controller)();
+            let mut driver = Driver::new(controller, limits, &self.cluster_id, self.to_command);
+            properties::check(property, &mut driver, &(self.new_controller)())
+        });
+        match checked {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(details)) => Err(Violation::new(property, details)),
+            Err(panic) => Err(Violation::new(property, format!("a panic: {panic}"))),
+        }
+    }
+}

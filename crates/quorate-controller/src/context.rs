@@ -1,0 +1,131 @@
+//! The trait through which the managers see the controller that contains them.
+
+use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
+use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
+use quorate_metadata::MetadataImage;
+use quorate_protocol::records::VersionedRecord;
+use quorate_types::{BrokerEpoch, NodeId};
+
+use crate::manager_state::ManagerState;
+
+/// A controller that contains the managers. Its state contains a [`MetadataImage`], its records
+/// include Kafka's, and its soft state contains a [`ManagerState`].
+///
+/// Its [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
+/// row.
+///
+/// | In | it | or else |
+/// |---|---|---|
+/// | `bootstrap` | finalizes `metadata.version` in an empty log | brokers do not know the versions of the records |
+/// | `apply` | applies Kafka's records to the image, with [`MetadataStateMachine`](quorate_metadata::MetadataStateMachine) | the managers do not see their own decisions |
+/// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a fail-over is never fenced |
+/// | `on_record_appended` | calls [`ManagerState::on_record_appended`] | a broker stays excluded from elections after it has registered |
+/// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still take it for a leader |
+/// | `on_command_expired` | calls [`ManagerState::on_heartbeat_expired`] | an overloaded controller fences live brokers |
+/// | a periodic task | calls [`run_session_expiry`](crate::cluster::ClusterControlManager::run_session_expiry) | dead brokers keep their partitions |
+/// | a task that a new leader runs at once | calls [`run_missing_leader_election`](crate::replication::ReplicationControlManager::run_missing_leader_election) | partitions stay without a leader after an interrupted fencing |
+pub trait ControllerContext: CommandHandler {
+    /// The metadata in the state.
+    fn image(state: &Self::State) -> &MetadataImage;
+
+    /// The controller's record for one of Kafka's.
+    fn record(record: VersionedRecord) -> Self::Record;
+
+    /// The state of the managers in the soft state.
+    fn manager_state(soft: &Self::SoftState) -> &ManagerState;
+
+    /// The same state, to change it.
+    fn manager_state_mut(soft: &mut Self::SoftState) -> &mut ManagerState;
+
+    /// The rules for the partitions of a topic. The default is [`TopicRules::from_image`].
+    ///
+    /// The ELR (KIP-966) relies on two things. Without them a replica that lacks acknowledged
+    /// records can be elected as if it had them all.
+    ///
+    /// - **Brokers use the same minimum ISR.** A replica that leaves an ISR below the minimum stays
+    ///   eligible because the leader commits nothing more. A leader with a lower minimum would go
+    ///   on. Brokers read `min.insync.replicas` from the image.
+    /// - **A change of the minimum clears the ELR,** in the same batch. Use
+    ///   [`set_topic_config`](crate::replication::ReplicationControlManager::set_topic_config) or
+    ///   [`clear_elr`](crate::replication::ReplicationControlManager::clear_elr).
+    fn topic_rules(&self, state: &Self::State, topic: &str) -> TopicRules {
+        TopicRules::from_image(Self::image(state), topic)
+    }
+
+    /// The value of the topic configuration `key` that a placer sees, if the topic's own value is
+    /// `own`. Override it if your configurations have defaults.
+    fn effective_topic_config(
+        &self,
+        state: &Self::State,
+        key: &str,
+        own: Option<&str>,
+    ) -> Option<String> {
+        let _ = (state, key);
+        own.map(str::to_owned)
+    }
+}
+
+/// The settings of a topic that elections and the ELR depend on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TopicRules {
+    /// `min.insync.replicas`: the leader of a smaller ISR commits no records.
+    pub min_isr: usize,
+    /// `unclean.leader.election.enable`: whether a replica that may lack acknowledged records can
+    /// become leader if no other can.
+    pub allows_unclean_election: bool,
+}
+
+impl TopicRules {
+    /// The rules by the topic's configuration, or else by the cluster's. The defaults are a minimum
+    /// of 1 and no unclean elections. Invalid values are skipped.
+    pub fn from_image(image: &MetadataImage, topic: &str) -> TopicRules {
+        let configs = image.configs();
+        let values =
+            |key| configs.topic_config(topic, key).into_iter().chain(configs.cluster_config(key));
+
+        let min_isr = values(MIN_INSYNC_REPLICAS)
+            .find_map(|value| usize::try_from(java::parse_int(value)?).ok());
+        let is_unclean = values(UNCLEAN_LEADER_ELECTION).find_map(java::parse_boolean);
+        TopicRules {
+            min_isr: min_isr.unwrap_or(1),
+            allows_unclean_election: is_unclean.unwrap_or(false),
+        }
+    }
+}
+
+/// Whether the broker is registered with that epoch. Check it before you act on a broker's request,
+/// which may come from a process that has been replaced.
+pub fn has_broker_epoch(image: &MetadataImage, id: NodeId, epoch: BrokerEpoch) -> bool {
+    image.broker(id).is_some_and(|broker| broker.epoch == epoch)
+}
+
+/// The parts of a proposal that the managers use.
+pub(crate) trait ManagerProposal {
+    /// The metadata with every record pushed so far.
+    fn image(&self) -> &MetadataImage;
+
+    /// Pushes one of Kafka's records.
+    fn push_metadata(&mut self, record: VersionedRecord) -> Result<(), EarlyReturn>;
+
+    fn managers(&self) -> &ManagerState;
+
+    fn managers_mut(&mut self) -> &mut ManagerState;
+}
+
+impl<C: ControllerContext> ManagerProposal for Proposal<'_, C> {
+    fn image(&self) -> &MetadataImage {
+        C::image(self.state())
+    }
+
+    fn push_metadata(&mut self, record: VersionedRecord) -> Result<(), EarlyReturn> {
+        self.push(C::record(record))
+    }
+
+    fn managers(&self) -> &ManagerState {
+        C::manager_state(self.soft_state())
+    }
+
+    fn managers_mut(&mut self) -> &mut ManagerState {
+        C::manager_state_mut(self.soft_state_mut())
+    }
+}

@@ -1,0 +1,353 @@
+//! The liveness of brokers, as the active controller sees it: the last heartbeat, the last applied
+//! offset and the start of a controlled shutdown.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_metadata::MetadataImage;
+use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+
+use super::broker_control_state::{
+    BrokerControlState, HeartbeatRequestState, has_applied_registration, next_broker_state,
+};
+
+/// The timing of brokers' sessions. The default is Kafka's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BrokerSessionConfig {
+    /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
+    pub timeout: Duration,
+    /// `broker.heartbeat.interval.ms`: the time between two heartbeats of a broker.
+    pub heartbeat_interval: Duration,
+}
+
+impl Default for BrokerSessionConfig {
+    fn default() -> BrokerSessionConfig {
+        BrokerSessionConfig {
+            timeout: Duration::from_secs(9),
+            heartbeat_interval: Duration::from_secs(2),
+        }
+    }
+}
+
+impl BrokerSessionConfig {
+    /// The longest time between two checks for expired sessions.
+    pub fn check_interval(&self) -> Duration {
+        self.timeout / 8
+    }
+}
+
+/// The state of one broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BrokerHeartbeatState {
+    /// The epoch of its registration.
+    pub broker_epoch: BrokerEpoch,
+    /// The time of the last heartbeat. `None` before the first one, and after the session has
+    /// expired.
+    pub last_heartbeat: Option<MonoTime>,
+    /// The last offset that the broker has applied, as it reports.
+    pub applied_offset: Option<Offset>,
+    /// The last offset of the records that started the controlled shutdown.
+    pub controlled_shutdown_offset: Option<Offset>,
+}
+
+impl BrokerHeartbeatState {
+    fn new(epoch: BrokerEpoch) -> BrokerHeartbeatState {
+        BrokerHeartbeatState {
+            broker_epoch: epoch,
+            last_heartbeat: None,
+            applied_offset: None,
+            controlled_shutdown_offset: None,
+        }
+    }
+}
+
+/// The heartbeat manager: the sessions of all registered brokers. See the [module](super).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerHeartbeatManager {
+    config: BrokerSessionConfig,
+    /// The time of the last check for expired sessions.
+    last_expiry_check: MonoTime,
+    brokers: BTreeMap<NodeId, BrokerHeartbeatState>,
+}
+
+impl BrokerHeartbeatManager {
+    /// The sessions of a new active controller.
+    pub fn from_image(
+        image: &MetadataImage,
+        config: BrokerSessionConfig,
+        now: MonoTime,
+    ) -> BrokerHeartbeatManager {
+        let mut brokers = BTreeMap::new();
+        for broker in image.brokers() {
+            let mut state = BrokerHeartbeatState::new(broker.epoch);
+            if !broker.fenced {
+                state.last_heartbeat = Some(now);
+            }
+            brokers.insert(broker.id, state);
+        }
+
+        BrokerHeartbeatManager { config, last_expiry_check: now, brokers }
+    }
+
+    /// The timing of the sessions.
+    pub fn config(&self) -> BrokerSessionConfig {
+        self.config
+    }
+
+    /// Records a heartbeat and the offset that the broker has applied. A heartbeat with a stale
+    /// broker epoch does not extend the session.
+    pub fn record_heartbeat(
+        &mut self,
+        id: NodeId,
+        epoch: BrokerEpoch,
+        received_at: MonoTime,
+        applied: Option<Offset>,
+    ) {
+        let state = self.brokers.entry(id).or_insert_with(|| BrokerHeartbeatState::new(epoch));
+        if state.broker_epoch < epoch {
+            // This registration is handled, but not appended yet.
+            *state = BrokerHeartbeatState::new(epoch);
+        }
+
+        // Heartbeats can be handled out of order, and an older one must not shorten the session.
+        if state.broker_epoch == epoch {
+            state.last_heartbeat = state.last_heartbeat.max(Some(received_at));
+            state.applied_offset = applied;
+        }
+    }
+
+    /// Records a registration. The broker must report its applied offset again. A new epoch has no
+    /// session yet.
+    pub fn on_broker_registered(&mut self, id: NodeId, epoch: BrokerEpoch) {
+        let last_heartbeat = self
+            .brokers
+            .get(&id)
+            .filter(|state| state.broker_epoch == epoch)
+            .and_then(|state| state.last_heartbeat);
+        self.brokers.insert(
+            id,
+            BrokerHeartbeatState { last_heartbeat, ..BrokerHeartbeatState::new(epoch) },
+        );
+    }
+
+    /// Removes the broker.
+    pub fn on_broker_unregistered(&mut self, id: NodeId) {
+        self.brokers.remove(&id);
+    }
+
+    /// Records that the broker was fenced. An expired session ends, an active one continues.
+    pub fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
+        let session_timeout = self.config.timeout;
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.controlled_shutdown_offset = None;
+            state.last_heartbeat =
+                state.last_heartbeat.filter(|at| now.since(*at) <= session_timeout);
+        }
+    }
+
+    /// Records that a controlled shutdown has started, with records up to `last`.
+    pub fn on_controlled_shutdown(&mut self, id: NodeId, last: Offset) {
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.controlled_shutdown_offset.get_or_insert(last);
+        }
+    }
+
+    /// The state of the broker.
+    pub fn get(&self, id: NodeId) -> Option<&BrokerHeartbeatState> {
+        self.brokers.get(&id)
+    }
+
+    /// Whether a heartbeat was received after `time`.
+    pub(crate) fn has_heartbeat_after(&self, id: NodeId, time: MonoTime) -> bool {
+        let last_heartbeat = self.get(id).and_then(|state| state.last_heartbeat);
+        last_heartbeat.is_some_and(|at| at > time)
+    }
+
+    /// The states of all brokers, by id.
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &BrokerHeartbeatState)> {
+        self.brokers.iter().map(|(id, state)| (*id, state))
+    }
+
+    /// Whether that registration has sent a heartbeat within the session timeout.
+    pub fn is_alive(&self, id: NodeId, epoch: BrokerEpoch, now: MonoTime) -> bool {
+        self.brokers.get(&id).is_some_and(|state| {
+            state.broker_epoch == epoch
+                && state.last_heartbeat.is_some_and(|at| now.since(at) <= self.config.timeout)
+        })
+    }
+
+    /// Call it before each check for expired sessions. If the last check is more than two check
+    /// intervals ago, this node was stalled and heartbeats may be in its queue, so every session
+    /// continues for at least two heartbeat intervals.
+    pub fn extend_sessions_after_stall(&mut self, now: MonoTime) {
+        if now.since(self.last_expiry_check) > self.config.check_interval() * 2 {
+            let grace = self.config.heartbeat_interval * 2;
+            let at_least = now - self.config.timeout.saturating_sub(grace);
+            for state in self.brokers.values_mut() {
+                state.last_heartbeat = state.last_heartbeat.map(|at| at.max(at_least));
+            }
+        }
+        self.last_expiry_check = now;
+    }
+
+    /// The brokers whose session has expired, and their epochs.
+    pub fn expired_brokers(
+        &self,
+        now: MonoTime,
+    ) -> impl Iterator<Item = (NodeId, BrokerEpoch)> + '_ {
+        let is_expired = move |state: &BrokerHeartbeatState| {
+            state.last_heartbeat.is_some_and(|at| now.since(at) > self.config.timeout)
+        };
+        self.brokers
+            .iter()
+            .filter(move |(_, state)| is_expired(state))
+            .map(|(id, state)| (*id, state.broker_epoch))
+    }
+
+    /// The time until the next session can expire.
+    pub fn next_session_expiry(&self, now: MonoTime) -> Option<Duration> {
+        let left = |at: MonoTime| self.config.timeout.saturating_sub(now.since(at));
+        self.brokers.values().filter_map(|state| state.last_heartbeat).map(left).min()
+    }
+
+    /// The time until the next check for expired sessions.
+    pub fn next_check_delay(&self, now: MonoTime) -> Duration {
+        let interval = self.config.check_interval();
+        match self.next_session_expiry(now) {
+            // A session expires when its timeout is exceeded, not when it is reached.
+            Some(left) => interval.min(left + Duration::from_millis(1)),
+            None => interval,
+        }
+    }
+
+    /// The state that the sender of a heartbeat should have next. Record the heartbeat first. A
+    /// broker that is not registered is fenced.
+    pub fn next_control_state(
+        &self,
+        image: &MetadataImage,
+        request: &BrokerHeartbeatRequest,
+    ) -> BrokerControlState {
+        let id = NodeId(request.broker_id);
+        let Some(broker) = image.broker(id) else {
+            return BrokerControlState::Fenced;
+        };
+
+        let request_state = HeartbeatRequestState {
+            want_fence: request.want_fence,
+            want_shut_down: request.want_shut_down,
+            is_caught_up: has_applied_registration(broker, request),
+            leads_partitions: image.topics().broker_counts(id).leaders > 0,
+            other_brokers_caught_up: self.other_brokers_caught_up(image, id),
+        };
+        next_broker_state(self.broker_control_state(id, broker.fenced), request_state)
+    }
+
+    /// The control state of a broker. `fenced` is the state in its registration.
+    pub fn broker_control_state(&self, id: NodeId, fenced: bool) -> BrokerControlState {
+        let is_shutting_down =
+            self.brokers.get(&id).is_some_and(|state| state.controlled_shutdown_offset.is_some());
+        match (fenced, is_shutting_down) {
+            (true, _) => BrokerControlState::Fenced,
+            (false, true) => BrokerControlState::ControlledShutdown,
+            (false, false) => BrokerControlState::Unfenced,
+        }
+    }
+
+    /// Whether all other active brokers have applied the records that started the broker's
+    /// controlled shutdown.
+    pub fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
+        let Some(state) = self.brokers.get(&id) else {
+            return true;
+        };
+
+        // Brokers that shut down themselves are not awaited, or two of them could wait for each
+        // other.
+        image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .filter_map(|broker| self.brokers.get(&broker.id))
+            .filter(|other| other.controlled_shutdown_offset.is_none())
+            .all(|other| other.applied_offset >= state.controlled_shutdown_offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BROKER: NodeId = NodeId(1);
+
+    fn at_ms(ms: u64) -> MonoTime {
+        MonoTime::ZERO + Duration::from_millis(ms)
+    }
+
+    fn manager_with_broker() -> BrokerHeartbeatManager {
+        let mut sessions = BrokerHeartbeatManager::from_image(
+            &MetadataImage::default(),
+            BrokerSessionConfig::default(),
+            at_ms(0),
+        );
+        sessions.on_broker_registered(BROKER, BrokerEpoch(7));
+        sessions
+    }
+
+    #[test]
+    fn a_session_begins_with_the_first_heartbeat_and_lasts_its_timeout() {
+        let mut sessions = manager_with_broker();
+        assert!(!sessions.is_alive(BROKER, BrokerEpoch(7), at_ms(0)));
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(1000), None);
+        assert!(sessions.is_alive(BROKER, BrokerEpoch(7), at_ms(10_000)));
+        assert_eq!(sessions.expired_brokers(at_ms(10_000)).count(), 0);
+        assert_eq!(sessions.next_session_expiry(at_ms(4000)), Some(Duration::from_secs(6)));
+        assert!(!sessions.is_alive(BROKER, BrokerEpoch(7), at_ms(10_001)));
+        assert_eq!(
+            sessions.expired_brokers(at_ms(10_001)).collect::<Vec<_>>(),
+            [(BROKER, BrokerEpoch(7))]
+        );
+    }
+
+    #[test]
+    fn a_heartbeat_with_a_stale_epoch_does_not_extend_the_session() {
+        let mut sessions = manager_with_broker();
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(0), None);
+        sessions.record_heartbeat(BROKER, BrokerEpoch(6), at_ms(8000), Some(Offset(90)));
+        assert_eq!(sessions.get(BROKER).and_then(|state| state.applied_offset), None);
+        assert_eq!(sessions.expired_brokers(at_ms(9001)).count(), 1);
+    }
+
+    #[test]
+    fn registering_again_keeps_the_session_and_resets_the_applied_offset() {
+        let mut sessions = manager_with_broker();
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(1000), Some(Offset(40)));
+        sessions.on_broker_registered(BROKER, BrokerEpoch(7));
+        assert!(sessions.is_alive(BROKER, BrokerEpoch(7), at_ms(2000)));
+        assert_eq!(sessions.get(BROKER).and_then(|state| state.applied_offset), None);
+        sessions.on_broker_registered(BROKER, BrokerEpoch(50));
+        assert!(!sessions.is_alive(BROKER, BrokerEpoch(50), at_ms(2000)));
+    }
+
+    #[test]
+    fn sessions_are_extended_after_a_stall() {
+        let mut sessions = manager_with_broker();
+        let grace = Duration::from_secs(4);
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(0), None);
+        sessions.extend_sessions_after_stall(at_ms(1000));
+        sessions.extend_sessions_after_stall(at_ms(30_000));
+        assert_eq!(sessions.expired_brokers(at_ms(30_000)).count(), 0);
+        assert_eq!(sessions.next_session_expiry(at_ms(30_000)), Some(grace));
+        sessions.extend_sessions_after_stall(at_ms(32_000));
+        assert_eq!(sessions.expired_brokers(at_ms(34_000)).count(), 0);
+        assert_eq!(sessions.expired_brokers(at_ms(34_001)).count(), 1);
+    }
+
+    #[test]
+    fn fencing_ends_only_an_expired_session() {
+        let mut sessions = manager_with_broker();
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(0), None);
+        sessions.on_broker_fenced(BROKER, at_ms(5000));
+        assert!(sessions.is_alive(BROKER, BrokerEpoch(7), at_ms(5000)));
+        sessions.on_broker_fenced(BROKER, at_ms(9001));
+        assert_eq!(sessions.get(BROKER).and_then(|state| state.last_heartbeat), None);
+    }
+}

@@ -1,0 +1,80 @@
+//! The state of the managers that is not replicated, and the events that update it.
+
+use quorate_metadata::MetadataImage;
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_protocol::records::{MetadataRecord, VersionedRecord};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+
+use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
+use crate::replication::IsrRemovals;
+
+/// The state of the managers that only the active controller has. It is lost with the leadership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ManagerState {
+    /// The sessions of brokers, and the offsets that they have applied.
+    pub sessions: BrokerHeartbeatManager,
+    /// The brokers and directories that are being taken out of service.
+    pub isr_removals: IsrRemovals,
+}
+
+impl ManagerState {
+    /// The state of a controller that becomes active at `now`.
+    pub fn new(image: &MetadataImage, config: BrokerSessionConfig, now: MonoTime) -> ManagerState {
+        ManagerState {
+            sessions: BrokerHeartbeatManager::from_image(image, config, now),
+            isr_removals: IsrRemovals::default(),
+        }
+    }
+
+    /// Call it for each of Kafka's records that this controller has appended. It is not done when
+    /// the record is pushed, because a proposal can still be dropped then.
+    pub fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
+        match &record.data {
+            MetadataRecord::RegisterBroker(record) => {
+                let id = NodeId(record.broker_id);
+                self.sessions.on_broker_registered(id, BrokerEpoch(record.broker_epoch));
+                self.isr_removals.on_registration_replaced(id);
+            }
+            MetadataRecord::UnregisterBroker(record) => {
+                self.sessions.on_broker_unregistered(NodeId(record.broker_id));
+                self.isr_removals.on_registration_replaced(NodeId(record.broker_id));
+            }
+            MetadataRecord::BrokerRegistrationChange(record) if record.fenced > 0 => {
+                self.sessions.on_broker_fenced(NodeId(record.broker_id), now);
+                self.isr_removals.on_broker_fenced(NodeId(record.broker_id));
+            }
+            _ => {}
+        }
+    }
+
+    /// Call it when all records of a heartbeat are appended, which end before `end`. A controlled
+    /// shutdown that they start completes after the other brokers have applied them.
+    pub fn on_heartbeat_appended(
+        &mut self,
+        request: &BrokerHeartbeatRequest,
+        response: &BrokerHeartbeatResponse,
+        end: Offset,
+    ) {
+        let is_shutting_down =
+            request.want_shut_down && !response.is_fenced && !response.should_shut_down;
+        if is_shutting_down && response.error_code.is_none() {
+            self.sessions.on_controlled_shutdown(NodeId(request.broker_id), end - 1);
+        }
+    }
+
+    /// Call it for a heartbeat that waited too long in the queue. It still extends the session and
+    /// reports the applied offset, so an overloaded controller does not fence live brokers.
+    pub fn on_heartbeat_expired(
+        &mut self,
+        image: &MetadataImage,
+        request: &BrokerHeartbeatRequest,
+        received_at: MonoTime,
+    ) {
+        let (id, epoch) = (NodeId(request.broker_id), BrokerEpoch(request.broker_epoch));
+        if crate::has_broker_epoch(image, id, epoch) {
+            let applied = Offset::from_wire(request.current_metadata_offset);
+            self.sessions.record_heartbeat(id, epoch, received_at, applied);
+        }
+    }
+}

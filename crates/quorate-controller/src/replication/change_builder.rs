@@ -1,0 +1,421 @@
+//! Builds the record of a partition change, if one is needed.
+//!
+//! The caller sets the changes in a [`PartitionChangeBuilder`]. [`PartitionChangeBuilder::build`]
+//! completes them:
+//!
+//! 1. A reassignment completes if the added replicas are in sync. If it removes more replicas than it
+//!    adds, all its targets must be in sync.
+//! 2. With ELR on, members that leave an ISR below the minimum size join the ELR.
+//! 3. A leader is elected. A leader from the ELR becomes the only member of the ISR, which may
+//!    complete a reassignment. An uncleanly elected leader also becomes the only member, and must
+//!    recover before a reassignment can complete. If there was no leader before, unavailable
+//!    members leave the ISR.
+//! 4. If a replica is removed, the leader epoch increases, which fences that replica.
+//! 5. ELR and ISR are written if they differ. Without ELR an ISR never becomes empty.
+//! 6. Before metadata.version 12 a smaller ISR increases the leader epoch.
+//! 7. With ELR on, a partition that loses its leader records it as the last known one.
+//! 8. Directories, replicas and recovery state are written if they differ.
+//!
+//! The image increases the partition epoch with every record, and the leader epoch with every
+//! record that names a leader.
+
+use quorate_metadata::{
+    DirectoryList, LeaderRecovery, MetadataVersion, NodeList, Partition, PartitionId,
+};
+use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::{DirectoryId, NodeId, Uuid};
+
+use super::active_brokers::{ActiveBrokers, default_directory};
+use super::election::{Election, LeaderCandidates, elect_leader};
+
+/// The leader field of a record that does not change the leader.
+pub(super) const LEADER_UNCHANGED: i32 = -2;
+
+/// The settings that a change depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PartitionChangeRules {
+    /// The finalized metadata.version.
+    pub metadata_version: MetadataVersion,
+    /// Whether ELR is on.
+    pub elr_enabled: bool,
+    /// The size of the ISR from which on the ELR is empty: the topic's `min.insync.replicas`, but at most
+    /// the number of replicas of partition 0.
+    pub min_isr: usize,
+    /// How a leader is elected.
+    pub election: Election,
+}
+
+impl PartitionChangeRules {
+    /// The same rules with another kind of election.
+    pub fn with_election(self, election: Election) -> PartitionChangeRules {
+        PartitionChangeRules { election, ..self }
+    }
+}
+
+/// Builds the record of a change of one partition.
+#[derive(Debug, Clone)]
+pub(super) struct PartitionChangeBuilder<'a> {
+    id: PartitionId,
+    partition: &'a Partition,
+    target_isr: NodeList,
+    target_elr: NodeList,
+    target_replicas: NodeList,
+    target_removing: NodeList,
+    target_adding: NodeList,
+    target_recovery_state: LeaderRecovery,
+    unclean_shutdown_replica: Option<NodeId>,
+}
+
+impl<'a> PartitionChangeBuilder<'a> {
+    /// A builder without changes.
+    pub fn new(id: PartitionId, partition: &'a Partition) -> PartitionChangeBuilder<'a> {
+        PartitionChangeBuilder {
+            id,
+            partition,
+            target_isr: partition.isr.clone(),
+            target_elr: partition.elr.clone(),
+            target_replicas: partition.replicas.clone(),
+            target_removing: partition.removing.clone(),
+            target_adding: partition.adding.clone(),
+            target_recovery_state: partition.leader_recovery,
+            unclean_shutdown_replica: None,
+        }
+    }
+
+    /// Sets the ISR.
+    pub fn target_isr(mut self, isr: NodeList) -> Self {
+        self.target_isr = isr;
+        self
+    }
+
+    /// Removes `node` from the ISR.
+    pub fn remove_from_isr(mut self, node: NodeId) -> Self {
+        self.target_isr.retain(|member| *member != node);
+        self
+    }
+
+    /// Removes `node` from the ISR after an unclean shutdown, so that it does not join the ELR.
+    pub fn remove_after_unclean_shutdown(mut self, node: NodeId) -> Self {
+        self.unclean_shutdown_replica = Some(node);
+        self.remove_from_isr(node)
+    }
+
+    /// Sets the recovery state of the leader.
+    pub fn target_recovery_state(mut self, recovery: LeaderRecovery) -> Self {
+        self.target_recovery_state = recovery;
+        self
+    }
+
+    /// Sets the replicas, and those among them that are being removed and added.
+    pub fn target_assignment(
+        mut self,
+        replicas: NodeList,
+        removing: NodeList,
+        adding: NodeList,
+    ) -> Self {
+        self.target_replicas = replicas;
+        self.target_removing = removing;
+        self.target_adding = adding;
+        self
+    }
+
+    /// Completes the change with the brokers that are active now. Returns its record, or `None` if
+    /// nothing differs.
+    pub fn build(
+        mut self,
+        active: ActiveBrokers<'_>,
+        rules: &PartitionChangeRules,
+    ) -> Option<PartitionChangeRecord> {
+        let partition = self.partition;
+        let mut record = unchanged_record(self.id);
+
+        self.complete_reassignment();
+        self.populate_target_elr(rules);
+
+        let can_lead = |node| active.can_lead(partition, node);
+        let unclean = self.elect_leader(rules, can_lead, &mut record);
+        if !unclean {
+            // If the ISR is now a single leader from the ELR, that may be the only target.
+            self.complete_reassignment();
+            let replicas = &self.target_replicas;
+            self.target_elr.retain(|node| replicas.contains(node));
+        }
+
+        self.bump_epoch_if_replicas_removed(&mut record);
+        self.write_elr(rules, unclean, &mut record);
+        self.write_isr(rules, unclean, &mut record);
+        self.record_last_known_leader(rules, &mut record);
+        let directory = |node| default_directory(active.image, node);
+        self.write_assignment(rules, directory, &mut record);
+        if !unclean && self.target_recovery_state != self.partition.leader_recovery {
+            record.leader_recovery_state = self.target_recovery_state.to_wire();
+        }
+
+        (!is_empty_change(&record)).then_some(record)
+    }
+
+    /// Step 1.
+    fn complete_reassignment(&mut self) {
+        if self.target_removing.is_empty() && self.target_adding.is_empty() {
+            return;
+        }
+
+        let stays = |node: &&NodeId| !self.target_removing.contains(node);
+        let isr: NodeList = self.target_isr.iter().filter(stays).copied().collect();
+        let replicas: NodeList = self.target_replicas.iter().filter(stays).copied().collect();
+        if isr.is_empty() || replicas.is_empty() {
+            return;
+        }
+
+        // A replica that stays and is down does not hold up the move of another one, as in Kafka 4.4.
+        // But if more replicas leave than come, the ISR would lose members without a replacement.
+        let is_shrinking = self.target_adding.len() < self.target_removing.len();
+        let awaited = if is_shrinking { &replicas } else { &self.target_adding };
+        if awaited.iter().all(|node| isr.contains(node)) {
+            self.target_isr = isr;
+            self.target_replicas = replicas;
+            self.target_removing.clear();
+            self.target_adding.clear();
+        }
+    }
+
+    /// Step 2. Only replicas are eligible, so a reassignment also removes them from the ELR.
+    fn populate_target_elr(&mut self, rules: &PartitionChangeRules) {
+        // With enough members the leader commits records again, which the ELR does not get.
+        if !rules.elr_enabled || self.target_isr.len() >= rules.min_isr {
+            self.target_elr.clear();
+            return;
+        }
+
+        // Otherwise it commits nothing, so the members that leave now keep all committed records.
+        let mut elr = std::mem::take(&mut self.target_elr);
+        elr.extend(self.partition.isr.iter().copied());
+        elr.sort_unstable();
+        elr.dedup();
+        elr.retain(|node| {
+            !self.target_isr.contains(node)
+                && self.unclean_shutdown_replica != Some(*node)
+                && self.target_replicas.contains(node)
+        });
+        self.target_elr = elr;
+    }
+
+    /// Step 3. Returns whether the election was unclean.
+    fn elect_leader(
+        &mut self,
+        rules: &PartitionChangeRules,
+        acceptable: impl Fn(NodeId) -> bool,
+        record: &mut PartitionChangeRecord,
+    ) -> bool {
+        let last_known = match self.partition.last_known_elr.as_slice() {
+            [one] if rules.elr_enabled && self.target_replicas.contains(one) => Some(*one),
+            _ => None,
+        };
+        let candidates = LeaderCandidates {
+            current_leader: self.partition.leader,
+            replicas: &self.target_replicas,
+            isr: &self.target_isr,
+            elr: &self.target_elr,
+            last_known_leader: last_known,
+        };
+
+        let elected = elect_leader(rules.election, candidates, &acceptable);
+        if elected.leader == self.partition.leader {
+            return false;
+        }
+
+        record.leader = NodeId::to_wire(elected.leader);
+        let Some(leader) = elected.leader else {
+            return false;
+        };
+
+        // The logs of the other replicas may differ from that of a leader from outside the ISR, so
+        // they must catch up with it first.
+        if elected.unclean {
+            self.target_isr = NodeList::from_slice(&[leader]);
+            self.target_elr.clear();
+            if self.partition.leader_recovery != LeaderRecovery::Recovering {
+                record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
+            }
+        } else if self.target_elr.contains(&leader) {
+            self.target_isr = NodeList::from_slice(&[leader]);
+            self.target_elr.retain(|node| *node != leader);
+        } else if self.partition.leader.is_none() {
+            // Replicas that are unavailable now cannot follow the new leader.
+            self.target_isr.retain(|node| acceptable(*node));
+        }
+        elected.unclean
+    }
+
+    /// Step 4.
+    fn bump_epoch_if_replicas_removed(&self, record: &mut PartitionChangeRecord) {
+        let removed =
+            self.partition.replicas.iter().any(|node| !self.target_replicas.contains(node));
+        if removed && record.leader == LEADER_UNCHANGED {
+            record.leader = NodeId::to_wire(self.partition.leader);
+        }
+    }
+
+    /// Step 5, the ELR.
+    fn write_elr(
+        &mut self,
+        rules: &PartitionChangeRules,
+        unclean: bool,
+        record: &mut PartitionChangeRecord,
+    ) {
+        if unclean || !rules.elr_enabled {
+            self.target_elr.clear();
+        }
+        if self.target_elr != self.partition.elr {
+            record.eligible_leader_replicas = Some(node_ids_to_wire(&self.target_elr));
+        }
+    }
+
+    /// Steps 5 and 6, the ISR.
+    fn write_isr(
+        &self,
+        rules: &PartitionChangeRules,
+        unclean: bool,
+        record: &mut PartitionChangeRecord,
+    ) {
+        // Without ELR, the last member stays: it is the only record of which replica has all data.
+        let differs = self.target_isr != self.partition.isr
+            && (rules.elr_enabled || !self.target_isr.is_empty());
+        if unclean || differs {
+            record.isr = Some(node_ids_to_wire(&self.target_isr));
+        }
+
+        let shrinks = record.isr.is_some()
+            && self.partition.isr.iter().any(|member| !self.target_isr.contains(member));
+        if shrinks
+            && rules.metadata_version.bumps_leader_epoch_on_shrink()
+            && record.leader == LEADER_UNCHANGED
+        {
+            record.leader = NodeId::to_wire(self.partition.leader);
+        }
+    }
+
+    /// Step 7. A last known leader that is no longer a replica is removed.
+    fn record_last_known_leader(
+        &self,
+        rules: &PartitionChangeRules,
+        record: &mut PartitionChangeRecord,
+    ) {
+        if !rules.elr_enabled {
+            return;
+        }
+
+        let known = &self.partition.last_known_elr;
+        if record.leader == -1 && known.is_empty() {
+            record.last_known_elr = Some(node_ids_to_wire(self.partition.leader.as_slice()));
+        } else if !known.is_empty()
+            && (record.leader >= 0 || known.iter().any(|node| !self.target_replicas.contains(node)))
+        {
+            record.last_known_elr = Some(Vec::new());
+        }
+
+        if record.last_known_elr.as_deref() == Some(node_ids_to_wire(known).as_slice()) {
+            record.last_known_elr = None;
+        }
+    }
+
+    /// Step 8.
+    fn write_assignment(
+        &self,
+        rules: &PartitionChangeRules,
+        directory: impl Fn(NodeId) -> DirectoryId,
+        record: &mut PartitionChangeRecord,
+    ) {
+        if self.target_replicas != self.partition.replicas {
+            record.replicas = Some(node_ids_to_wire(&self.target_replicas));
+            if rules.metadata_version.has_directories() {
+                let known = |node| self.partition.directory(node);
+                let all = self.target_replicas.iter().copied();
+                let directories: DirectoryList =
+                    all.map(|node| known(node).unwrap_or_else(|| directory(node))).collect();
+                if directories != self.partition.directories {
+                    record.directories = Some(directory_ids_to_wire(&directories));
+                }
+            }
+        }
+
+        if self.target_removing != self.partition.removing {
+            record.removing_replicas = Some(node_ids_to_wire(&self.target_removing));
+        }
+        if self.target_adding != self.partition.adding {
+            record.adding_replicas = Some(node_ids_to_wire(&self.target_adding));
+        }
+    }
+}
+
+/// The record that assigns the replica on `node` to `directory`; `None` if it is there already, or
+/// if `node` has no replica.
+///
+/// Only directories change, with one exception: if the replica is empty because its previous
+/// directory is gone (`is_empty`), it leaves the ELR.
+pub(super) fn assign_directory_record(
+    id: PartitionId,
+    partition: &Partition,
+    node: NodeId,
+    directory: DirectoryId,
+    is_empty: bool,
+) -> Option<PartitionChangeRecord> {
+    let directories: DirectoryList = replica_directories(partition)
+        .map(|(replica, known)| if replica == node { directory } else { known })
+        .collect();
+    if directories == partition.directories {
+        return None;
+    }
+
+    let mut record = unchanged_record(id);
+    record.directories = Some(directory_ids_to_wire(&directories));
+    if is_empty && partition.is_in_elr(node) {
+        let others = partition.elr.iter().filter(|member| **member != node);
+        record.eligible_leader_replicas = Some(others.map(|member| member.0).collect());
+    }
+    Some(record)
+}
+
+/// Every replica with its directory; [`DirectoryId::MIGRATING`] if it has none.
+fn replica_directories(partition: &Partition) -> impl Iterator<Item = (NodeId, DirectoryId)> {
+    partition.replicas.iter().enumerate().map(|(at, node)| {
+        (*node, partition.directories.get(at).copied().unwrap_or(DirectoryId::MIGRATING))
+    })
+}
+
+/// The record of a partition without changes.
+fn unchanged_record(id: PartitionId) -> PartitionChangeRecord {
+    PartitionChangeRecord {
+        topic_id: id.topic.0,
+        partition_id: id.index,
+        leader: LEADER_UNCHANGED,
+        ..Default::default()
+    }
+}
+
+/// Node ids as records hold them.
+pub(super) fn node_ids_to_wire(nodes: &[NodeId]) -> Vec<i32> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+/// Directory ids as records hold them.
+pub(super) fn directory_ids_to_wire(directories: &[DirectoryId]) -> Vec<Uuid> {
+    directories.iter().map(|directory| directory.0).collect()
+}
+
+/// Node ids as the image holds them.
+pub(super) fn node_ids_from_wire(wire: &[i32]) -> Vec<NodeId> {
+    wire.iter().map(|id| NodeId(*id)).collect()
+}
+
+fn is_empty_change(record: &PartitionChangeRecord) -> bool {
+    record.leader == LEADER_UNCHANGED
+        && record.isr.is_none()
+        && record.eligible_leader_replicas.is_none()
+        && record.last_known_elr.is_none()
+        && record.replicas.is_none()
+        && record.removing_replicas.is_none()
+        && record.adding_replicas.is_none()
+        && record.directories.is_none()
+        && record.leader_recovery_state == -1
+}

@@ -1,0 +1,123 @@
+//! Adds partitions to an existing topic.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::Proposal;
+use quorate_metadata::MetadataImage;
+use quorate_placement::{PlacementSpec, ReplicaPlacer};
+use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
+use quorate_types::{ErrorCode, TopicId};
+
+use super::ReplicationControlManager;
+use super::active_brokers::ActiveBrokers;
+use super::replica_assignment::{InitialReplicaStates, check_partition_count};
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::{ApiError, ItemError};
+use crate::records::partition_record;
+
+/// The partitions that a valid request adds.
+struct AddedPartitions {
+    topic: TopicId,
+    /// The index of the first one.
+    start: i32,
+    count: i32,
+    /// That of the topic's first partition.
+    replication_factor: usize,
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Adds partitions to a topic, so that it has `request.count`. `placer` chooses their replicas,
+    /// unless the request lists them.
+    ///
+    /// # Errors
+    /// Those of [`count_new_partitions`]. Also if the listed replicas are invalid, there are too few
+    /// brokers, or the placer returns an invalid assignment.
+    pub fn create_partitions(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &CreatePartitionsTopic,
+        placer: &dyn ReplicaPlacer,
+    ) -> Result<(), ItemError> {
+        let added = added_partitions(proposal.image(), request)?;
+
+        // All partitions are checked before the first is written, so a rejection changes nothing.
+        let partitions = match &request.assignments {
+            Some(assignments) => {
+                let mut states = InitialReplicaStates::new(ActiveBrokers::from_proposal(proposal));
+                let factor = Some(added.replication_factor);
+                let assigned = assignments.iter().zip(added.start..).map(|(assignment, index)| {
+                    states.manually_assigned_partition(index, &assignment.broker_ids, factor)
+                });
+                assigned.collect::<Result<_, _>>()?
+            }
+            None => {
+                let spec = PlacementSpec {
+                    start_partition: added.start,
+                    partitions: added.count,
+                    replication_factor: i16::try_from(added.replication_factor).unwrap_or(i16::MAX),
+                };
+                self.place_partitions(proposal, placer, &request.name, &BTreeMap::new(), spec)?
+            }
+        };
+
+        let version = proposal.image().features().metadata_version();
+        for (index, partition) in (added.start..).zip(&partitions) {
+            proposal.push_metadata(partition_record(partition, added.topic, index, version))?;
+        }
+        Ok(())
+    }
+}
+
+/// The number of partitions that [`create_partitions`](ReplicationControlManager::create_partitions)
+/// would add, for example for a quota.
+///
+/// # Errors
+/// If the topic does not exist, the request adds no partitions or too many, or it lists the replicas
+/// of another number of partitions.
+pub fn count_new_partitions(
+    image: &MetadataImage,
+    request: &CreatePartitionsTopic,
+) -> Result<usize, ApiError> {
+    Ok(added_partitions(image, request)?.count as usize)
+}
+
+fn added_partitions(
+    image: &MetadataImage,
+    request: &CreatePartitionsTopic,
+) -> Result<AddedPartitions, ApiError> {
+    let topic = image.topics().by_name(&request.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let (_, first) = topic.partitions().next().ok_or(ErrorCode::UnknownTopicOrPartition)?;
+
+    let start = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
+    if request.count <= start {
+        let message = if request.count == start {
+            format!("Topic already has {start} partition(s).")
+        } else {
+            format!(
+                "The topic {} currently has {start} partition(s); {} would not be an increase.",
+                request.name, request.count
+            )
+        };
+        return Err(ApiError::new(ErrorCode::InvalidPartitions, message));
+    }
+
+    let count = request.count - start;
+    if let Some(assignments) = &request.assignments
+        && assignments.len() != count as usize
+    {
+        let message = format!(
+            "Attempted to add {count} additional partition(s), but only {} assignment(s) were \
+             specified.",
+            assignments.len()
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
+    check_partition_count(count)?;
+
+    Ok(AddedPartitions {
+        topic: topic.id(),
+        start,
+        count,
+        replication_factor: first.replicas.len(),
+    })
+}

@@ -1,0 +1,80 @@
+//! Changes of the settings that the ELR depends on: the minimum ISR, and the feature itself.
+
+use quorate_config::MIN_INSYNC_REPLICAS;
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::ConfigResource;
+use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::ErrorCode;
+
+use super::ReplicationControlManager;
+use super::change_builder::node_ids_to_wire;
+use super::leader_and_isr::push_partition_change;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::ItemError;
+use crate::records::{clear_elr_record, config_record};
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Sets a configuration of a topic, or deletes it if there is no value. For
+    /// `min.insync.replicas` it also clears the topic's ELRs. The caller validates key and value.
+    ///
+    /// # Errors
+    /// If the topic does not exist.
+    pub fn set_topic_config(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: &str,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), ItemError> {
+        if proposal.image().topics().by_name(topic).is_none() {
+            return Err(ErrorCode::UnknownTopicOrPartition.into());
+        }
+
+        proposal.push_metadata(config_record(&ConfigResource::topic(topic), key, value))?;
+        if key == MIN_INSYNC_REPLICAS {
+            self.clear_elr(proposal, Some(topic))?;
+        }
+        Ok(())
+    }
+
+    /// Clears the ELRs of one topic, or of all. It must be in the same batch as a change of their
+    /// minimum ISR: with a lower one, leaders commit records that the ELR does not have. Does nothing
+    /// if ELR is off.
+    pub fn clear_elr(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: Option<&str>,
+    ) -> Result<(), EarlyReturn> {
+        if !proposal.image().features().is_elr_enabled() {
+            return Ok(());
+        }
+        proposal.push_metadata(clear_elr_record(topic))
+    }
+
+    /// Call it before the record that turns ELR off, without which no ISR may be empty. The ELR
+    /// replaces each empty ISR, so that the partition gets a leader as soon as one of these replicas
+    /// is back.
+    pub fn move_elr_to_empty_isrs(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+    ) -> Result<(), EarlyReturn> {
+        let waiting: Vec<_> = proposal
+            .image()
+            .topics()
+            .leaderless()
+            .filter(|(_, partition)| partition.isr.is_empty() && !partition.elr.is_empty())
+            .collect();
+
+        for (id, partition) in waiting {
+            let record = PartitionChangeRecord {
+                partition_id: id.index,
+                topic_id: id.topic.0,
+                isr: Some(node_ids_to_wire(&partition.elr)),
+                eligible_leader_replicas: Some(Vec::new()),
+                ..Default::default()
+            };
+            push_partition_change(proposal, Some(record))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,252 @@
+//! Updates leaders and ISRs when brokers come and go.
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
+use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::{NodeId, TopicId};
+
+use super::ReplicationControlManager;
+use super::active_brokers::ActiveBrokers;
+use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
+use super::election::Election;
+use super::isr_removals::IsrRemovalPosition;
+use crate::context::{ControllerContext, ManagerProposal};
+
+/// The number of partitions that are read from the state at a time.
+const PARTITIONS_PER_CHUNK: usize = 256;
+
+/// Why a broker leaves all ISRs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IsrRemovalReason {
+    /// It is fenced, or has restarted after a clean shutdown. It has all records that it
+    /// acknowledged, so it can join ELRs.
+    Clean,
+    /// It has restarted after an unclean shutdown and may have lost records, so it also leaves the
+    /// ELRs.
+    Unclean,
+    /// It does not return with its log, so it also leaves the ELRs. No heartbeat cancels this.
+    Unregistered,
+}
+
+/// How far a broker has left its partitions. The default is the start, and so is the cursor of
+/// another broker.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct IsrRemovalCursor {
+    broker: Option<NodeId>,
+    /// Whether `position` is in the broker's ELRs, which follow its ISRs.
+    has_left_isrs: bool,
+    position: IsrRemovalPosition,
+}
+
+/// A broker that leaves ISRs. [`ActiveBrokers`] excludes it already, so it is not elected again.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BrokerToRemove {
+    pub id: NodeId,
+    /// Whether it has all records that it acknowledged, as far as known. Only then it can join ELRs.
+    pub is_clean: bool,
+}
+
+impl BrokerToRemove {
+    /// The change that removes the broker from one partition.
+    pub fn change(self, id: PartitionId, partition: &Partition) -> PartitionChangeBuilder<'_> {
+        let change = PartitionChangeBuilder::new(id, partition);
+        if self.is_clean {
+            change.remove_from_isr(self.id)
+        } else {
+            change.remove_after_unclean_shutdown(self.id)
+        }
+    }
+}
+
+/// The rules of the last topic, because partitions of a topic mostly follow each other.
+#[derive(Default)]
+pub(super) struct PartitionChangeRulesCache(Option<(TopicId, PartitionChangeRules)>);
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Elects leaders of as many leaderless partitions as this step allows. Returns the position for
+    /// the next step, if there are more.
+    pub fn elect_missing_leaders(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        from: SelectionPosition,
+    ) -> Result<Option<SelectionPosition>, EarlyReturn> {
+        let mut rules = PartitionChangeRulesCache::default();
+        for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, partition| {
+            let change = PartitionChangeBuilder::new(id, partition);
+            self.push_change(proposal, &mut rules, id.topic, change)
+        })
+    }
+
+    /// Removes a broker from as many ISRs, and then ELRs, as this step allows. Returns the cursor for
+    /// the next step, if there are more.
+    ///
+    /// The broker is not active from now on. After the last step the caller must fence it, or
+    /// replace or remove its registration: that record ends the removal.
+    pub(crate) fn remove_broker(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: NodeId,
+        reason: IsrRemovalReason,
+        from: IsrRemovalCursor,
+    ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
+        let removals = &mut proposal.managers_mut().isr_removals;
+        if reason == IsrRemovalReason::Unregistered {
+            removals.start_permanent_isr_removal(id);
+        } else {
+            removals.start_isr_removal(id);
+        }
+
+        let has_elr = proposal.image().features().is_elr_enabled();
+        let broker = BrokerToRemove { id, is_clean: reason == IsrRemovalReason::Clean || !has_elr };
+        let start = IsrRemovalCursor { broker: Some(id), ..Default::default() };
+        let mut cursor = if from.broker == Some(id) { from } else { start };
+
+        if !cursor.has_left_isrs {
+            let next = self.continue_removal(proposal, Selection::InIsr(id), broker, cursor)?;
+            if next.is_some() {
+                return Ok(next);
+            }
+            cursor = IsrRemovalCursor { has_left_isrs: true, ..start };
+        }
+
+        if broker.is_clean {
+            return Ok(None);
+        }
+        self.continue_removal(proposal, Selection::InElr(id), broker, cursor)
+    }
+
+    fn continue_removal(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        selection: Selection,
+        broker: BrokerToRemove,
+        cursor: IsrRemovalCursor,
+    ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
+        let from = proposal.managers().isr_removals.resume_position(broker.id, cursor.position);
+        let Some(next) = self.remove_from_selected(proposal, selection, from, broker)? else {
+            return Ok(None);
+        };
+
+        let position =
+            proposal.managers().isr_removals.position_in_current_removal(broker.id, next);
+        Ok(Some(IsrRemovalCursor { position, ..cursor }))
+    }
+
+    /// Removes a broker whose controlled shutdown has begun from as many ISRs as this step allows.
+    /// Returns the position for the next step, if there are more.
+    pub(crate) fn drain_broker(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: NodeId,
+        from: SelectionPosition,
+    ) -> Result<Option<SelectionPosition>, EarlyReturn> {
+        let broker = BrokerToRemove { id, is_clean: true };
+        self.remove_from_selected(proposal, Selection::InIsr(id), from, broker)
+    }
+
+    /// Removes a broker from as many selected partitions as this step allows, and elects other
+    /// leaders. Returns the position for the next step, if there are more.
+    pub(super) fn remove_from_selected(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        selection: Selection,
+        from: SelectionPosition,
+        broker: BrokerToRemove,
+    ) -> Result<Option<SelectionPosition>, EarlyReturn> {
+        let mut rules = PartitionChangeRulesCache::default();
+        for_each_selected(proposal, selection, from, |proposal, id, partition| {
+            self.push_change(proposal, &mut rules, id.topic, broker.change(id, partition))
+        })
+    }
+
+    /// Completes a change by the rules of its topic, and pushes its record if anything differs.
+    pub(super) fn push_change(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        cache: &mut PartitionChangeRulesCache,
+        topic: TopicId,
+        change: PartitionChangeBuilder<'_>,
+    ) -> Result<(), EarlyReturn> {
+        if cache.0.is_none_or(|(known, _)| known != topic) {
+            cache.0 = self.change_rules(proposal, topic).map(|rules| (topic, rules));
+        }
+
+        if let Some((_, rules)) = &cache.0 {
+            let record = change.build(ActiveBrokers::from_proposal(proposal), rules);
+            push_partition_change(proposal, record)?;
+        }
+        Ok(())
+    }
+
+    /// The rules for the partitions of a topic; `None` if it does not exist.
+    pub(super) fn change_rules(
+        &self,
+        proposal: &Proposal<'_, C>,
+        topic: TopicId,
+    ) -> Option<PartitionChangeRules> {
+        let image = proposal.image();
+        let topic = image.topics().by_id(topic)?;
+        let rules = self.controller.topic_rules(proposal.state(), topic.name());
+
+        // An ISR could never reach a minimum above the replication factor.
+        let replicas = topic.partition(0).map_or(rules.min_isr, |first| first.replicas.len());
+        Some(PartitionChangeRules {
+            metadata_version: image.features().metadata_version(),
+            elr_enabled: image.features().is_elr_enabled(),
+            min_isr: rules.min_isr.min(replicas),
+            election: if rules.allows_unclean_election {
+                Election::Unclean
+            } else {
+                Election::Online
+            },
+        })
+    }
+}
+
+/// Handles as many selected partitions as this step allows. Returns the position for the next step,
+/// if there are more.
+pub(super) fn for_each_selected<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    selection: Selection,
+    from: SelectionPosition,
+    mut handle: impl FnMut(&mut Proposal<'_, C>, PartitionId, &Partition) -> Result<(), EarlyReturn>,
+) -> Result<Option<SelectionPosition>, EarlyReturn> {
+    let mut next = Some(from);
+    while let Some(position) = next
+        && !proposal.is_budget_spent()
+    {
+        // Partitions are copied out in chunks, because every record changes the image.
+        let limit = proposal.remaining_budget().min(PARTITIONS_PER_CHUNK);
+        let chunk = proposal.image().topics().select_chunk(selection, position, limit);
+        next = chunk.next;
+
+        // A short chunk that is not the last one has skipped many other partitions.
+        if next.is_some() {
+            proposal.spend_budget(limit - chunk.partitions.len());
+        }
+
+        // A partition without a change counts too, or a step could run through all of them.
+        for (id, partition) in &chunk.partitions {
+            let records = proposal.records().len();
+            handle(proposal, *id, partition)?;
+            if proposal.records().len() == records {
+                proposal.spend_budget(1);
+            }
+        }
+    }
+    Ok(next)
+}
+
+/// Pushes the record of a change, if there is one. Returns whether there was.
+pub(super) fn push_partition_change<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    record: Option<PartitionChangeRecord>,
+) -> Result<bool, EarlyReturn> {
+    let Some(record) = record else {
+        return Ok(false);
+    };
+
+    let version = proposal.image().features().metadata_version();
+    proposal.push_metadata(version.versioned(record))?;
+    Ok(true)
+}

@@ -1,0 +1,164 @@
+//! Log directories of brokers: assignment of replicas, and failures (KIP-858).
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_protocol::messages::assign_replicas_to_dirs::{
+    AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, RequestTopicData,
+    ResponseDirectoryData, ResponsePartitionData, ResponseTopicData,
+};
+use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
+
+use super::ReplicationControlManager;
+use super::change_builder::assign_directory_record;
+use super::leader_and_isr::{BrokerToRemove, PartitionChangeRulesCache, push_partition_change};
+use super::multi_step_requests::handle_each_in_steps;
+use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
+use crate::error::{ItemError, error_code_and_message};
+use crate::records::online_directories_record;
+
+/// How far the replicas in failed directories have left their ISRs. The default is the start.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FailedDirectoriesCursor {
+    /// The number of directories that are done.
+    directories_done: usize,
+    /// The position in the next directory.
+    position: SelectionPosition,
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Handles AssignReplicasToDirs, in steps.
+    ///
+    /// A replica that moved to an offline directory leaves the ISR. A replica whose previous
+    /// directory is gone starts empty in the new one.
+    pub fn handle_assign_replicas_to_dirs(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &AssignReplicasToDirsRequest,
+    ) -> Result<AssignReplicasToDirsResponse, EarlyReturn> {
+        proposal.allow_split();
+
+        let broker = NodeId(request.broker_id);
+        let reject =
+            |error_code| Ok(AssignReplicasToDirsResponse { error_code, ..Default::default() });
+        if !proposal.image().features().metadata_version().has_directories() {
+            return reject(ErrorCode::UnsupportedVersion);
+        }
+        if !has_broker_epoch(proposal.image(), broker, BrokerEpoch(request.broker_epoch)) {
+            return reject(ErrorCode::StaleBrokerEpoch);
+        }
+
+        let mut rules = PartitionChangeRulesCache::default();
+        let replicas = assigned_replicas(request);
+        let results = handle_each_in_steps(proposal, replicas, |proposal, (directory, id)| {
+            let assigned = self.assign_replica_to_dir(proposal, &mut rules, id, broker, directory);
+            let (error_code, _) = error_code_and_message(assigned)?;
+            Ok(ResponsePartitionData {
+                partition_index: id.index,
+                error_code,
+                ..Default::default()
+            })
+        })?;
+
+        let mut remaining = results.into_iter();
+        let mut of_topic = |topic: &RequestTopicData| ResponseTopicData {
+            topic_id: topic.topic_id,
+            partitions: remaining.by_ref().take(topic.partitions.len()).collect(),
+            ..Default::default()
+        };
+        let directories = request.directories.iter().map(|directory| ResponseDirectoryData {
+            id: directory.id,
+            topics: directory.topics.iter().map(&mut of_topic).collect(),
+            ..Default::default()
+        });
+        Ok(AssignReplicasToDirsResponse {
+            directories: directories.collect(),
+            ..Default::default()
+        })
+    }
+
+    fn assign_replica_to_dir(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        rules: &mut PartitionChangeRulesCache,
+        id: PartitionId,
+        broker: NodeId,
+        directory: DirectoryId,
+    ) -> Result<(), ItemError> {
+        let image = proposal.image();
+        let topic = image.topics().by_id(id.topic).ok_or(ErrorCode::UnknownTopicId)?;
+        let before = topic.partition(id.index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        if !before.has_replica(broker) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+
+        let registered = image.broker(broker);
+        let is_online = |known| registered.is_some_and(|broker| broker.has_online_dir(known));
+        let is_empty = !before.directory(broker).is_some_and(is_online);
+        let is_offline = !is_online(directory);
+        let record = assign_directory_record(id, &before, broker, directory, is_empty);
+        push_partition_change(proposal, record)?;
+
+        // The failure of the directory was handled before the controller knew of this replica.
+        if is_offline && let Some(moved) = proposal.image().topics().partition(id) {
+            let change = BrokerToRemove { id: broker, is_clean: true }.change(id, &moved);
+            self.push_change(proposal, rules, id.topic, change)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the replicas in failed directories of a broker from their ISRs, as many as this step
+    /// allows, and then the directories from its registration. Returns the cursor for the next step,
+    /// if there is more to do.
+    pub(crate) fn remove_failed_directories(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: NodeId,
+        failed: &[Uuid],
+        from: FailedDirectoriesCursor,
+    ) -> Result<Option<FailedDirectoriesCursor>, EarlyReturn> {
+        let Some(registered) = proposal.image().broker(id) else {
+            return Ok(None);
+        };
+        let epoch = registered.epoch;
+        let (gone, online): (Vec<DirectoryId>, Vec<DirectoryId>) =
+            registered.directories.iter().partition(|directory| failed.contains(&directory.0));
+        if gone.is_empty() {
+            return Ok(None);
+        }
+
+        // The registration changes last. Until then this keeps their replicas from being elected.
+        for directory in &gone {
+            proposal.managers_mut().isr_removals.add_failed_directory(id, *directory);
+        }
+
+        let broker = BrokerToRemove { id, is_clean: true };
+        let mut start = from.position;
+        for (done, directory) in gone.into_iter().enumerate().skip(from.directories_done) {
+            let selection = Selection::InDirectory(id, directory);
+            if let Some(position) = self.remove_from_selected(proposal, selection, start, broker)? {
+                return Ok(Some(FailedDirectoriesCursor { directories_done: done, position }));
+            }
+            start = SelectionPosition::default();
+        }
+
+        // An empty list in the record means "no change", so it cannot say that all have failed.
+        if !online.is_empty() {
+            proposal.push_metadata(online_directories_record(id, epoch, &online))?;
+        }
+        Ok(None)
+    }
+}
+
+/// The replicas that a request names, in its order, each with its new directory.
+fn assigned_replicas(
+    request: &AssignReplicasToDirsRequest,
+) -> impl Iterator<Item = (DirectoryId, PartitionId)> {
+    request.directories.iter().flat_map(|directory| {
+        directory.topics.iter().flat_map(move |topic| {
+            topic.partitions.iter().map(move |partition| {
+                let id = PartitionId::new(TopicId(topic.topic_id), partition.partition_index);
+                (DirectoryId(directory.id), id)
+            })
+        })
+    })
+}

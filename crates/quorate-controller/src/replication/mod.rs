@@ -1,0 +1,131 @@
+//! The replication manager creates topics and decides the replicas, the leader and the ISR of every
+//! partition.
+//!
+//! A broker is *active* if it is unfenced, not shutting down and not [leaving the
+//! ISRs](IsrRemovals). Only active brokers are elected or join an ISR. The *ELR* (eligible leader
+//! replicas, KIP-966) are those that have left an ISR below its minimum size. They still have all
+//! committed records, because the leader of such an ISR commits nothing.
+//!
+//! # The states of a replica
+//!
+//! | From | Event | To |
+//! |---|---|---|
+//! | none | its partition is created | in the ISR if its broker is active, else out of sync |
+//! | none | a reassignment adds it | out of sync |
+//! | out of sync, in the ELR | the leader proposes it, and its broker is active | in the ISR |
+//! | in the ISR | the leader drops it, its broker is fenced or shuts down, or its directory fails | in the ELR if the ISR is now below the minimum, else out of sync |
+//! | in the ISR, in the ELR | its broker registers after an unclean shutdown, or is unregistered | out of sync |
+//! | in the ELR | the ISR reaches the minimum, or the minimum changes | out of sync |
+//! | in the ELR | the ISR is empty, and it is elected | the leader, alone in the ISR |
+//! | out of sync | an unclean election, or it led last and ISR and ELR are empty | the leader, alone in the ISR, and recovering |
+//! | any | a reassignment that removes it completes | none |
+//!
+//! If the feature ELR is off, the last member of an ISR stays in it instead.
+//!
+//! # Rules
+//!
+//! - **A leader comes from the ISR or, if that is empty, from the ELR.** Only these replicas have
+//!   all committed records. Any other election is unclean, and is marked so.
+//! - **A broker that is leaving the ISRs is not elected,** although it is fenced only in the last
+//!   step. Otherwise it could get back partitions that the earlier steps have taken from it.
+//! - **A change of the ISR must name the current leader epoch and partition epoch.** A leader that
+//!   has missed a change would undo it.
+//! - **A new member of an ISR must have its current broker epoch.** The replica that has caught up
+//!   may since have restarted with an empty disk (KIP-903).
+//! - **A reassignment completes when the added replicas are in sync,** so the removed ones are never
+//!   the only ones with the records.
+//! - **The result of a placer is checked.** It is the user's code, and an invalid assignment would
+//!   stay in the log.
+//!
+//! ```
+//! use quorate_controller::ItemError;
+//! use quorate_controller::conformance::ManagerSandbox;
+//! use quorate_controller::replication::ReplicationControlManager;
+//! use quorate_metadata::PartitionId;
+//! use quorate_placement::StripedPlacer;
+//! use quorate_protocol::messages::create_topics::CreatableTopic;
+//!
+//! let mut sandbox = ManagerSandbox::with_brokers(3);
+//! let topic = CreatableTopic {
+//!     name: "books".into(),
+//!     num_partitions: 1,
+//!     replication_factor: 3,
+//!     ..Default::default()
+//! };
+//! let topic_id = sandbox.run(move |controller, proposal| {
+//!     let replication = ReplicationControlManager::new(controller);
+//!     ItemError::separate(replication.create_topic(proposal, &topic, &StripedPlacer))
+//! })??;
+//!
+//! // When the leader is fenced, another member of the ISR takes over.
+//! let id = PartitionId::new(topic_id, 0);
+//! let before = sandbox.image().topics().partition(id).unwrap();
+//! sandbox.fence_broker(before.leader.unwrap())?;
+//!
+//! let after = sandbox.image().topics().partition(id).unwrap();
+//! assert_eq!(after.isr[..], before.isr[1..]);
+//! assert_eq!(after.leader, Some(before.isr[1]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod active_brokers;
+mod alter_partition;
+mod change_builder;
+mod create_partitions;
+mod elect_leaders;
+mod election;
+mod elr;
+mod isr_removals;
+mod leader_and_isr;
+mod log_directories;
+mod multi_step_requests;
+mod reassign;
+mod replica_assignment;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+pub use create_partitions::count_new_partitions;
+pub use elect_leaders::elect_leaders_error_response;
+pub use isr_removals::IsrRemovals;
+pub use leader_and_isr::IsrRemovalCursor;
+pub(crate) use leader_and_isr::IsrRemovalReason;
+pub(crate) use log_directories::FailedDirectoriesCursor;
+pub use reassign::list_reassignments;
+pub use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
+
+use crate::context::ControllerContext;
+
+/// The most partitions that one call creates. One batch has no more records.
+pub const NEW_PARTITIONS_MAX: i32 = 10_000;
+
+/// The replication manager of the controller `C`; see the [module](self). It has no state of its
+/// own, so create one where you need it.
+///
+/// An [`EarlyReturn`](quorate_engine::EarlyReturn) ends a step or a failed proposal: pass it on with
+/// `?`. A method that returns an [`ApiError`](crate::ApiError) has pushed no records.
+pub struct ReplicationControlManager<'a, C> {
+    controller: &'a C,
+    default_partitions: i32,
+    default_replication_factor: i16,
+}
+
+impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
+    /// The manager in `controller`. By default, a new topic has one partition with one replica.
+    pub fn new(controller: &'a C) -> ReplicationControlManager<'a, C> {
+        ReplicationControlManager {
+            controller,
+            default_partitions: 1,
+            default_replication_factor: 1,
+        }
+    }
+
+    /// Sets the numbers for new topics that request −1: `num.partitions` and
+    /// `default.replication.factor`.
+    #[must_use]
+    pub fn with_topic_defaults(mut self, partitions: i32, replication_factor: i16) -> Self {
+        self.default_partitions = partitions;
+        self.default_replication_factor = replication_factor;
+        self
+    }
+}

@@ -1,0 +1,249 @@
+//! The replicas of new partitions, which the request lists or the placer chooses.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::Proposal;
+use quorate_metadata::{MetadataImage, Topic};
+use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
+use quorate_types::{DirectoryId, ErrorCode, NodeId};
+
+use super::active_brokers::{ActiveBrokers, default_directory};
+use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
+use super::{NEW_PARTITIONS_MAX, ReplicationControlManager};
+use crate::context::ControllerContext;
+use crate::error::ApiError;
+use crate::records::NewPartition;
+
+/// Rejects more partitions than one batch can have, before a placer allocates memory for them.
+pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
+    if count > NEW_PARTITIONS_MAX {
+        let message = format!("{count} partitions are too many for one request");
+        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    }
+    Ok(())
+}
+
+/// Checks the replicas that a request lists: at least one, all registered, no new one on a cordoned
+/// broker, no duplicates, and as many as `factor`. `current` are the replicas that the partition has.
+pub(super) fn check_replica_assignment(
+    image: &MetadataImage,
+    replicas: &[NodeId],
+    current: &[NodeId],
+    factor: Option<usize>,
+) -> Result<(), ApiError> {
+    let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    if replicas.is_empty() {
+        return reject(
+            "The manual partition assignment includes an empty replica list.".to_string(),
+        );
+    }
+
+    let mut sorted = replicas.to_vec();
+    sorted.sort_unstable();
+    for (at, node) in sorted.iter().enumerate() {
+        let Some(broker) = image.broker(*node) else {
+            return reject(format!(
+                "The manual partition assignment includes broker {node}, but no such broker is \
+                 registered."
+            ));
+        };
+
+        // The broker has no directory for a new replica (KAFKA-20832). It may keep one that it has:
+        // otherwise no other replica of that partition could be moved on its own.
+        if !broker.is_placeable() && !current.contains(node) {
+            return reject(format!(
+                "The manual partition assignment includes broker {node}, but all its log \
+                 directories are cordoned."
+            ));
+        }
+
+        if at > 0 && sorted[at - 1] == *node {
+            return reject(format!(
+                "The manual partition assignment includes the broker {node} more than once."
+            ));
+        }
+    }
+
+    match factor {
+        Some(factor) if factor != replicas.len() => reject(format!(
+            "The manual partition assignment includes a partition with {} replica(s), but this is not \
+             consistent with previous partitions, which have {factor} replica(s).",
+            replicas.len()
+        )),
+        _ => Ok(()),
+    }
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Places new partitions of a topic. `new_configs` are the configurations of a new topic; those
+    /// of an existing one are in the image.
+    ///
+    /// # Errors
+    /// `INVALID_REPLICATION_FACTOR` if there are not enough brokers, or none that could lead;
+    /// `UNKNOWN_SERVER_ERROR` if the placer returns an invalid assignment.
+    pub(super) fn place_partitions(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        placer: &dyn ReplicaPlacer,
+        topic: &str,
+        new_configs: &BTreeMap<String, String>,
+        spec: PlacementSpec,
+    ) -> Result<Vec<NewPartition>, ApiError> {
+        let reject = |why: String| {
+            let factor = spec.replication_factor;
+            let message = format!("Unable to replicate the partition {factor} time(s): {why}");
+            ApiError::new(ErrorCode::InvalidReplicationFactor, message)
+        };
+        let (brokers, cordoned) = usable_brokers(ActiveBrokers::from_proposal(proposal));
+
+        let (rng, state) = proposal.rng_and_state();
+        let described = TopicToPlace {
+            controller: self.controller,
+            state,
+            name: topic,
+            new_configs,
+            existing_topic: C::image(state).topics().by_name(topic),
+        };
+        let placed =
+            placer.place(rng, &described, spec, &brokers).map_err(|error| match cordoned {
+                0 => reject(error.to_string()),
+                _ => reject(format!(
+                    "{error} {cordoned} broker(s) have all their log directories cordoned."
+                )),
+            })?;
+
+        // The placer may be a user's code, and its mistakes would stay in the log.
+        if let Err(error) = spec.check_placement(&brokers, &placed) {
+            let message = format!(
+                "The replica placer returned an invalid assignment for topic '{topic}': {error}."
+            );
+            return Err(ApiError::new(ErrorCode::UnknownServerError, message));
+        }
+
+        let mut states = InitialReplicaStates::new(ActiveBrokers::from_proposal(proposal));
+        let new_partition = |replicas: &Vec<NodeId>| {
+            let why = "All brokers are currently fenced or in controlled shutdown.";
+            states.new_partition(replicas).ok_or_else(|| reject(why.to_owned()))
+        };
+        placed.iter().map(new_partition).collect()
+    }
+}
+
+/// The brokers that a placer may choose, and the number of those that it may not because they are
+/// cordoned.
+fn usable_brokers(active: ActiveBrokers<'_>) -> (Vec<UsableBroker>, usize) {
+    let (mut usable, mut cordoned) = (Vec::new(), 0);
+    for broker in active.image.brokers() {
+        // A fenced broker can get replicas, so that topics can be created while it restarts.
+        if broker.in_controlled_shutdown && !broker.fenced {
+            continue;
+        }
+        if !broker.is_placeable() {
+            cordoned += 1;
+            continue;
+        }
+
+        let counts = active.image.topics().broker_counts(broker.id);
+        usable.push(UsableBroker {
+            id: broker.id,
+            rack: broker.rack.clone(),
+            fenced: broker.fenced || active.isr_removals.is_leaving_isrs(broker.id),
+            directories: broker.uncordoned_directories().collect(),
+            replica_count: counts.replicas,
+            leader_count: counts.leaders,
+        });
+    }
+    (usable, cordoned)
+}
+
+/// A topic as the placer sees it.
+struct TopicToPlace<'a, C: ControllerContext> {
+    controller: &'a C,
+    state: &'a C::State,
+    name: &'a str,
+    new_configs: &'a BTreeMap<String, String>,
+    existing_topic: Option<Topic<'a>>,
+}
+
+impl<C: ControllerContext> TopicDescriber for TopicToPlace<'_, C> {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn config(&self, name: &str) -> Option<String> {
+        let new = self.new_configs.get(name).map(String::as_str);
+        let own = new.or_else(|| C::image(self.state).configs().topic_config(self.name, name));
+        self.controller.effective_topic_config(self.state, name, own)
+    }
+
+    fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
+        let partition = self.existing_topic?.partition(partition)?;
+        let stays = |node: &&NodeId| !partition.removing.contains(node);
+        Some(partition.replicas.iter().filter(stays).copied().collect())
+    }
+}
+
+/// The initial states of replicas. Each broker is looked up only once.
+pub(super) struct InitialReplicaStates<'a> {
+    active: ActiveBrokers<'a>,
+    replica_states: BTreeMap<NodeId, InitialReplicaState>,
+}
+
+#[derive(Clone, Copy)]
+struct InitialReplicaState {
+    is_active: bool,
+    directory: DirectoryId,
+}
+
+impl<'a> InitialReplicaStates<'a> {
+    pub fn new(active: ActiveBrokers<'a>) -> InitialReplicaStates<'a> {
+        InitialReplicaStates { active, replica_states: BTreeMap::new() }
+    }
+
+    /// A new partition with these replicas. The active ones are in sync, and the first of them
+    /// leads. `None` if none is active.
+    pub fn new_partition(&mut self, replicas: &[NodeId]) -> Option<NewPartition> {
+        let mut isr = Vec::with_capacity(replicas.len());
+        let mut directories = Vec::with_capacity(replicas.len());
+        for node in replicas {
+            let state = self.initial_replica_state(*node);
+            directories.push(state.directory);
+            if state.is_active {
+                isr.push(node.0);
+            }
+        }
+
+        Some(NewPartition {
+            leader: *isr.first()?,
+            replicas: node_ids_to_wire(replicas),
+            directories: directory_ids_to_wire(&directories),
+            isr,
+        })
+    }
+
+    /// A new partition with the replicas that a request lists, as many as `factor`.
+    pub fn manually_assigned_partition(
+        &mut self,
+        index: i32,
+        broker_ids: &[i32],
+        factor: Option<usize>,
+    ) -> Result<NewPartition, ApiError> {
+        let replicas = node_ids_from_wire(broker_ids);
+        check_replica_assignment(self.active.image, &replicas, &[], factor)?;
+
+        self.new_partition(&replicas).ok_or_else(|| {
+            let message = format!(
+                "All brokers specified in the manual partition assignment for partition {index} \
+                 are fenced or in controlled shutdown."
+            );
+            ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
+        })
+    }
+
+    fn initial_replica_state(&mut self, node: NodeId) -> InitialReplicaState {
+        *self.replica_states.entry(node).or_insert_with(|| InitialReplicaState {
+            is_active: self.active.get(node).is_some(),
+            directory: default_directory(self.active.image, node),
+        })
+    }
+}

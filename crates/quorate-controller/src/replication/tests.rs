@@ -1,0 +1,152 @@
+//! The building blocks, combined in one command as Kafka's controller does not combine them.
+
+use quorate_placement::{PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer};
+use quorate_placement::{TopicDescriber, UsableBroker};
+use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate_types::{BrokerEpoch, ErrorCode, NodeId, Rng, TopicId};
+
+use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
+use crate::cluster::ClusterControlManager;
+use crate::conformance::ManagerSandbox;
+use crate::{ApiError, ItemError};
+
+fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
+    CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() }
+}
+
+fn create(
+    sandbox: &mut ManagerSandbox,
+    topic: CreatableTopic,
+    placer: &'static dyn ReplicaPlacer,
+) -> Result<TopicId, ApiError> {
+    let created = sandbox.run(move |controller, proposal| {
+        let replication = ReplicationControlManager::new(controller);
+        ItemError::separate(replication.create_topic(proposal, &topic, placer))
+    });
+    created.unwrap()
+}
+
+fn replicas(sandbox: &ManagerSandbox, topic: &str) -> Vec<NodeId> {
+    sandbox.image().topics().by_name(topic).unwrap().partition(0).unwrap().replicas.to_vec()
+}
+
+/// Puts every partition on the broker in the topic's configuration `home`.
+struct HomePlacer;
+
+impl ReplicaPlacer for HomePlacer {
+    fn place(
+        &self,
+        _: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        _: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let home = NodeId(topic.config("home").unwrap().parse().unwrap());
+        Ok(vec![vec![home]; spec.partitions as usize])
+    }
+}
+
+fn topic_at_home(name: &str, home: &str) -> CreatableTopic {
+    let config = CreatableTopicConfig {
+        name: "home".into(),
+        value: Some(home.into()),
+        ..Default::default()
+    };
+    CreatableTopic { configs: vec![config], ..topic(name, 1, 1) }
+}
+
+#[test]
+fn the_placer_of_a_call_sees_configurations_that_kafka_does_not_know() {
+    let mut sandbox = ManagerSandbox::with_brokers(3);
+    create(&mut sandbox, topic_at_home("a", "2"), &HomePlacer).unwrap();
+    assert_eq!(replicas(&sandbox, "a"), [NodeId(2)]);
+}
+
+#[test]
+fn a_rejected_topic_changes_nothing() {
+    let mut sandbox = ManagerSandbox::with_brokers(3);
+    create(&mut sandbox, topic("a.b", 1, 1), &StripedPlacer).unwrap();
+    let before = sandbox.image().clone();
+
+    for (rejected, code) in [
+        (topic("a.b", 1, 1), ErrorCode::TopicAlreadyExists),
+        (topic("a_b", 1, 1), ErrorCode::InvalidTopicException),
+        (topic("a/b", 1, 1), ErrorCode::InvalidTopicException),
+        (topic("c", i32::MAX, 1), ErrorCode::PolicyViolation),
+        (topic_at_home("c", "9"), ErrorCode::UnknownServerError),
+    ] {
+        assert_eq!(create(&mut sandbox, rejected, &HomePlacer).unwrap_err().code, code);
+        assert_eq!(*sandbox.image(), before);
+    }
+}
+
+#[test]
+fn one_command_reassigns_a_partition_and_deletes_a_topic() {
+    let mut sandbox = ManagerSandbox::with_brokers(3);
+    create(&mut sandbox, topic_at_home("moved", "1"), &HomePlacer).unwrap();
+    let deleted = create(&mut sandbox, topic("deleted", 1, 1), &StripedPlacer).unwrap();
+
+    let second_deletion = sandbox.run(move |controller, proposal| {
+        let replication = ReplicationControlManager::new(controller);
+        let target = ReassignablePartition { replicas: Some(vec![3]), ..Default::default() };
+        replication.reassign_partition(proposal, "moved", &target).unwrap();
+        replication.delete_topic(proposal, deleted).unwrap();
+        ItemError::separate(replication.delete_topic(proposal, deleted))
+    });
+
+    assert_eq!(second_deletion.unwrap().unwrap_err().code, ErrorCode::UnknownTopicId);
+    assert_eq!(replicas(&sandbox, "moved"), [NodeId(3), NodeId(1)]);
+    assert!(sandbox.image().topics().by_id(deleted).is_none());
+}
+
+#[test]
+fn a_broker_does_not_inherit_the_cursor_of_another() {
+    let mut sandbox = ManagerSandbox::with_brokers(3);
+    create(&mut sandbox, topic("a", 3000, 3), &StripedPlacer).unwrap();
+    let set = sandbox.run(|controller, proposal| {
+        let replication = ReplicationControlManager::new(controller);
+        ItemError::separate(replication.set_topic_config(
+            proposal,
+            "a",
+            "min.insync.replicas",
+            Some("3"),
+        ))
+    });
+    set.unwrap().unwrap();
+    sandbox.fence_broker(NodeId(1)).unwrap();
+
+    // Broker 1 pauses among its ELRs. Its last cursor is then passed on for broker 2, which must
+    // still leave its ISRs.
+    let removed = sandbox.run(|controller, proposal| {
+        let replication = ReplicationControlManager::new(controller);
+        let earlier = proposal.progress::<(i32, IsrRemovalCursor)>();
+        let (first, from) = earlier.copied().unwrap_or((1, IsrRemovalCursor::default()));
+        for id in first..=2 {
+            let reason = IsrRemovalReason::Unclean;
+            if let Some(cursor) = replication.remove_broker(proposal, NodeId(id), reason, from)? {
+                return Err(proposal.pause((id, cursor)));
+            }
+        }
+        Ok(())
+    });
+    removed.unwrap();
+
+    for (_, partition) in sandbox.image().topics().by_name("a").unwrap().partitions() {
+        assert_eq!((&partition.isr[..], &partition.elr[..]), (&[NodeId(3)][..], &[][..]));
+    }
+}
+
+#[test]
+fn fencing_with_a_stale_epoch_does_nothing() {
+    let mut sandbox = ManagerSandbox::with_brokers(1);
+    create(&mut sandbox, topic("a", 1, 1), &StripedPlacer).unwrap();
+    let before = sandbox.image().clone();
+
+    let next = sandbox.run(|controller, proposal| {
+        let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
+        cluster.fence_broker(proposal, NodeId(1), BrokerEpoch(-1), IsrRemovalCursor::default())
+    });
+    assert!(next.unwrap().is_none());
+    assert_eq!(*sandbox.image(), before);
+}

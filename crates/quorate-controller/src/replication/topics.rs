@@ -1,0 +1,245 @@
+//! Creates and deletes topics.
+
+use std::collections::BTreeMap;
+
+use quorate_config::MIN_INSYNC_REPLICAS;
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
+use quorate_placement::{PlacementSpec, ReplicaPlacer};
+use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::records::RemoveTopicRecord;
+use quorate_types::{ErrorCode, NodeId, TopicId};
+
+use super::ReplicationControlManager;
+use super::active_brokers::ActiveBrokers;
+use super::change_builder::node_ids_from_wire;
+use super::replica_assignment::{InitialReplicaStates, check_partition_count};
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::{ApiError, ItemError};
+use crate::records::{
+    NewPartition, config_record, partition_record, topic_record, version_0_record,
+};
+
+/// A new topic whose replicas are chosen, but which is not written yet.
+#[derive(Debug)]
+pub struct TopicPlan {
+    name: String,
+    configs: BTreeMap<String, String>,
+    partitions: Vec<NewPartition>,
+}
+
+impl TopicPlan {
+    /// The number of partitions.
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// The number of replicas of each partition.
+    pub fn replication_factor(&self) -> usize {
+        self.partitions.first().map_or(0, |partition| partition.replicas.len())
+    }
+
+    /// The replicas of each partition, beginning with the preferred leader.
+    pub fn replicas(&self) -> Vec<Vec<NodeId>> {
+        self.partitions.iter().map(|partition| node_ids_from_wire(&partition.replicas)).collect()
+    }
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Creates a topic with its configuration and its partitions, and returns its id. `placer`
+    /// chooses the replicas, unless `topic` lists them. The caller validates the configuration.
+    ///
+    /// To decide on the topic after its replicas are known, use [`plan_topic`](Self::plan_topic).
+    ///
+    /// # Errors
+    /// Those of [`check_new_topic_name`] and [`plan_topic`](Self::plan_topic).
+    pub fn create_topic(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: &CreatableTopic,
+        placer: &dyn ReplicaPlacer,
+    ) -> Result<TopicId, ItemError> {
+        check_new_topic_name(proposal.image(), &topic.name)?;
+        let plan = self.plan_topic(proposal, topic, placer)?;
+        Ok(self.write_topic(proposal, plan)?)
+    }
+
+    /// Chooses the replicas of a new topic, and pushes no records. A controller can then apply its
+    /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
+    ///
+    /// It does not look for similar names; [`check_new_topic_name`] does.
+    ///
+    /// # Errors
+    /// If the name is taken or invalid, a configuration has no value, the numbers or the listed
+    /// replicas are invalid, there are too few brokers, or the placer returns an invalid assignment.
+    pub fn plan_topic(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: &CreatableTopic,
+        placer: &dyn ReplicaPlacer,
+    ) -> Result<TopicPlan, ApiError> {
+        check_name_is_available(proposal.image(), &topic.name)?;
+        let configs = new_topic_configs(topic)?;
+
+        let partitions = if topic.assignments.is_empty() {
+            let spec = self.placement_spec(topic)?;
+            self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
+        } else {
+            manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?
+        };
+        Ok(TopicPlan { name: topic.name.clone(), configs, partitions })
+    }
+
+    /// Writes the topic, its configuration and its partitions, and returns its id.
+    ///
+    /// Call it in the step that made the plan, before other changes of brokers: the plan has chosen
+    /// leaders among the brokers that were active then.
+    pub fn write_topic(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        plan: TopicPlan,
+    ) -> Result<TopicId, EarlyReturn> {
+        let id = TopicId(proposal.rng().uuid());
+        proposal.push_metadata(topic_record(&plan.name, id))?;
+
+        let resource = ConfigResource::topic(plan.name.as_str());
+        for (key, value) in &plan.configs {
+            proposal.push_metadata(config_record(&resource, key, Some(value)))?;
+        }
+
+        // There is nothing to clear yet, but Kafka's controller writes this record too.
+        if plan.configs.contains_key(MIN_INSYNC_REPLICAS) {
+            self.clear_elr(proposal, Some(&plan.name))?;
+        }
+
+        let version = proposal.image().features().metadata_version();
+        for (index, partition) in (0..).zip(&plan.partitions) {
+            proposal.push_metadata(partition_record(partition, id, index, version))?;
+        }
+        Ok(id)
+    }
+
+    /// Deletes a topic. One record removes it with its partitions and its configuration.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub fn delete_topic(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: TopicId,
+    ) -> Result<(), ItemError> {
+        if proposal.image().topics().by_id(id).is_none() {
+            return Err(ApiError::with_default_message(ErrorCode::UnknownTopicId).into());
+        }
+
+        let record = RemoveTopicRecord { topic_id: id.0, ..Default::default() };
+        Ok(proposal.push_metadata(version_0_record(record))?)
+    }
+
+    /// The numbers of partitions and replicas that a topic requests, with the defaults for −1.
+    fn placement_spec(&self, topic: &CreatableTopic) -> Result<PlacementSpec, ApiError> {
+        let replication_factor = match topic.replication_factor {
+            -1 => self.default_replication_factor,
+            factor if factor > 0 => factor,
+            _ => {
+                let message =
+                    "Replication factor must be larger than 0, or -1 to use the default value.";
+                return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+            }
+        };
+
+        let partitions = match topic.num_partitions {
+            -1 => self.default_partitions,
+            count if count > 0 => count,
+            _ => {
+                let message = "Number of partitions was set to an invalid non-positive value.";
+                return Err(ApiError::new(ErrorCode::InvalidPartitions, message));
+            }
+        };
+        check_partition_count(partitions)?;
+
+        Ok(PlacementSpec { start_partition: 0, partitions, replication_factor })
+    }
+}
+
+/// Checks that a new topic can have this name.
+///
+/// # Errors
+/// If the name is taken or invalid, or differs from that of a topic only in `.` and `_`. The metrics
+/// of the two would have the same names.
+pub fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    check_name_is_available(image, name)?;
+
+    if let Some(other) = image.topics().find_name_collision(name) {
+        let message = format!("Topic '{name}' collides with existing topic: {other}");
+        return Err(ApiError::new(ErrorCode::InvalidTopicException, message));
+    }
+    Ok(())
+}
+
+fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    if image.topics().by_name(name).is_some() {
+        let message = format!("Topic '{name}' already exists.");
+        return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
+    }
+
+    check_topic_name(name)
+        .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))
+}
+
+/// The configuration of a new topic by name. The last value of a key counts.
+///
+/// # Errors
+/// If a key has no value.
+pub fn new_topic_configs(topic: &CreatableTopic) -> Result<BTreeMap<String, String>, ApiError> {
+    let mut configs = BTreeMap::new();
+    for entry in &topic.configs {
+        let Some(value) = &entry.value else {
+            let message = format!("Null value not supported for topic configs: {}", entry.name);
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        };
+        configs.insert(entry.name.clone(), value.clone());
+    }
+    Ok(configs)
+}
+
+fn manually_assigned_partitions(
+    active: ActiveBrokers<'_>,
+    topic: &CreatableTopic,
+) -> Result<Vec<NewPartition>, ApiError> {
+    let reject_number = |what: &str| {
+        let message =
+            format!("A manual partition assignment was specified, but {what} was not set to -1.");
+        Err(ApiError::new(ErrorCode::InvalidRequest, message))
+    };
+    if topic.replication_factor != -1 {
+        return reject_number("replication factor");
+    }
+    if topic.num_partitions != -1 {
+        return reject_number("numPartitions");
+    }
+
+    // The first partition sets the replication factor for the others.
+    let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    let mut partitions = BTreeMap::new();
+    let mut states = InitialReplicaStates::new(active);
+    let mut factor = None;
+    for assignment in &topic.assignments {
+        let index = assignment.partition_index;
+        if partitions.contains_key(&index) {
+            return reject(format!(
+                "Found multiple manual partition assignments for partition {index}"
+            ));
+        }
+
+        let partition =
+            states.manually_assigned_partition(index, &assignment.broker_ids, factor)?;
+        factor = Some(partition.replicas.len());
+        partitions.insert(index, partition);
+    }
+
+    if partitions.keys().zip(0..).any(|(index, expected)| *index != expected) {
+        return reject("partitions should be a consecutive 0-based integer sequence".to_string());
+    }
+    Ok(partitions.into_values().collect())
+}

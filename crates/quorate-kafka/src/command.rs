@@ -1,0 +1,243 @@
+//! The commands and responses of the controller: the bodies of Kafka's messages, and the context of
+//! each request.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_controller::ApiError;
+use quorate_engine::{CommandError, Priority};
+use quorate_protocol::messages::*;
+use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
+
+use crate::authorizer::Principal;
+use crate::config::ControllerConfig;
+
+/// A decoded request with its context.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Command {
+    /// The client, the connection and the time.
+    pub context: RequestContext,
+    /// The body of the request.
+    pub request: ControllerRequest,
+}
+
+/// What the server knows about a request besides its body.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestContext {
+    /// The client's principal.
+    pub principal: Principal,
+    /// Whether the client was authenticated by a delegation token.
+    pub is_token_authenticated: bool,
+    /// Whether a broker has forwarded the request.
+    pub is_forwarded: bool,
+    /// The client's address, in the form that ACLs use: `10.0.0.1`, `0:0:0:0:0:0:0:1`.
+    pub host: String,
+    /// The client id in the request's header.
+    pub client_id: Option<String>,
+    /// The version of the request.
+    pub api_version: i16,
+    /// The name of the listener that received the request.
+    pub listener: String,
+    /// The voters of the quorum. A new feature level needs their registrations, and they can have
+    /// configurations.
+    pub voters: Vec<NodeId>,
+    /// The finalized kraft.version, which brokers must support.
+    pub kraft_version: KRaftVersion,
+    /// The [host names in the request](crate::hosts_to_resolve) that have an address. Only
+    /// AlterClientQuotas has host names, and the active controller looks up all of them first.
+    pub resolved_hosts: BTreeSet<String>,
+    /// The size of the request, an estimate of the work that it takes.
+    pub request_bytes: usize,
+    /// When this node received the request. A heartbeat extends the session from then on.
+    pub received_at: MonoTime,
+}
+
+impl RequestContext {
+    /// The context of a request from an anonymous client.
+    pub fn anonymous(api_version: i16, received_at: MonoTime) -> RequestContext {
+        RequestContext {
+            principal: Principal::anonymous(),
+            is_token_authenticated: false,
+            is_forwarded: false,
+            host: "127.0.0.1".to_owned(),
+            client_id: None,
+            api_version,
+            listener: "CONTROLLER".to_string(),
+            voters: Vec::new(),
+            kraft_version: KRaftVersion::STATIC,
+            resolved_hosts: BTreeSet::new(),
+            request_bytes: 0,
+            received_at,
+        }
+    }
+}
+
+macro_rules! operations {
+    ($($name:ident($request:ident, $response:ident),)*) => {
+        /// The requests that the controller handles in the engine.
+        #[derive(Debug, Clone, PartialEq)]
+        #[non_exhaustive]
+        pub enum ControllerRequest {
+            $(
+                #[doc = concat!("[`", stringify!($request), "`]")]
+                $name($request),
+            )*
+        }
+
+        /// The responses to [`ControllerRequest`]s.
+        #[derive(Debug, Clone, PartialEq)]
+        #[non_exhaustive]
+        pub enum ControllerResponse {
+            $(
+                #[doc = concat!("[`", stringify!($response), "`]")]
+                $name($response),
+            )*
+        }
+
+        impl ControllerRequest {
+            /// The key of the request's API.
+            pub fn api_key(&self) -> ApiKey {
+                match self {
+                    $(ControllerRequest::$name(_) => ApiKey::$name,)*
+                }
+            }
+        }
+
+        impl TryFrom<Request> for ControllerRequest {
+            type Error = Request;
+
+            /// Returns the request unchanged if the controller does not handle it in the engine.
+            fn try_from(request: Request) -> Result<ControllerRequest, Request> {
+                match request {
+                    $(Request::$name(request) => Ok(ControllerRequest::$name(request)),)*
+                    other => Err(other),
+                }
+            }
+        }
+
+        impl From<ControllerResponse> for Response {
+            fn from(response: ControllerResponse) -> Response {
+                match response {
+                    $(ControllerResponse::$name(response) => Response::$name(response),)*
+                }
+            }
+        }
+
+        $(
+            impl From<$request> for ControllerRequest {
+                fn from(request: $request) -> ControllerRequest {
+                    ControllerRequest::$name(request)
+                }
+            }
+
+            impl From<$response> for ControllerResponse {
+                fn from(response: $response) -> ControllerResponse {
+                    ControllerResponse::$name(response)
+                }
+            }
+
+            impl TryFrom<ControllerResponse> for $response {
+                type Error = ControllerResponse;
+
+                fn try_from(response: ControllerResponse) -> Result<$response, ControllerResponse> {
+                    match response {
+                        ControllerResponse::$name(response) => Ok(response),
+                        other => Err(other),
+                    }
+                }
+            }
+        )*
+    };
+}
+
+operations! {
+    BrokerHeartbeat(BrokerHeartbeatRequest, BrokerHeartbeatResponse),
+    BrokerRegistration(BrokerRegistrationRequest, BrokerRegistrationResponse),
+    ControllerRegistration(ControllerRegistrationRequest, ControllerRegistrationResponse),
+    UnregisterBroker(UnregisterBrokerRequest, UnregisterBrokerResponse),
+    UnregisterController(UnregisterControllerRequest, UnregisterControllerResponse),
+    AlterPartition(AlterPartitionRequest, AlterPartitionResponse),
+    AssignReplicasToDirs(AssignReplicasToDirsRequest, AssignReplicasToDirsResponse),
+    AllocateProducerIds(AllocateProducerIdsRequest, AllocateProducerIdsResponse),
+    CreateTopics(CreateTopicsRequest, CreateTopicsResponse),
+    DeleteTopics(DeleteTopicsRequest, DeleteTopicsResponse),
+    CreatePartitions(CreatePartitionsRequest, CreatePartitionsResponse),
+    ElectLeaders(ElectLeadersRequest, ElectLeadersResponse),
+    AlterPartitionReassignments(
+        AlterPartitionReassignmentsRequest,
+        AlterPartitionReassignmentsResponse
+    ),
+    ListPartitionReassignments(
+        ListPartitionReassignmentsRequest,
+        ListPartitionReassignmentsResponse
+    ),
+    AlterConfigs(AlterConfigsRequest, AlterConfigsResponse),
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse),
+    UpdateFeatures(UpdateFeaturesRequest, UpdateFeaturesResponse),
+    AlterClientQuotas(AlterClientQuotasRequest, AlterClientQuotasResponse),
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse),
+    DescribeAcls(DescribeAclsRequest, DescribeAclsResponse),
+    CreateAcls(CreateAclsRequest, CreateAclsResponse),
+    DeleteAcls(DeleteAclsRequest, DeleteAclsResponse),
+    CreateDelegationToken(CreateDelegationTokenRequest, CreateDelegationTokenResponse),
+    RenewDelegationToken(RenewDelegationTokenRequest, RenewDelegationTokenResponse),
+    ExpireDelegationToken(ExpireDelegationTokenRequest, ExpireDelegationTokenResponse),
+}
+
+impl Command {
+    /// The priority in the engine's queue.
+    pub fn priority(&self) -> Priority {
+        match &self.request {
+            ControllerRequest::BrokerHeartbeat(_) => Priority::Heartbeat,
+            ControllerRequest::BrokerRegistration(_)
+            | ControllerRequest::ControllerRegistration(_)
+            | ControllerRequest::AlterPartition(_)
+            | ControllerRequest::AssignReplicasToDirs(_)
+            | ControllerRequest::AllocateProducerIds(_) => Priority::Cluster,
+            _ => Priority::Admin,
+        }
+    }
+
+    /// Until when the command may wait in the queue: heartbeats for half the heartbeat interval,
+    /// others for the timeout in the request, or without a limit. The wait for the commit has no
+    /// limit.
+    pub fn queue_deadline(&self, config: &ControllerConfig) -> Option<MonoTime> {
+        let timeout_ms = match &self.request {
+            ControllerRequest::BrokerHeartbeat(_) => {
+                return Some(self.context.received_at + config.broker_heartbeat_interval / 2);
+            }
+            ControllerRequest::CreateTopics(request) => request.timeout_ms,
+            ControllerRequest::DeleteTopics(request) => request.timeout_ms,
+            ControllerRequest::CreatePartitions(request) => request.timeout_ms,
+            ControllerRequest::ElectLeaders(request) => request.timeout_ms,
+            ControllerRequest::AlterPartitionReassignments(request) => request.timeout_ms,
+            _ => return None,
+        };
+
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        Some(self.context.received_at + timeout)
+    }
+}
+
+/// The error for clients of a controller that is not active. `active` is the active one.
+pub fn not_controller_error(active: Option<NodeId>) -> ApiError {
+    let message = match active {
+        Some(id) => format!("The active controller appears to be node {id}."),
+        None => "No controller appears to be active.".to_owned(),
+    };
+    ApiError::new(ErrorCode::NotController, message)
+}
+
+/// The error for the client of a command that the engine did not handle. `active` is the active
+/// controller.
+pub fn command_api_error(error: CommandError, active: Option<NodeId>) -> ApiError {
+    match error {
+        CommandError::NotActive | CommandError::OutcomeUnknown => not_controller_error(active),
+        CommandError::Expired | CommandError::QueueFull => ErrorCode::RequestTimedOut.into(),
+        CommandError::TooLarge => {
+            let message = "the request needs more records than one batch may have";
+            ApiError::new(ErrorCode::PolicyViolation, message)
+        }
+        _ => ErrorCode::UnknownServerError.into(),
+    }
+}

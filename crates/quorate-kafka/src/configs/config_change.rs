@@ -1,0 +1,119 @@
+//! Changes of configurations, and the resulting values.
+
+use std::collections::BTreeMap;
+
+use quorate_config::{ConfigType, Scope, config_key};
+use quorate_controller::ApiError;
+use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_types::ErrorCode;
+
+/// A change of one configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ConfigChange {
+    /// Sets the value.
+    Set(String),
+    /// Removes the value.
+    Delete,
+    /// Adds members to a list, except for those that it has.
+    Append(Option<String>),
+    /// Removes members from a list.
+    Subtract(Option<String>),
+}
+
+/// The changes of one resource, by the name of the configuration.
+pub(crate) type ConfigChanges = BTreeMap<String, ConfigChange>;
+
+/// The new values, by the name of the configuration; `None` removes a value.
+pub(crate) type NewConfigValues = BTreeMap<String, Option<String>>;
+
+impl ConfigChange {
+    /// Parses an operation of a request.
+    pub fn from_operation(operation: i8, value: Option<&str>) -> Result<ConfigChange, ApiError> {
+        let value = value.map(str::to_string);
+        match operation {
+            // As in Kafka, SET without a value is not an error.
+            0 => Ok(value.map_or(ConfigChange::Delete, ConfigChange::Set)),
+            1 => Ok(ConfigChange::Delete),
+            2 => Ok(ConfigChange::Append(value)),
+            3 => Ok(ConfigChange::Subtract(value)),
+            other => {
+                let message = format!("unknown configuration operation {other}");
+                Err(ApiError::new(ErrorCode::InvalidRequest, message))
+            }
+        }
+    }
+}
+
+/// The values after the changes. Unchanged values are omitted, except for brokers, where Kafka
+/// writes them again.
+pub(crate) fn apply_config_changes(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    changes: &ConfigChanges,
+) -> Result<NewConfigValues, ApiError> {
+    let mut values = NewConfigValues::new();
+    for (name, change) in changes {
+        let current = image.configs().get(resource, name);
+        let value = match change {
+            ConfigChange::Set(value) => Some(value.clone()),
+            ConfigChange::Delete => None,
+            ConfigChange::Append(members) => {
+                let mut parts = current_list_members(resource, name, current, "APPEND")?;
+                for member in split_operation_value(members.as_deref())? {
+                    if !parts.contains(&member) {
+                        parts.push(member);
+                    }
+                }
+                Some(parts.join(","))
+            }
+            ConfigChange::Subtract(members) => {
+                let mut parts = current_list_members(resource, name, current, "SUBTRACT")?;
+                for member in split_operation_value(members.as_deref())? {
+                    if let Some(at) = parts.iter().position(|part| *part == member) {
+                        parts.remove(at);
+                    }
+                }
+                Some(parts.join(","))
+            }
+        };
+
+        if value.as_deref() != current || resource.kind == ConfigKind::BROKER {
+            values.insert(name.clone(), value);
+        }
+    }
+    Ok(values)
+}
+
+/// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these only for
+/// topics and nodes.
+fn current_list_members<'a>(
+    resource: &ConfigResource,
+    name: &str,
+    current: Option<&'a str>,
+    verb: &str,
+) -> Result<Vec<&'a str>, ApiError> {
+    let key = match resource.kind {
+        ConfigKind::TOPIC => config_key(Scope::Topic, name),
+        ConfigKind::BROKER => config_key(Scope::Node, name),
+        _ => None,
+    };
+    let Some(key) = key.filter(|key| key.config_type == ConfigType::List) else {
+        let message = format!("Can't {verb} to key {name} because its type is not LIST.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    };
+
+    let base = current.or(key.default).unwrap_or_default();
+    Ok(base.split(',').filter(|part| !part.is_empty()).collect())
+}
+
+/// `String.split(",")`: keeps blanks around members, and drops empty members at the end.
+fn split_operation_value(members: Option<&str>) -> Result<Vec<&str>, ApiError> {
+    let Some(members) = members else {
+        let message = "the operation needs a value";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    };
+    Ok(match members.trim_end_matches(',') {
+        "" if !members.is_empty() => Vec::new(),
+        members => members.split(',').collect(),
+    })
+}

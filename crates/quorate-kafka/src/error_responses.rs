@@ -1,0 +1,214 @@
+//! Responses to requests that fail as a whole. If a response has errors only for items, each item
+//! gets the error.
+
+use std::collections::BTreeSet;
+
+use quorate_controller::ApiError;
+use quorate_controller::replication::elect_leaders_error_response;
+use quorate_protocol::messages::alter_client_quotas::ResponseEntryData;
+use quorate_protocol::messages::alter_configs::AlterConfigsResourceResponse;
+use quorate_protocol::messages::alter_partition_reassignments::{
+    ReassignablePartitionResponse, ReassignableTopicResponse,
+};
+use quorate_protocol::messages::alter_user_scram_credentials::AlterUserScramCredentialsResult;
+use quorate_protocol::messages::create_acls::AclCreationResult;
+use quorate_protocol::messages::delete_acls::DeleteAclsFilterResult;
+use quorate_protocol::messages::*;
+use quorate_types::ErrorCode;
+
+use crate::command::{ControllerRequest, ControllerResponse};
+use crate::topics;
+
+/// A response or a result with the code of an error.
+macro_rules! with_code {
+    ($error:expr, $type:ident $(, $field:ident: $value:expr)*) => {
+        $type {
+            error_code: $error.code,
+            $($field: $value,)*
+            ..Default::default()
+        }
+    };
+}
+
+/// The same with the message.
+macro_rules! with_message {
+    ($error:expr, $type:ident $(, $field:ident: $value:expr)*) => {
+        with_code!($error, $type, error_message: $error.message.clone() $(, $field: $value)*)
+    };
+}
+
+impl ControllerRequest {
+    /// The response to a request that fails as a whole.
+    pub fn error_response(&self, error: &ApiError) -> ControllerResponse {
+        match self {
+            ControllerRequest::BrokerHeartbeat(_) => {
+                with_code!(error, BrokerHeartbeatResponse).into()
+            }
+            ControllerRequest::BrokerRegistration(_) => {
+                with_code!(error, BrokerRegistrationResponse).into()
+            }
+            ControllerRequest::ControllerRegistration(_) => {
+                with_message!(omit_active_controller(error), ControllerRegistrationResponse).into()
+            }
+            ControllerRequest::UnregisterBroker(_) => {
+                with_message!(error, UnregisterBrokerResponse).into()
+            }
+            ControllerRequest::UnregisterController(_) => {
+                with_message!(error, UnregisterControllerResponse).into()
+            }
+            ControllerRequest::AlterPartition(_) => {
+                with_code!(error, AlterPartitionResponse).into()
+            }
+            ControllerRequest::AssignReplicasToDirs(_) => {
+                with_code!(error, AssignReplicasToDirsResponse).into()
+            }
+            ControllerRequest::AllocateProducerIds(_) => {
+                with_code!(error, AllocateProducerIdsResponse).into()
+            }
+            ControllerRequest::CreateTopics(request) => {
+                topics::create_topics_error_response(request, error).into()
+            }
+            ControllerRequest::DeleteTopics(request) => {
+                topics::delete_topics_error_response(request, error).into()
+            }
+            ControllerRequest::CreatePartitions(request) => {
+                topics::create_partitions_error_response(request, error).into()
+            }
+            ControllerRequest::ElectLeaders(request) => {
+                elect_leaders_error_response(request, error).into()
+            }
+            ControllerRequest::AlterPartitionReassignments(request) => {
+                reassignments_error_response(request, error).into()
+            }
+            ControllerRequest::ListPartitionReassignments(_) => {
+                with_message!(error, ListPartitionReassignmentsResponse).into()
+            }
+            ControllerRequest::AlterConfigs(request) => {
+                let resources = request.resources.iter();
+                let failed = resources
+                    .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
+                AlterConfigsResponse { responses: failed.collect(), ..Default::default() }.into()
+            }
+            ControllerRequest::IncrementalAlterConfigs(request) => {
+                let resources = request.resources.iter();
+                let failed = resources
+                    .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
+                IncrementalAlterConfigsResponse {
+                    responses: failed.collect(),
+                    ..Default::default()
+                }
+                .into()
+            }
+            ControllerRequest::UpdateFeatures(_) => {
+                with_message!(error, UpdateFeaturesResponse).into()
+            }
+            other => other.security_request_error_response(error),
+        }
+    }
+
+    fn security_request_error_response(&self, error: &ApiError) -> ControllerResponse {
+        match self {
+            ControllerRequest::AlterClientQuotas(request) => {
+                let error = omit_active_controller(error);
+                let entries = request.entries.iter();
+                let failed = entries
+                    .map(|it| with_message!(error, ResponseEntryData, entity: it.entity.clone()));
+                AlterClientQuotasResponse { entries: failed.collect(), ..Default::default() }.into()
+            }
+            ControllerRequest::AlterUserScramCredentials(request) => {
+                scram_credentials_error_response(request, error).into()
+            }
+            ControllerRequest::CreateAcls(request) => CreateAclsResponse {
+                results: vec![with_message!(error, AclCreationResult); request.creations.len()],
+                ..Default::default()
+            }
+            .into(),
+            ControllerRequest::DeleteAcls(request) => DeleteAclsResponse {
+                filter_results: vec![
+                    with_message!(error, DeleteAclsFilterResult);
+                    request.filters.len()
+                ],
+                ..Default::default()
+            }
+            .into(),
+            ControllerRequest::CreateDelegationToken(_) => {
+                with_code!(error, CreateDelegationTokenResponse).into()
+            }
+            ControllerRequest::RenewDelegationToken(_) => {
+                with_code!(error, RenewDelegationTokenResponse).into()
+            }
+            ControllerRequest::ExpireDelegationToken(_) => {
+                with_code!(error, ExpireDelegationTokenResponse).into()
+            }
+            _ => with_message!(error, DescribeAclsResponse).into(),
+        }
+    }
+
+    /// The response to a request that is not handled, because its feature is disabled.
+    pub(crate) fn unsupported_request_response(&self) -> ControllerResponse {
+        self.error_response(&match self {
+            ControllerRequest::DescribeAcls(_)
+            | ControllerRequest::CreateAcls(_)
+            | ControllerRequest::DeleteAcls(_) => no_authorizer_error(self.api_key()),
+            _ => ErrorCode::UnsupportedVersion.into(),
+        })
+    }
+}
+
+/// The error of ACL requests without an authorizer, with Kafka's messages.
+pub fn no_authorizer_error(api: ApiKey) -> ApiError {
+    let message = match api {
+        ApiKey::DescribeAcls => "No Authorizer is configured on the broker",
+        _ => "No Authorizer is configured.",
+    };
+    ApiError::new(ErrorCode::SecurityDisabled, message)
+}
+
+/// The error for APIs where Kafka's controllers do not name the active one.
+fn omit_active_controller(error: &ApiError) -> ApiError {
+    match error.code {
+        ErrorCode::NotController => ApiError::with_default_message(error.code),
+        _ => error.clone(),
+    }
+}
+
+/// The result of a change of a resource's configuration.
+pub(crate) fn config_resource_response(
+    resource_type: i8,
+    name: &str,
+    error: &ApiError,
+) -> AlterConfigsResourceResponse {
+    with_message!(error, AlterConfigsResourceResponse,
+        resource_type: resource_type, resource_name: name.to_owned())
+}
+
+fn reassignments_error_response(
+    request: &AlterPartitionReassignmentsRequest,
+    error: &ApiError,
+) -> AlterPartitionReassignmentsResponse {
+    let failed =
+        |index| with_message!(error, ReassignablePartitionResponse, partition_index: index);
+    let responses = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter();
+        ReassignableTopicResponse {
+            name: topic.name.clone(),
+            partitions: partitions.map(|it| failed(it.partition_index)).collect(),
+            ..Default::default()
+        }
+    });
+    with_message!(error, AlterPartitionReassignmentsResponse, responses: responses.collect())
+}
+
+fn scram_credentials_error_response(
+    request: &AlterUserScramCredentialsRequest,
+    error: &ApiError,
+) -> AlterUserScramCredentialsResponse {
+    let deleted = request.deletions.iter().map(|deletion| &deletion.name);
+    let set = request.upsertions.iter().map(|upsertion| &upsertion.name);
+    let users: BTreeSet<&String> = deleted.chain(set).collect();
+
+    let failed = users
+        .into_iter()
+        .map(|user| with_message!(error, AlterUserScramCredentialsResult, user: user.clone()));
+    AlterUserScramCredentialsResponse { results: failed.collect(), ..Default::default() }
+}

@@ -1,0 +1,246 @@
+//! CreateTopics.
+//!
+//! Duplicate names, and topics that the client may not create, are rejected. If the other topics
+//! have too many partitions, the whole request fails. Otherwise each topic is checked
+//! independently, and its first error counts:
+//!
+//! 1. The name is new and valid, and does not collide with another name.
+//! 2. The configuration is valid.
+//! 3. The listed replicas are valid, or the placer finds some.
+//! 4. The policy accepts the topic.
+//! 5. The client's quota allows as many partitions now.
+//!
+//! A valid topic is written at once: its topic record, its configuration, its partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_config::{ConfigKey, Scope, config_keys};
+use quorate_controller::replication::{
+    NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs,
+};
+use quorate_controller::{ApiError, ItemError};
+use quorate_engine::EarlyReturn;
+use quorate_metadata::{AclOperation, ConfigResource};
+use quorate_protocol::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse,
+};
+use quorate_types::ErrorCode;
+
+use super::UniqueAndDuplicates;
+use crate::authorizer::ClientAuthorizer;
+use crate::command::RequestContext;
+use crate::configs::{self, ConfigChange};
+use crate::controller::{KafkaController, Proposal};
+use crate::policy::{NewTopic, NewTopicReplicas, policy_error};
+use crate::security::ControllerMutationQuota;
+
+/// The topic of the metadata log, which clients cannot create.
+const METADATA_TOPIC: &str = "__cluster_metadata";
+
+/// Handles CreateTopics.
+pub(crate) fn create_topics(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+    request: &CreateTopicsRequest,
+    context: &RequestContext,
+    authorizer: &ClientAuthorizer<'_>,
+) -> Result<CreateTopicsResponse, EarlyReturn> {
+    if request.validate_only {
+        proposal.set_dry_run();
+    }
+
+    let UniqueAndDuplicates { unique: names, duplicates } =
+        request.topics.iter().map(|it| it.name.as_str()).collect();
+    let unauthorized = unauthorized_topics(&names, authorizer);
+    let is_wanted = |topic: &&CreatableTopic| {
+        let name = topic.name.as_str();
+        names.contains(name) && name != METADATA_TOPIC && !unauthorized.contains(name)
+    };
+    let wanted: Vec<&CreatableTopic> = request.topics.iter().filter(is_wanted).collect();
+
+    // The request is one batch. This rejects a larger one before any replicas are placed.
+    if count_partitions(controller, &wanted) > i64::from(NEW_PARTITIONS_MAX) {
+        let message = "Excessively large number of partitions per request.";
+        let error = ApiError::new(ErrorCode::PolicyViolation, message);
+        return Ok(create_topics_error_response(request, &error));
+    }
+
+    // As in Kafka, names are checked against the topics that existed before the request.
+    let name_checks: Vec<Result<(), ApiError>> =
+        wanted.iter().map(|topic| check_new_topic_name(proposal.state(), &topic.name)).collect();
+
+    let mut quota = ControllerMutationQuota::for_request(proposal, context, 6);
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for (topic, name_check) in wanted.into_iter().zip(name_checks) {
+        let result = match name_check {
+            Ok(()) => ItemError::separate(create_topic(controller, proposal, topic, &mut quota))?,
+            Err(error) => Err(error),
+        };
+        topics.push(match result {
+            Ok(created) if authorizer.allows_topic(AclOperation::DESCRIBE_CONFIGS, &topic.name) => {
+                created
+            }
+            Ok(created) => hide_topic_configs(created),
+            Err(error) => failed_topic(&topic.name, &error),
+        });
+    }
+
+    let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
+    topics.extend(duplicates.into_iter().map(|name| failed_topic(name, &duplicate)));
+    if names.contains(METADATA_TOPIC) {
+        let error = ApiError::new(
+            ErrorCode::InvalidRequest,
+            "Creation of internal topic __cluster_metadata is prohibited.",
+        );
+        topics.push(failed_topic(METADATA_TOPIC, &error));
+    }
+    let error = ApiError::new(ErrorCode::TopicAuthorizationFailed, "Authorization failed.");
+    topics.extend(unauthorized.into_iter().map(|name| failed_topic(name, &error)));
+
+    Ok(CreateTopicsResponse {
+        throttle_time_ms: quota.throttle_time_ms(),
+        topics,
+        ..Default::default()
+    })
+}
+
+/// The response to a request that fails as a whole.
+pub(crate) fn create_topics_error_response(
+    request: &CreateTopicsRequest,
+    error: &ApiError,
+) -> CreateTopicsResponse {
+    let topics = request.topics.iter().map(|topic| failed_topic(&topic.name, error)).collect();
+    CreateTopicsResponse { topics, ..Default::default() }
+}
+
+/// The topics that the client may not create.
+fn unauthorized_topics<'a>(
+    names: &BTreeSet<&'a str>,
+    authorizer: &ClientAuthorizer<'_>,
+) -> BTreeSet<&'a str> {
+    if authorizer.allows_cluster(AclOperation::CREATE) {
+        return BTreeSet::new();
+    }
+
+    let may_create = |name: &str| authorizer.allows_topic(AclOperation::CREATE, name);
+    names.iter().copied().filter(|name| *name != METADATA_TOPIC && !may_create(name)).collect()
+}
+
+/// The result for a client that may not see the configuration of the topic it created.
+fn hide_topic_configs(created: CreatableTopicResult) -> CreatableTopicResult {
+    CreatableTopicResult {
+        name: created.name,
+        topic_id: created.topic_id,
+        topic_config_error_code: ErrorCode::TopicAuthorizationFailed,
+        ..Default::default()
+    }
+}
+
+fn count_partitions(controller: &KafkaController, topics: &[&CreatableTopic]) -> i64 {
+    let of = |topic: &&CreatableTopic| match topic.num_partitions {
+        _ if !topic.assignments.is_empty() => topic.assignments.len() as i64,
+        -1 => i64::from(controller.config().num_partitions),
+        number => i64::from(number.max(0)),
+    };
+    topics.iter().map(of).sum()
+}
+
+fn create_topic(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+    topic: &CreatableTopic,
+    quota: &mut ControllerMutationQuota,
+) -> Result<CreatableTopicResult, ItemError> {
+    let config = new_topic_configs(topic)?;
+    validate_topic_config(controller, proposal, &topic.name, &config)?;
+
+    let replication = controller.replication();
+    let plan = replication.plan_topic(proposal, topic, &*controller.config().plugins.placer)?;
+    let (partitions, factor) = (plan.partition_count(), plan.replication_factor());
+
+    // The quota comes last, so that a topic that is rejected costs no tokens.
+    check_create_topic_policy(controller, topic, &config, &plan)?;
+    quota.take_quota_tokens(proposal, partitions)?;
+
+    let id = replication.write_topic(proposal, plan)?;
+    Ok(CreatableTopicResult {
+        name: topic.name.clone(),
+        topic_id: id.0,
+        num_partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
+        replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
+        configs: Some(effective_topic_configs(controller, proposal, &config)),
+        ..Default::default()
+    })
+}
+
+fn validate_topic_config(
+    controller: &KafkaController,
+    proposal: &Proposal<'_>,
+    topic: &str,
+    config: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let set = |(name, value): (&String, &String)| (name.clone(), ConfigChange::Set(value.clone()));
+    let changes = config.iter().map(set).collect();
+
+    let resource = ConfigResource::topic(topic);
+    let existence = configs::ResourceExistence::BeingCreated;
+    configs::check_config_changes(controller, proposal.state(), &resource, &changes, existence)?;
+    Ok(())
+}
+
+fn check_create_topic_policy(
+    controller: &KafkaController,
+    topic: &CreatableTopic,
+    config: &BTreeMap<String, String>,
+    plan: &TopicPlan,
+) -> Result<(), ApiError> {
+    let Some(policy) = &controller.config().plugins.create_topic_policy else {
+        return Ok(());
+    };
+
+    let replicas = if topic.assignments.is_empty() {
+        NewTopicReplicas::Automatic {
+            partitions: plan.partition_count(),
+            replication_factor: plan.replication_factor(),
+        }
+    } else {
+        NewTopicReplicas::Manual(plan.replicas())
+    };
+    policy.check(&NewTopic { name: &topic.name, replicas, configs: config }).map_err(policy_error)
+}
+
+fn effective_topic_configs(
+    controller: &KafkaController,
+    proposal: &Proposal<'_>,
+    config: &BTreeMap<String, String>,
+) -> Vec<CreatableTopicConfigs> {
+    let resolver = controller.topic_config_resolver(proposal.state());
+    let shown = |key: &&'static ConfigKey| !key.is_internal || config.contains_key(key.name);
+
+    config_keys(Scope::Topic)
+        .iter()
+        .filter(shown)
+        .map(|key| {
+            let own = config.get(key.name).map(String::as_str);
+            let layer = resolver.effective_config_with_own_value(key, own);
+            CreatableTopicConfigs {
+                name: key.name.to_string(),
+                value: layer.value,
+                read_only: false,
+                config_source: layer.source.to_wire(),
+                is_sensitive: false,
+                ..Default::default()
+            }
+        })
+        .collect()
+}
+
+fn failed_topic(name: &str, error: &ApiError) -> CreatableTopicResult {
+    CreatableTopicResult {
+        name: name.to_string(),
+        error_code: error.code,
+        error_message: error.message.clone(),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,31 @@
+//! The requests that create and delete topics and add partitions. They check permissions, quotas and
+//! policies, and leave the rest to the replication manager.
+
+mod create;
+mod create_partitions;
+mod delete;
+
+use std::collections::BTreeSet;
+
+pub(crate) use create::{create_topics, create_topics_error_response};
+pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
+pub(crate) use delete::{delete_topics, delete_topics_error_response};
+
+/// The items that occur once, and the duplicate ones.
+struct UniqueAndDuplicates<T> {
+    unique: BTreeSet<T>,
+    duplicates: BTreeSet<T>,
+}
+
+impl<T: Ord + Clone> FromIterator<T> for UniqueAndDuplicates<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> UniqueAndDuplicates<T> {
+        let (mut unique, mut duplicates) = (BTreeSet::new(), BTreeSet::new());
+        for item in items {
+            if duplicates.contains(&item) || !unique.insert(item.clone()) {
+                unique.remove(&item);
+                duplicates.insert(item);
+            }
+        }
+        UniqueAndDuplicates { unique, duplicates }
+    }
+}
