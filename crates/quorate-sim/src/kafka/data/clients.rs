@@ -28,6 +28,8 @@ pub(super) struct Producer {
     /// The batches without an acknowledgement, in order.
     batches: Vec<UserBatch>,
     awaited_responses: usize,
+    /// The number of batches of this turn. It pauses once for each, which keeps the logs short.
+    sent_batches: usize,
     /// Increases when it sends and when it has all responses. Timers and responses of earlier turns are ignored.
     turn: u64,
     /// The number of unclean elections of its partition when it got its id.
@@ -58,6 +60,7 @@ impl<R: Replication> DataSimulation<R> {
                 sequence: first_sequence(producer as i64),
                 batches: Vec::new(),
                 awaited_responses: 0,
+                sent_batches: 0,
                 turn: 0,
                 unclean_elections: 0,
                 acknowledged: 0,
@@ -104,7 +107,8 @@ impl<R: Replication> DataSimulation<R> {
                 producer.sequence.base_sequence += values.len() as i32;
             }
         }
-        producer.awaited_responses = producer.batches.len();
+        producer.sent_batches = producer.batches.len();
+        producer.awaited_responses = producer.sent_batches;
         let (batches, partition) = (producer.batches.clone(), producer.partition);
 
         let Some(to) = self.find_leader(partition) else {
@@ -125,7 +129,8 @@ impl<R: Replication> DataSimulation<R> {
 
     fn schedule_next_produce(&mut self, producer: usize) {
         self.producers[producer].turn += 1;
-        let (turn, pause) = (self.producers[producer].turn, self.pause());
+        let Producer { turn, sent_batches, .. } = self.producers[producer];
+        let pause = self.pause() * sent_batches as u32;
         self.schedule(pause, DataEvent::SendProduce { producer, turn });
     }
 

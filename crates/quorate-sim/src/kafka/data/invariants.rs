@@ -1,6 +1,7 @@
 //! The invariants of records. They know only the committed metadata, the responses to clients, and the
 //! bytes of the logs.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -177,13 +178,26 @@ impl DataInvariants {
     }
 
     pub(super) fn check_logs(&self, id: PartitionId, logs: &[ReplicaLog]) -> CheckResult {
-        let Some(history) = self.partitions.get(&id) else {
+        let longest_log = logs.iter().max_by_key(|log| log.batches.len());
+        let (Some(history), Some(longest_log)) = (self.partitions.get(&id), longest_log) else {
             return Ok(());
         };
 
+        // Most logs are the start of the longest one, and need not be parsed again.
+        let all = split_log(id, longest_log)?;
+        let mut sizes = vec![0];
+        for (index, (header, _)) in all.iter().enumerate() {
+            sizes.push(sizes[index] + header.size);
+        }
+
         let mut committed_prefixes: Vec<(NodeId, &[u8])> = Vec::new();
         for log in logs {
-            let batches = split_log(id, log)?;
+            let batches = match sizes.binary_search(&log.batches.len()) {
+                Ok(count) if longest_log.batches.starts_with(&log.batches) => {
+                    Cow::Borrowed(&all[..count])
+                }
+                _ => Cow::Owned(split_log(id, log)?),
+            };
 
             // A process after a crash is in the ISR only until the controller learns of it.
             let registered = self.registrations.get(&log.broker).copied();
@@ -195,9 +209,10 @@ impl DataInvariants {
 
             // After an unclean election the others have a part of the old history until they truncate.
             if is_electable || history.unclean_elections == 0 {
-                let below =
-                    batches.iter().take_while(|(it, _)| it.end_offset() <= log.high_watermark);
-                let size = below.map(|(header, _)| header.size).sum();
+                let count =
+                    batches.partition_point(|(it, _)| it.end_offset() <= log.high_watermark);
+                let above: usize = batches[count..].iter().map(|(header, _)| header.size).sum();
+                let size = log.batches.len() - above;
                 committed_prefixes.push((log.broker, &log.batches[..size]));
             }
         }
