@@ -118,7 +118,7 @@ impl AcceptedConnections {
     }
 
     /// Stops reading a connection for that time.
-    pub(crate) fn throttle(&mut self, conn: ConnId, duration: Duration) {
+    pub fn throttle(&mut self, conn: ConnId, duration: Duration) {
         self.outputs.push(NodeOutput::Throttle { conn, duration });
     }
 

@@ -46,6 +46,8 @@ pub enum PoolEvent {
         id: u64,
         /// The result.
         result: Result<Response, OutboundError>,
+        /// Whether the request was written to a connection. If so, the peer may have acted on it despite an error.
+        is_sent: bool,
     },
     /// A login failed. Reported once per reason.
     LoginFailed {
@@ -196,7 +198,7 @@ impl ConnectionPool {
     /// Fails a request whose receiver has no address.
     pub fn fail_request(&mut self, id: u64) {
         let result = Err(OutboundError::Disconnected);
-        self.events.push_back(PoolEvent::Response { id, result });
+        self.events.push_back(PoolEvent::Response { id, result, is_sent: false });
     }
 
     /// The API versions of the peer at that address, if known.
@@ -282,11 +284,11 @@ impl ConnectionPool {
         match (sent.id, connection.protocol.handle_frame(frame)) {
             (Some(id), Ok(ProtocolEvent::Response { response, .. })) => {
                 let result = Ok(response);
-                self.events.push_back(PoolEvent::Response { id, result });
+                self.events.push_back(PoolEvent::Response { id, result, is_sent: true });
             }
             (Some(id), _) => {
                 let result = Err(OutboundError::Malformed);
-                self.events.push_back(PoolEvent::Response { id, result });
+                self.events.push_back(PoolEvent::Response { id, result, is_sent: true });
                 self.disconnect(now, address);
             }
             (None, received) => self.continue_handshake(now, address, received),
@@ -324,7 +326,8 @@ impl ConnectionPool {
         // A peer that only does not respond may still be alive.
         connection.may_be_down = false;
         if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
-            self.events.push_back(PoolEvent::Response { id, result: Err(OutboundError::TimedOut) });
+            let result = Err(OutboundError::TimedOut);
+            self.events.push_back(PoolEvent::Response { id, result, is_sent: true });
         }
         self.disconnect(now, address);
     }
@@ -338,7 +341,8 @@ impl ConnectionPool {
             connection.queued.drain(..).partition(|request| request.expires <= now);
         connection.queued = queued;
         for QueuedRequest { id, .. } in expired {
-            self.events.push_back(PoolEvent::Response { id, result: Err(OutboundError::TimedOut) });
+            let result = Err(OutboundError::TimedOut);
+            self.events.push_back(PoolEvent::Response { id, result, is_sent: false });
         }
     }
 
@@ -454,7 +458,11 @@ impl ConnectionPool {
                         }
                         Err(_) => {
                             let result = Err(OutboundError::Unsupported);
-                            self.events.push_back(PoolEvent::Response { id, result });
+                            self.events.push_back(PoolEvent::Response {
+                                id,
+                                result,
+                                is_sent: false,
+                            });
                         }
                     }
                 }
@@ -494,11 +502,11 @@ impl ConnectionPool {
         connection.state = ConnectionState::Disconnected { until: now + self.backoff };
         connection.renew_login_at = None;
 
-        let sent = connection.sent.drain(..).filter_map(|sent| sent.id);
-        let queued = connection.queued.drain(..).map(|request| request.id);
-        for id in sent.chain(queued) {
+        let sent = connection.sent.drain(..).filter_map(|sent| Some((sent.id?, true)));
+        let queued = connection.queued.drain(..).map(|request| (request.id, false));
+        for (id, is_sent) in sent.chain(queued) {
             let result = Err(OutboundError::Disconnected);
-            self.events.push_back(PoolEvent::Response { id, result });
+            self.events.push_back(PoolEvent::Response { id, result, is_sent });
         }
     }
 }

@@ -91,7 +91,7 @@ impl PoolTest {
         let mut events = Vec::new();
         while let Some(event) = self.pool.poll() {
             events.push(match event {
-                PoolEvent::Response { id, result } => match result {
+                PoolEvent::Response { id, result, .. } => match result {
                     Ok(_) => format!("{id} succeeded"),
                     Err(error) => format!("{id} {error:?}"),
                 },
@@ -344,7 +344,11 @@ fn a_request_without_an_address_fails_at_once() {
     let event = test.pool.poll();
     assert!(matches!(
         event,
-        Some(PoolEvent::Response { id: 9, result: Err(OutboundError::Disconnected) })
+        Some(PoolEvent::Response {
+            id: 9,
+            result: Err(OutboundError::Disconnected),
+            is_sent: false
+        })
     ));
 }
 

@@ -25,6 +25,9 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// How long the TLS handshake of an accepted connection may take.
     pub tls_handshake_timeout: Duration,
+    /// How long the SASL login on a connection that a broker accepts for its storage may take, from the end of the TLS
+    /// handshake.
+    pub login_timeout: Duration,
     /// An accepted connection without traffic is closed after this time; `None` means never (Kafka:
     /// `connections.max.idle.ms`).
     pub idle_timeout: Option<Duration>,
@@ -48,6 +51,7 @@ impl Default for Limits {
             max_memory_bytes: 64 * 1024 * 1024,
             connect_timeout: Duration::from_secs(2),
             tls_handshake_timeout: Duration::from_secs(30),
+            login_timeout: Duration::from_secs(30),
             idle_timeout: Some(Duration::from_secs(600)),
             tls_failure_delay: Duration::from_millis(100),
             quotas: ConnectionQuotaConfig::default(),

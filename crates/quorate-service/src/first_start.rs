@@ -159,7 +159,7 @@ impl<S: StateMachine> StartingReplica<S> {
                 continue;
             }
             match self.pool.poll() {
-                Some(PoolEvent::Response { id, result }) => {
+                Some(PoolEvent::Response { id, result, .. }) => {
                     let answer = match result {
                         Ok(Response::ApiVersions(response)) => Answer::from_response(&response),
                         _ => Answer::Silent,

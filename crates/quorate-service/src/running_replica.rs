@@ -288,7 +288,7 @@ impl<S: StateMachine> RunningReplica<S> {
     /// Passes the leader's responses on.
     fn process_forwarded_responses(&mut self) {
         while let Some(event) = self.forwarder.poll() {
-            let PoolEvent::Response { id, result } = event else {
+            let PoolEvent::Response { id, result, .. } = event else {
                 continue;
             };
             let Some(to) = self.pending_requests.remove(&id) else {

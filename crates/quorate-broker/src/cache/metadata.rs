@@ -202,8 +202,10 @@ impl TopicsBuilder<'_> {
             return (self.topic_response(topic), false);
         }
 
+        // A coordinator creates its own topic. With the defaults of other topics it would lose its state to retention.
         let missing = missing_topic_error(name);
         let create = missing == ErrorCode::UnknownTopicOrPartition
+            && !is_internal_topic(name)
             && self.cache.config.auto_create_topics
             && self.request.allow_auto_topic_creation;
         if create && !self.client.authorizer.can_create_topic(name) {

@@ -1,17 +1,19 @@
 //! Finds the active controller, with no other permission than the request needs.
 //!
-//! The client tries the controller that was active last, and then its bootstrap servers:
+//! The client tries the controller that was active last, then its bootstrap servers, then those that were active before:
 //!
 //! 1. It checks that the server responds, so that no request is lost in a frozen one.
 //! 2. Unless it has a reason to take the server for the active one, it asks DescribeCluster which one is. That needs
 //!    ALTER on the cluster. After a refusal it never asks again, and tries each server in turn.
 //! 3. It sends the request. Only a response that says "not the active controller" makes it go on to the next server.
+//!    CreateDelegationToken must not run twice, so a request without an effect gets that response in its place.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_protocol::messages::{
-    ApiKey, ApiRequest, ApiVersionsRequest, DescribeClusterRequest, Response,
+    ApiKey, ApiRequest, ApiVersionsRequest, DescribeClusterRequest, RenewDelegationTokenRequest,
+    Response,
 };
 use quorate_types::{Address, ErrorCode};
 
@@ -24,6 +26,8 @@ use super::{ClientError, Connection};
 pub(super) struct KnownControllers {
     /// The controller that was active at the last request.
     active: Option<Address>,
+    /// All controllers that were active at some request. They may outlive the bootstrap servers.
+    once_active: BTreeSet<Address>,
     /// Whether DescribeCluster was refused.
     is_describe_refused: bool,
 }
@@ -38,12 +42,18 @@ impl ClientInner {
         // effect. So it is never repeated, and its receiver is always looked up. Both need the same permission.
         let is_voter_change =
             matches!(request.api(), ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter);
-        let remembered = self.controllers.lock().active.clone().filter(|_| !is_voter_change);
+        let remembered = self.controllers.lock().active.clone();
+        let is_token_creation = request.api() == ApiKey::CreateDelegationToken;
 
         // Each server with whether it is taken for the active controller.
-        let bootstrap = self.metadata().servers().into_iter().map(|server| (server, false));
+        let mut others = self.metadata().servers();
+        let once_active = self.controllers.lock().once_active.clone();
+        others.extend(
+            once_active.into_iter().filter(|server| !others.contains(server)).collect::<Vec<_>>(),
+        );
+        let others = others.into_iter().map(|server| (server, false));
         let mut candidates: VecDeque<_> =
-            remembered.map(|server| (server, true)).into_iter().chain(bootstrap).collect();
+            remembered.map(|server| (server, !is_voter_change)).into_iter().chain(others).collect();
         let mut unusable = BTreeSet::new();
         let mut outcome = Err(ClientError::NoMetadata);
 
@@ -75,14 +85,31 @@ impl ClientInner {
                 }
             }
 
-            let response = self.send_unless_frozen(&server, request).await;
-            let response = response.inspect_err(|_| self.forget_active_controller(&address))?;
-            if !is_not_controller_response(&response) {
-                self.controllers.lock().active = Some(address);
-                return server.convert_response::<R>(response);
+            let is_refused = is_token_creation
+                && self
+                    .refuses_tokens(&server)
+                    .await
+                    .inspect_err(|_| self.forget_active_controller(&address))?;
+            if is_refused {
+                let reason = "it is not the active controller".to_owned();
+                outcome = Err(ClientError::NoController { server: address.clone(), reason });
+            } else {
+                let response = self.send_unless_frozen(&server, request).await;
+                let response = response.inspect_err(|_| self.forget_active_controller(&address))?;
+                if !is_not_controller_response(&response) {
+                    let mut known = self.controllers.lock();
+                    known.once_active.insert(address.clone());
+                    known.active = Some(address);
+                    return server.convert_response::<R>(response);
+                }
+                outcome = Ok(server.convert_response::<R>(response)?);
             }
             self.forget_active_controller(&address);
-            outcome = Ok(server.convert_response::<R>(response)?);
+
+            // The server has resigned meanwhile, and its successor may commit the token.
+            if is_token_creation && !is_refused {
+                return outcome;
+            }
 
             // A former leader probably knows its successor, and may be the only server that can be reached.
             if is_presumed_active && !self.controllers.lock().is_describe_refused {
@@ -92,6 +119,19 @@ impl ClientInner {
             unusable.insert(address);
         }
         outcome
+    }
+
+    /// Whether any request has reached an active controller directly.
+    pub(super) fn knows_controllers(&self) -> bool {
+        !self.controllers.lock().once_active.is_empty()
+    }
+
+    /// Whether a server refuses requests about tokens because it is not the active controller. The renewal of a token
+    /// without a secret changes nothing, and needs no permission.
+    async fn refuses_tokens(&self, server: &Connection) -> Result<bool, ClientError> {
+        let response =
+            self.send_unless_frozen(server, &RenewDelegationTokenRequest::default()).await?;
+        Ok(is_not_controller_response(&response))
     }
 
     fn forget_active_controller(&self, address: &Address) {

@@ -167,7 +167,7 @@ impl Client {
     /// # Errors
     /// If no server can be reached.
     pub async fn uses_controllers(&self) -> Result<bool, ClientError> {
-        Ok(is_controller(&*self.shared.connect_to_any().await?))
+        Ok(self.shared.knows_controllers() || is_controller(&*self.shared.connect_to_any().await?))
     }
 
     /// Sends a request to the active controller: directly if this client is connected to controllers, otherwise through
@@ -178,7 +178,8 @@ impl Client {
     ///
     /// A controller that does not answer a probe within two seconds is left. The request is sent to another one only
     /// if it has not been sent yet, or if the response says that the receiver is not the active controller. If all say
-    /// so, that response is returned. A slow request to a live controller is never repeated.
+    /// so, that response is returned. A slow request to a live controller is never repeated. CreateDelegationToken and
+    /// changes of the voters are not repeated after any response, because a leader that resigns may have begun them.
     ///
     /// # Errors
     /// If there is no active controller, or no valid response in time.
@@ -186,6 +187,11 @@ impl Client {
         &self,
         request: &R,
     ) -> Result<R::Response, ClientError> {
+        // The remembered controller may have outlived all bootstrap servers.
+        if self.shared.knows_controllers() {
+            return self.shared.send_to_active_controller(request).await;
+        }
+
         let server = self.shared.connect_to_any().await?;
         match is_controller(&server) {
             true => self.shared.send_to_active_controller(request).await,

@@ -2,7 +2,11 @@
 //!
 //! Each kind of request has a connection of its own, as in Kafka, so that heartbeats do not wait
 //! behind CreateTopics. A request to the active controller is retried until there is a response or
-//! it expires, also when the active controller changes.
+//! it expires, also when the active controller changes. Kafka's brokers do the same. Here two kinds of Envelopes
+//! end early, with a timeout, which tells the client that the outcome is unknown:
+//!
+//! - A request that must not run twice is written only once.
+//! - A request that keeps breaking the connection is given up, because other clients share that connection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +15,7 @@ use quorate_broker::{BrokerRequestId, RequestTarget};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
 use quorate_node::io::{Address, NodeInput, NodeOutput};
 use quorate_node::responder::Responder;
-use quorate_protocol::messages::{Request, Response};
+use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
 
@@ -24,6 +28,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that is left for an attempt when the leader changes. It is not zero, because the receiver may
 /// be the new leader, or may have committed the request.
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the connection may break while the response to one Envelope is next. That response may be too large.
+const LOST_RESPONSES_MAX: u32 = 3;
 
 /// The connection that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +67,8 @@ struct PendingRequest {
     expires: Option<MonoTime>,
     /// When to send it; `None` while an attempt is in progress.
     due: Option<MonoTime>,
+    /// How often the connection broke while the response to this request was next.
+    lost_responses: u32,
 }
 
 /// The outbound requests of one broker.
@@ -124,7 +132,15 @@ impl RequestForwarder {
     ) {
         self.last_request_id += 1;
         let expires = timeout.map(|timeout| now + timeout);
-        let pending = PendingRequest { channel, to, request, origin, expires, due: Some(now) };
+        let pending = PendingRequest {
+            channel,
+            to,
+            request,
+            origin,
+            expires,
+            due: Some(now),
+            lost_responses: 0,
+        };
         self.requests.insert(self.last_request_id, pending);
     }
 
@@ -205,16 +221,30 @@ impl RequestForwarder {
     ) -> Vec<(RequestOrigin, Result<Response, OutboundError>)> {
         let mut finished = Vec::new();
         for pool in self.channels.values_mut() {
+            let mut has_failed = false;
             while let Some(event) = pool.poll() {
-                let PoolEvent::Response { id, result } = event else {
+                let PoolEvent::Response { id, mut result, is_sent } = event else {
                     continue;
                 };
+
+                // Requests fail in the order in which they were sent. Those behind the first are not the cause.
+                let is_first_failure =
+                    is_sent && result.is_err() && !std::mem::replace(&mut has_failed, true);
                 let Some(pending) = self.requests.get_mut(&id) else {
                     continue;
                 };
+                if is_first_failure && matches!(result, Err(OutboundError::Disconnected)) {
+                    pending.lost_responses += 1;
+                }
+
                 if pending.should_retry(&result) {
-                    pending.due = Some(now + RETRY_BACKOFF);
-                } else if let Some(pending) = self.requests.remove(&id) {
+                    if !is_sent || pending.can_be_repeated() {
+                        pending.due = Some(now + RETRY_BACKOFF);
+                        continue;
+                    }
+                    result = Err(OutboundError::TimedOut);
+                }
+                if let Some(pending) = self.requests.remove(&id) {
                     finished.push((pending.origin, result));
                 }
             }
@@ -255,6 +285,23 @@ impl PendingRequest {
             Err(OutboundError::Unsupported | OutboundError::Malformed) => false,
         }
     }
+
+    /// Whether to send the request again although a controller may have acted on it. Even NOT_CONTROLLER does not rule
+    /// that out: a leader that resigns responds so to changes that its successor may commit.
+    fn can_be_repeated(&self) -> bool {
+        let Request::Envelope(envelope) = &self.request else {
+            return true;
+        };
+
+        // A second token would be valid without anybody knowing it. A second change of the voters could undo a later
+        // one, or be refused although the first has taken effect.
+        let key = envelope.request_data.first_chunk().map(|key| i16::from_be_bytes(*key));
+        let must_run_once = matches!(
+            key.map(ApiKey::from_code),
+            Some(ApiKey::CreateDelegationToken | ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter)
+        );
+        !must_run_once && self.lost_responses < LOST_RESPONSES_MAX
+    }
 }
 
 fn is_not_controller_response(response: &Response) -> bool {
@@ -272,7 +319,78 @@ fn is_not_controller_response(response: &Response) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use quorate_protocol::codec::Reader;
+    use quorate_protocol::messages::api_versions::ApiVersion;
+    use quorate_protocol::messages::{ApiVersionsResponse, EnvelopeRequest, RequestHeader};
+
     use super::*;
+
+    /// Forwards requests of these APIs to a controller that refuses the first connection, and closes the others when
+    /// an Envelope arrives. Returns how many connections were closed before each request timed out.
+    fn closes_until_timeout(apis: &[ApiKey]) -> Vec<u32> {
+        let mut forwarder = RequestForwarder::new(NodeId(11), &ConnIdAllocator::default());
+        for api in apis {
+            let request_data = Bytes::copy_from_slice(&api.code().to_be_bytes());
+            let envelope = EnvelopeRequest { request_data, ..Default::default() }.into();
+            let (channel, to) = (OutboundChannel::Forward, RequestTarget::ActiveController);
+            let origin = RequestOrigin::Driver(0);
+            forwarder.send_request(MonoTime::ZERO, channel, to, envelope, origin, None);
+        }
+
+        let (mut is_up, mut closed, mut ends) = (false, Vec::new(), Vec::new());
+        for step in 0..200 {
+            let now = MonoTime::ZERO + RETRY_BACKOFF * step;
+            for (_, result) in forwarder.process_requests(now, |_| Some(Address::new("c", 9093))) {
+                assert_eq!(result.err(), Some(OutboundError::TimedOut));
+                ends.push(closed.len() as u32);
+            }
+
+            let mut outputs = Vec::new();
+            forwarder.drain_outputs(&mut outputs);
+            for output in outputs {
+                let input = match output {
+                    NodeOutput::Connect { conn, .. } if is_up => NodeInput::Connected { conn },
+                    NodeOutput::Connect { conn, .. } => {
+                        is_up = true;
+                        NodeInput::ConnectFailed { conn, refused: true }
+                    }
+                    NodeOutput::Send { conn, frame } => match api_versions_response(&frame) {
+                        Some(frame) => NodeInput::Frame { conn, frame },
+                        None if closed.contains(&conn) => continue,
+                        None => {
+                            closed.push(conn);
+                            NodeInput::Closed { conn }
+                        }
+                    },
+                    _ => continue,
+                };
+                forwarder.pool_of_input(&input).unwrap().handle(now, input);
+            }
+        }
+        ends
+    }
+
+    fn api_versions_response(request: &Bytes) -> Option<Bytes> {
+        let header = RequestHeader::read_from(&mut Reader::from_shared(request)).unwrap();
+        let envelope = ApiVersion { api_key: ApiKey::Envelope.code(), ..Default::default() };
+        let response = ApiVersionsResponse { api_keys: vec![envelope], ..Default::default() };
+        (header.api_key == ApiKey::ApiVersions.code()).then(|| {
+            Response::from(response).to_frame(header.api_version, header.correlation_id).unwrap()
+        })
+    }
+
+    #[test]
+    fn a_request_that_must_not_run_twice_is_written_exactly_once() {
+        let apis = [ApiKey::CreateDelegationToken, ApiKey::AddRaftVoter, ApiKey::RemoveRaftVoter];
+        assert_eq!(closes_until_timeout(&apis), [1, 1, 1]);
+    }
+
+    #[test]
+    fn a_request_that_keeps_breaking_the_connection_makes_way_for_the_next() {
+        let apis = [ApiKey::AlterPartitionReassignments, ApiKey::CreateTopics];
+        assert_eq!(closes_until_timeout(&apis), [3, 6]);
+    }
 
     #[test]
     fn a_request_goes_to_the_real_leader_after_a_forged_one_of_the_same_epoch() {

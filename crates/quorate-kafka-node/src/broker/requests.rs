@@ -112,7 +112,8 @@ impl BrokerNode {
         &self.clients.router
     }
 
-    /// Sends a request to the active controller, until there is a response or a minute has passed. The result comes
+    /// Sends a request to the active controller, until there is a response or a minute has passed. An Envelope
+    /// whose request must not run twice is written only once, and times out early. The result comes
     /// from [`poll_controller_response`](BrokerNode::poll_controller_response), with this `id`.
     pub fn send_to_controller(&mut self, now: Now, id: u64, request: Request) {
         self.forward(now, request, RequestOrigin::Driver(id), FORWARD_TIMEOUT);
@@ -161,7 +162,12 @@ impl BrokerNode {
                 self.broker.handle(now.mono, input);
             }
             RequestOrigin::Client { to, request } => match request.to_response_frame(result) {
-                Ok(frame) => to.send_encoded_response(frame, &mut self.connections),
+                Ok(frame) => {
+                    if let Some(duration) = request.throttle_time(&frame) {
+                        self.connections.throttle(to.conn(), duration);
+                    }
+                    to.send_encoded_response(frame, &mut self.connections);
+                }
                 Err(_) => self.close_client(to.conn()),
             },
             RequestOrigin::Driver(id) => self.clients.controller_responses.push_back((id, result)),

@@ -202,7 +202,7 @@ impl ControllerRegistrationManager {
     /// Processes the responses of the active controller.
     fn process_responses(&mut self, now: MonoTime) {
         while let Some(event) = self.pool.poll() {
-            if let PoolEvent::Response { id, result } = event
+            if let PoolEvent::Response { id, result, .. } = event
                 && id == self.last_request_id
                 && self.state == RegistrationState::Sent
             {

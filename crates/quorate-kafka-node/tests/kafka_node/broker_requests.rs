@@ -264,6 +264,15 @@ fn a_metadata_request_creates_a_missing_topic_if_allowed() {
 }
 
 #[test]
+fn a_metadata_request_creates_no_internal_topic() {
+    let (mut cluster, active) = TestCluster::running(1, 1);
+    let names = ["__consumer_offsets", "__transaction_state", "orders"];
+    fetch_metadata(&mut cluster, broker(1), &metadata_request(Some(&names), true));
+    cluster.run_for(TIMEOUT);
+    assert_eq!(names.map(|name| cluster.has_topic(active, name)), [false, false, true]);
+}
+
+#[test]
 fn delegation_tokens_are_not_available_on_a_plaintext_listener() {
     let (mut cluster, _) = TestCluster::running(3, 1);
     let request = Request::from(CreateDelegationTokenRequest::default());

@@ -12,7 +12,7 @@ impl Quorum {
     pub(super) fn process_pool_events(&mut self, now: Now) {
         while let Some(event) = self.pool.poll() {
             match event {
-                PoolEvent::Response { id, result } => {
+                PoolEvent::Response { id, result, .. } => {
                     self.on_response(now, OutboundId(id), result);
                 }
                 PoolEvent::LoginFailed { address, reason } => {

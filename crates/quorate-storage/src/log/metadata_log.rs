@@ -93,6 +93,11 @@ impl MetadataLog {
         }
     }
 
+    /// The lock of the log directory, for other writers in it. It is held until the log and all clones are dropped.
+    pub fn directory_lock(&self) -> Arc<dyn LockGuard> {
+        self.lock.clone()
+    }
+
     /// Appends batches and returns the new end of the log. They are durable after [`MetadataLog::sync`]. If
     /// one of them does not continue the log, none is written.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<Offset, StorageError> {

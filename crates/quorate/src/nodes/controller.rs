@@ -29,6 +29,7 @@ use quorate_storage::LogConfig;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_types::{Endpoint, IncarnationId, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 
+use super::log_directories::DirectoryLock;
 use super::{OnEvent, RunningNode};
 
 /// How a listener's connections are encrypted and authenticated. By default they are neither.
@@ -143,6 +144,17 @@ impl ControllerSpec {
         seed: u64,
         on_event: OnEvent,
     ) -> Result<RunningNode, StartError> {
+        self.start_and_share_lock(sockets, runtime, seed, on_event).map(|(node, _)| node)
+    }
+
+    /// Starts the controller, and also returns the lock of its directory.
+    pub(super) fn start_and_share_lock(
+        self,
+        sockets: Vec<TcpListener>,
+        runtime: &RuntimeConfig<'_>,
+        seed: u64,
+        on_event: OnEvent,
+    ) -> Result<(RunningNode, DirectoryLock), StartError> {
         // A stock node terminates on a fetch response that does not fit into one of its segments.
         let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
         let path = &self.metadata_log_dir;
@@ -216,9 +228,10 @@ impl ControllerSpec {
         let boot = initial_raft_state(&files.recovered_state, self.static_voters, true)?;
         let node = ControllerNode::new(config, boot, rng, runtime.clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;
+        let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);
         let name = format!("controller-{}", self.node);
-        Ok(RunningNode::start(&name, node, worker, sockets, runtime, on_event)?)
+        Ok((RunningNode::start(&name, node, worker, sockets, runtime, on_event)?, lock))
     }
 }
 

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_runtime::StartError;
 use quorate_storage::vfs::{LockGuard, OsVfs, Vfs};
 use quorate_storage::{MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId};
+
+/// Keeps other nodes out of a directory until all clones are dropped.
+pub(super) type DirectoryLock = Arc<dyn LockGuard>;
 
 /// The directories of `log.dirs`.
 #[derive(Default)]
@@ -75,17 +79,33 @@ pub(crate) fn check_log_directories(
     Ok(checked)
 }
 
-/// Locks the directories other than `except` against other processes, until the guards are dropped.
-pub(super) fn lock_log_directories(
-    paths: &[PathBuf],
-    except: &Path,
-) -> Result<Vec<Box<dyn LockGuard>>, StorageError> {
-    let lock = |directory: &PathBuf| {
-        let path = directory.join(file_names::LOCK);
-        OsVfs.lock(&path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => StorageError::Locked { path },
-            _ => StorageError::Io { operation: "lock", path, error },
-        })
-    };
-    paths.iter().filter(|path| *path != except).map(lock).collect()
+impl CheckedDirectories {
+    /// Locks the online directories other than `except`. As in Kafka, one that another process uses is an error, and
+    /// one with an I/O error, such as a read-only disk, goes offline. It is an error too if none stays online.
+    pub(super) fn lock(&mut self, except: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
+        let (mut locks, mut last_error) = (Vec::new(), None);
+        for (id, directory) in std::mem::take(&mut self.online) {
+            let path = directory.join(file_names::LOCK);
+            match (directory != except).then(|| OsVfs.lock(&path)).transpose() {
+                Ok(lock) => {
+                    locks.extend(lock.map(DirectoryLock::from));
+                    self.online.push((id, directory));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Err(StorageError::Locked { path });
+                }
+                Err(error) => {
+                    let error = StorageError::Io { operation: "lock", path, error };
+                    tracing::error!("a directory stays offline: {error}");
+                    self.offline.extend(last_error.replace(error));
+                }
+            }
+        }
+
+        match last_error {
+            Some(error) if self.online.is_empty() => return Err(error),
+            error => self.offline.extend(error),
+        }
+        Ok(locks)
+    }
 }

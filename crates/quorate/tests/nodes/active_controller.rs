@@ -11,7 +11,9 @@ use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
-use quorate::protocol::messages::{AllocateProducerIdsRequest, ApiKey};
+use quorate::protocol::messages::{
+    AllocateProducerIdsRequest, ApiKey, CreateDelegationTokenRequest,
+};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{Endpoint, ErrorCode, Secret};
@@ -174,4 +176,34 @@ fn a_slow_request_to_a_live_controller_is_not_repeated() {
         assert!(request.join().unwrap().unwrap());
     });
     assert_eq!((count(&proxy.allocations), count(&proxy.descriptions)), (sent + 1, 1));
+}
+
+#[test]
+fn the_remembered_controller_outlives_the_bootstrap_server() {
+    let (cluster, mut nodes) = start_restricted_controllers(3);
+    let (bootstrap, _) = nodes.remove(0);
+    let config = ConnectionConfig::with_timeout(CLIENT_TIMEOUT);
+    let client = Client::connect_with(&bootstrap.address().to_string(), config).unwrap();
+    assert_reaches_active_controller(&client);
+
+    // After an election on a slow machine, the client may know no other server than this one.
+    let active = cluster.set_config("2");
+    if cluster.members[&active.0].address != nodes[1].0.address() {
+        return;
+    }
+
+    bootstrap.crash();
+    for _ in 0..3 {
+        assert_reaches_active_controller(&client);
+    }
+}
+
+#[test]
+fn a_token_is_requested_only_from_the_active_controller() {
+    let (_cluster, nodes) = start_restricted_controllers(3);
+    let client = connect_client(&Vec::from_iter(nodes.iter().map(|(_, address)| address.clone())));
+    let create = || client.send_to_controller(&CreateDelegationTokenRequest::default());
+    let is_refused =
+        || create().is_ok_and(|it| it.error_code == ErrorCode::DelegationTokenAuthDisabled);
+    assert!(eventually(is_refused), "{:?}", create());
 }

@@ -1,22 +1,30 @@
-//! DescribeClientQuotas (KIP-546) and DescribeUserScramCredentials (KIP-554), which only brokers answer.
+//! DescribeClientQuotas (KIP-546), DescribeUserScramCredentials (KIP-554) and DescribeDelegationToken (KIP-48), which
+//! only brokers answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_kafka::ApiError;
+use bytes::Bytes;
 use quorate_kafka::authorizer::cluster_authorization_error;
-use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::{AclOperation, MetadataImage, QuotaEntity};
+use quorate_kafka::{ApiError, token_secret};
+use quorate_metadata::authorizer::{ClientAuthorizer, Principal};
+use quorate_metadata::{AclOperation, DelegationToken, MetadataImage, QuotaEntity, ResourceType};
 use quorate_protocol::messages::describe_client_quotas::{
     ComponentData, EntityData, EntryData, ValueData,
+};
+use quorate_protocol::messages::describe_delegation_token::{
+    DescribedDelegationToken, DescribedDelegationTokenRenewer,
 };
 use quorate_protocol::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsResult,
 };
 use quorate_protocol::messages::{
-    DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest,
+    DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeDelegationTokenRequest,
+    DescribeDelegationTokenResponse, DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
 };
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, Secret};
+
+use super::ClientRequest;
 
 /// How a component of a filter matches the name of an entity: exactly, only the default, or any.
 const MATCH_EXACT: i8 = 0;
@@ -137,4 +145,66 @@ pub(super) fn describe_scram_credentials(
         }
     });
     DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
+}
+
+/// The tokens of the named principals, or all, as far as the client may see them. A token includes its secret.
+pub(super) fn describe_delegation_tokens(
+    request: &ClientRequest,
+    body: &DescribeDelegationTokenRequest,
+) -> DescribeDelegationTokenResponse {
+    let Some(key) = &request.router.config.token_key else {
+        let error_code = ErrorCode::DelegationTokenAuthDisabled;
+        return DescribeDelegationTokenResponse { error_code, ..Default::default() };
+    };
+
+    let named: Option<BTreeSet<String>> = body.owners.as_ref().map(|owners| {
+        owners.iter().map(|it| format!("{}:{}", it.principal_type, it.principal_name)).collect()
+    });
+    let (client, authorizer) = (request.principal().to_string(), request.authorizer());
+    let is_listed = |(id, token): &(&str, &DelegationToken)| {
+        let principals = || [&token.owner, &token.requester].into_iter().chain(&token.renewers);
+        let is_requested =
+            named.as_ref().is_none_or(|named| principals().any(|it| named.contains(it)));
+        is_requested
+            && (principals().any(|it| *it == client)
+                || authorizer.allows(AclOperation::DESCRIBE, ResourceType::DELEGATION_TOKEN, id)
+                || authorizer.allows(
+                    AclOperation::DESCRIBE_TOKENS,
+                    ResourceType::USER,
+                    &token.owner,
+                ))
+    };
+
+    let tokens = request.metadata().delegation_tokens().iter().filter(is_listed);
+    let tokens = tokens.filter_map(|(id, token)| describe_token(key, id, token)).collect();
+    DescribeDelegationTokenResponse { tokens, ..Default::default() }
+}
+
+/// `None` if the owner or the requester is not a principal, which no controller writes.
+fn describe_token(
+    key: &Secret,
+    id: &str,
+    token: &DelegationToken,
+) -> Option<DescribedDelegationToken> {
+    let owner: Principal = token.owner.parse().ok()?;
+    let requester: Principal = token.requester.parse().ok()?;
+    let renewers = token.renewers.iter().filter_map(|renewer| renewer.parse::<Principal>().ok());
+    let renewers = renewers.map(|renewer| DescribedDelegationTokenRenewer {
+        principal_type: renewer.kind,
+        principal_name: renewer.name,
+        ..Default::default()
+    });
+    Some(DescribedDelegationToken {
+        principal_type: owner.kind,
+        principal_name: owner.name,
+        token_requester_principal_type: requester.kind,
+        token_requester_principal_name: requester.name,
+        issue_timestamp: token.issue_timestamp.0,
+        expiry_timestamp: token.expiration_timestamp.0,
+        max_timestamp: token.max_timestamp.0,
+        token_id: id.to_owned(),
+        hmac: Bytes::copy_from_slice(&token_secret(key, id)),
+        renewers: renewers.collect(),
+        ..Default::default()
+    })
 }

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::connection_pool::OutboundError;
 use quorate_protocol::DefaultPrincipalData;
-use quorate_protocol::codec::{EncodeError, Message, Sink, Writer};
+use quorate_protocol::codec::{EncodeError, Message, Reader, Sink, Writer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
     ApiKey, CreateTopicsRequest, EnvelopeRequest, EnvelopeResponse, RequestHeader, Response,
-    encode_request,
+    ResponseHeader, encode_request,
 };
 use quorate_types::ErrorCode;
 
@@ -66,6 +67,21 @@ impl ForwardedRequest {
 
         let response = error_response(request.decode()?, &error.into());
         Ok(request.encode_response(response.ok_or_else(|| unsupported(request))?)?)
+    }
+
+    /// How long the client's next request must wait after this response frame, because the client has exceeded its
+    /// `controller_mutation_rate` (KIP-599). The controller cannot do that: it sees only the broker's connection.
+    pub fn throttle_time(&self, response: &Bytes) -> Option<Duration> {
+        let api = self.0.api();
+        if !matches!(api, ApiKey::CreateTopics | ApiKey::CreatePartitions | ApiKey::DeleteTopics) {
+            return None;
+        }
+
+        // It is the first field of these responses. The rest may be large, and is not decoded.
+        let mut reader = Reader::from_shared(response);
+        ResponseHeader::decode(api.response_header_version(self.0.version()), &mut reader).ok()?;
+        let millis = i32::from_be_bytes(*response.get(reader.position()..)?.first_chunk()?);
+        (millis > 0).then(|| Duration::from_millis(millis.unsigned_abs().into()))
     }
 }
 

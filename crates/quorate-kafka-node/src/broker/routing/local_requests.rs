@@ -11,23 +11,18 @@ use quorate_protocol::messages::{
 use quorate_types::{ErrorCode, Rng};
 
 use super::client_request::CacheAuthorizer;
-use super::describe_security::{describe_client_quotas, describe_scram_credentials};
+use super::describe_security::{
+    describe_client_quotas, describe_delegation_tokens, describe_scram_credentials,
+};
 use super::{ClientRequest, ForwardedRequest, LocalResponse, Route, SessionError, TopicCreation};
 use crate::controller::authorization::error_response;
-
-/// The maximum size of a request without records. A controller closes the connection on a larger one, which would
-/// fail the forwarded requests of all other clients too.
-const REQUEST_BYTES_MAX: usize = 10 << 20;
 
 /// Answers a request from the image, or forwards it.
 pub(super) fn route_to_broker(
     request: ClientRequest,
     rng: &mut Rng,
 ) -> Result<Route, SessionError> {
-    let (api, bytes) = (request.api(), request.frame.len());
-    if bytes > REQUEST_BYTES_MAX {
-        return Err(SessionError::TooLarge { api, bytes, bytes_max: REQUEST_BYTES_MAX });
-    }
+    let api = request.api();
     if api == ApiKey::ApiVersions {
         return Ok(Route::Respond(Box::new(api_versions(&request))));
     }
@@ -57,6 +52,7 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
         ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken
             if client.is_token_authenticated || client.principal == Principal::anonymous() =>
         {
             Some(ErrorCode::DelegationTokenRequestNotAllowed.into())
@@ -104,6 +100,7 @@ fn dispatch_request(
         Request::DescribeUserScramCredentials(body) => {
             describe_scram_credentials(image, &body).into()
         }
+        Request::DescribeDelegationToken(body) => describe_delegation_tokens(request, &body).into(),
         Request::FindCoordinator(body) => find_coordinator(api_version, &body).into(),
         _ => return Err(unsupported(request)),
     };

@@ -34,7 +34,7 @@ pub use self::forwarding::{ForwardedRequest, TopicCreation};
 pub use self::session::{ClientSession, LocalResponse, Route, SessionError};
 
 /// The APIs that the router answers itself.
-const LOCAL_APIS: [ApiKey; 11] = [
+const LOCAL_APIS: [ApiKey; 12] = [
     ApiKey::Metadata,
     ApiKey::FindCoordinator,
     ApiKey::SaslHandshake,
@@ -42,6 +42,7 @@ const LOCAL_APIS: [ApiKey; 11] = [
     ApiKey::DescribeAcls,
     ApiKey::DescribeConfigs,
     ApiKey::SaslAuthenticate,
+    ApiKey::DescribeDelegationToken,
     ApiKey::DescribeClientQuotas,
     ApiKey::DescribeUserScramCredentials,
     ApiKey::DescribeCluster,

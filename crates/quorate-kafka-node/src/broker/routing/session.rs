@@ -76,7 +76,7 @@ pub enum SessionError {
         /// The version.
         version: i16,
     },
-    /// The request is too large to be answered or forwarded.
+    /// The request is too large for its API.
     #[error("{api} of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
         /// The API.
@@ -181,6 +181,11 @@ impl ClientSession {
             return Err(SessionError::Unsupported { api, version });
         }
 
+        let (bytes, bytes_max) = (frame.len(), request_bytes_max(api));
+        if bytes > bytes_max {
+            return Err(SessionError::TooLarge { api, bytes, bytes_max });
+        }
+
         let client = self.client.clone();
         let request =
             ClientRequest { router, client, header, frame, body_start, received_at: now.mono };
@@ -235,5 +240,17 @@ impl ClientSession {
             }
             AuthOutcome::Close { reason } => Err(SessionError::NotAuthenticated(reason)),
         }
+    }
+}
+
+/// The maximum size of a request, whoever handles it. A response can take many times the memory of its request.
+fn request_bytes_max(api: ApiKey) -> usize {
+    match api {
+        // Only the limit of frames applies to records.
+        ApiKey::Produce => usize::MAX,
+        // A key of one byte gets an entry with a host or a message.
+        ApiKey::FindCoordinator => 1 << 20,
+        // A controller closes the connection on a larger one, which all forwarded requests share.
+        _ => 10 << 20,
     }
 }

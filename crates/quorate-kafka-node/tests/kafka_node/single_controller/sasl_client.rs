@@ -108,7 +108,7 @@ impl PoolTest {
         let mut events = Vec::new();
         while let Some(event) = self.pool.poll() {
             events.push(match event {
-                PoolEvent::Response { id, result } => format!("{id} {}", result.is_ok()),
+                PoolEvent::Response { id, result, .. } => format!("{id} {}", result.is_ok()),
                 PoolEvent::LoginFailed { reason, .. } => reason,
                 PoolEvent::PeerDown { .. } => "down".into(),
             });

@@ -364,7 +364,7 @@ impl Node for Client {
         self.connections.tick(now.mono);
         while let Some(event) = self.connections.poll() {
             match event {
-                PoolEvent::Response { id, result } if id == self.last_request_id => {
+                PoolEvent::Response { id, result, .. } if id == self.last_request_id => {
                     self.on_response(now, result);
                 }
                 PoolEvent::Response { .. }

@@ -102,7 +102,17 @@ impl ClientConnection {
         state: ConnectionState,
     ) -> Result<Option<(ClientRequest, ConnectionState)>, BoxError> {
         let (mut stream, mut session) = match state {
-            ConnectionState::Accepted(socket) => self.open(socket).await?,
+            ConnectionState::Accepted(socket) => {
+                let (mut stream, mut session) = self.open(socket).await?;
+
+                // The idle timeout starts again with each frame, so it does not limit a login.
+                let timeout = self.broker.limits.login_timeout;
+                let login = tokio::time::timeout(timeout, log_in(&mut stream, &mut session)).await;
+                if !login.map_err(|_| format!("no login within {} ms", timeout.as_millis()))?? {
+                    return Ok(None);
+                }
+                (stream, session)
+            }
             ConnectionState::Open(stream, session) => (stream, session),
         };
 
@@ -149,6 +159,26 @@ impl ClientConnection {
             Some(_) => tracing::debug!("{text}"),
         }
     }
+}
+
+/// Answers frames until the client has logged in, if it has to. Returns `false` if the connection ends first.
+async fn log_in(stream: &mut FramedStream, session: &mut Session) -> Result<bool, BoxError> {
+    while !session.is_authenticated() {
+        let Some(frame) = stream.read_frame(session.frame_bytes_max()).await? else {
+            return Ok(false);
+        };
+        match session.route(frame).await? {
+            Routed::Answered(frame) => stream.write_frame(frame).await?,
+            Routed::Rejected(frame) => {
+                stream.write_frame(frame).await?;
+                return Ok(false);
+            }
+            Routed::Yours(request) => {
+                return Err(format!("{} before the login", request.api()).into());
+            }
+        }
+    }
+    Ok(true)
 }
 
 async fn with_timeout<T>(

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,9 +25,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::hosted_node::{BrokerMessage, BrokerStatus};
 use super::listeners::Listeners;
+use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, ClientConnection, Session};
-use crate::nodes::{RunningNode, connection_config, run_blocking};
+use crate::nodes::{RunningNode, connection_config};
 
 /// How long a producer waits for a new block of ids before it is told to retry.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +38,9 @@ const CLEAN_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long it may take otherwise. It may be in a job that never ends.
 const UNCLEAN_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a crash waits for all threads. That of a hanging disk is left behind.
+const CRASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the event loop and the user's tasks share.
 pub(super) struct SharedBroker {
@@ -220,22 +225,68 @@ impl BrokerHandle {
     }
 }
 
-/// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it stops the broker as in a crash.
+/// The threads of a broker.
+pub(super) struct BrokerThreads {
+    pub(super) node: NodeHandle<KafkaMetrics>,
+    pub(super) controller: Option<RunningNode>,
+    pub(super) storage: StorageThread,
+    /// It has to outlive the nodes.
+    pub(super) _sockets: SocketThread,
+}
+
+impl BrokerThreads {
+    /// Stops the threads in the steps of [`RunningBroker::shut_down`], and blocks meanwhile.
+    fn shut_down(
+        self,
+        shared: &SharedBroker,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<(), NodeError> {
+        let stopped = self.node.shutdown();
+        let reason = shared.status.borrow().failure.clone();
+        let stopped = stopped.and(reason.map_or(Ok(()), |reason| Err(failure(reason))));
+
+        // After a cancellation the controller is dropped, which is its crash.
+        let controller = self.controller.filter(|_| !is_cancelled());
+        let timeout = if stopped.is_ok() { CLEAN_STOP_TIMEOUT } else { UNCLEAN_STOP_TIMEOUT };
+        let marked = match self.storage.join(timeout) {
+            Some(result) => result.map_err(|error| failure(error.to_string())),
+            None => Err(failure("the storage has panicked or blocked when it was dropped".into())),
+        };
+
+        let controller = controller.map_or(Ok(()), RunningNode::shutdown);
+        stopped.and(marked).and(controller)
+    }
+
+    fn crash(self) {
+        self.node.crash();
+        drop(self.controller);
+        self.storage.join(UNCLEAN_STOP_TIMEOUT);
+    }
+}
+
+/// Ends the node when the future of its shutdown is dropped. That has no effect if it has stopped.
+struct ShutdownGuard(Arc<SharedBroker>);
+
+impl Drop for ShutdownGuard {
+    fn drop(&mut self) {
+        self.0.stop_serving();
+        self.0.messages.send(BrokerMessage::CancelShutdown);
+    }
+}
+
+/// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it is a
+/// [`crash`](RunningBroker::crash).
 pub struct RunningBroker {
     handle: BrokerHandle,
-    node: NodeHandle<KafkaMetrics>,
-    storage: StorageThread,
-    controller: Option<RunningNode>,
+    metrics: MetricsReader<KafkaMetrics>,
+    /// `None` once they are being stopped.
+    threads: Option<BrokerThreads>,
 }
 
 impl RunningBroker {
-    pub(super) fn new(
-        shared: Arc<SharedBroker>,
-        node: NodeHandle<KafkaMetrics>,
-        storage: StorageThread,
-        controller: Option<RunningNode>,
-    ) -> RunningBroker {
-        RunningBroker { handle: BrokerHandle(shared), node, storage, controller }
+    pub(super) fn new(shared: Arc<SharedBroker>, threads: BrokerThreads) -> RunningBroker {
+        let metrics = threads.node.metrics().clone();
+        RunningBroker { handle: BrokerHandle(shared), metrics, threads: Some(threads) }
     }
 
     /// Returns `false` if the broker stops first.
@@ -253,12 +304,12 @@ impl RunningBroker {
 
     /// Reads the metrics of the broker's copy of the metadata.
     pub fn metrics(&self) -> &MetricsReader<KafkaMetrics> {
-        self.node.metrics()
+        &self.metrics
     }
 
     /// The controller in the same process, if there is one. If it fails, the broker continues with the others.
     pub fn controller(&self) -> Option<&RunningNode> {
-        self.controller.as_ref()
+        self.threads.as_ref()?.controller.as_ref()
     }
 
     /// Stops the broker cleanly. Keep serving its connections until this returns: followers catch up through them.
@@ -269,34 +320,56 @@ impl RunningBroker {
     /// 3. Every directory gets a clean-shutdown file, so that the broker stays eligible as a leader (KIP-966).
     /// 4. The controller of this process stops, if there is one.
     ///
+    /// Dropping the future stops the broker as in a crash, so you can use `tokio::time::timeout`. The directories stay
+    /// locked until the storage has ended its current job.
+    ///
     /// # Errors
     /// If the broker had stopped by itself, or if the stop is not marked as clean.
-    pub async fn shut_down(self) -> Result<(), NodeError> {
-        let stopped = run_blocking(move || self.shut_down_blocking()).await;
-        stopped.unwrap_or_else(|error| Err(failure(error.to_string())))
-    }
-
-    fn shut_down_blocking(self) -> Result<(), NodeError> {
-        let stopped = self.node.shutdown();
-        let reason = self.handle.0.status.borrow().failure.clone();
-        let stopped = stopped.and(reason.map_or(Ok(()), |reason| Err(failure(reason))));
-
-        let timeout = if stopped.is_ok() { CLEAN_STOP_TIMEOUT } else { UNCLEAN_STOP_TIMEOUT };
-        let marked = match self.storage.join(timeout) {
-            Some(result) => result.map_err(|error| failure(error.to_string())),
-            None => Err(failure("the storage has panicked or blocked when it was dropped".into())),
+    pub async fn shut_down(mut self) -> Result<(), NodeError> {
+        let Some(threads) = self.threads.take() else {
+            return Ok(());
         };
+        let shared = self.handle.0.clone();
+        let _guard = ShutdownGuard(shared.clone());
 
-        let controller = self.controller.map_or(Ok(()), RunningNode::shutdown);
-        stopped.and(marked).and(controller)
+        // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain thread.
+        let (sender, stopped) = oneshot::channel();
+        let spawned = self.stopping_thread().spawn(move || {
+            let result = threads.shut_down(&shared, || sender.is_closed());
+            // Nobody may be waiting any more.
+            let _ = sender.send(result);
+        });
+        spawned.map_err(|error| failure(format!("no thread for the shutdown: {error}")))?;
+        stopped.await.unwrap_or(Err(NodeError::Panicked))
     }
 
     /// Stops the broker as a crash of its process would: the storage is dropped without being closed, and nobody is
-    /// notified. It blocks until the current job of the storage has ended, for at most two seconds.
+    /// notified.
+    ///
+    /// It blocks until the threads have ended: at most two seconds for the current job of the storage, and ten in all if
+    /// the disk of the metadata log hangs. The directories stay locked for as long as a thread may write to them.
     pub fn crash(self) {
-        self.node.crash();
-        drop(self.controller);
-        self.storage.join(UNCLEAN_STOP_TIMEOUT);
+        drop(self);
+    }
+
+    fn stopping_thread(&self) -> thread::Builder {
+        thread::Builder::new().name(format!("broker-{}-stop", self.node()))
+    }
+}
+
+impl Drop for RunningBroker {
+    fn drop(&mut self) {
+        let Some(threads) = self.threads.take() else {
+            return;
+        };
+
+        // If there is no thread, the closure is dropped, which stops the nodes on this one.
+        let (running, ended) = crossbeam_channel::bounded::<()>(0);
+        let _ = self.stopping_thread().spawn(move || {
+            threads.crash();
+            drop(running);
+        });
+        let _ = ended.recv_timeout(CRASH_TIMEOUT);
     }
 }
 

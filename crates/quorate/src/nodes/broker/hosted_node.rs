@@ -12,7 +12,7 @@ use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::connection_pool::OutboundError;
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{MessageHandler, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{MessageHandler, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, MonoTime};
@@ -28,6 +28,8 @@ pub(super) enum BrokerMessage {
     JobDone(StorageJobResult),
     SendToController(Box<Request>, ResponseSender),
     CreateTopics(TopicCreation),
+    /// Nobody waits for the shutdown any more, so the node ends at once.
+    CancelShutdown,
 }
 
 /// The state of the node, for other threads.
@@ -48,6 +50,7 @@ pub(super) struct HostedNode {
     callers: BTreeMap<u64, ResponseSender>,
     last_request_id: u64,
     is_shutdown_requested: bool,
+    is_shutdown_cancelled: bool,
     /// A node that stops by itself reports the reason as its last warning.
     last_warning: String,
 }
@@ -65,6 +68,7 @@ impl HostedNode {
             callers: BTreeMap::new(),
             last_request_id: 0,
             is_shutdown_requested: false,
+            is_shutdown_cancelled: false,
             last_warning: String::new(),
         }
     }
@@ -141,6 +145,11 @@ impl Node for HostedNode {
     }
 
     fn poll(&mut self) -> Option<NodeOutput> {
+        if std::mem::take(&mut self.is_shutdown_cancelled) {
+            let fault = Some(NodeFailure::Other("its shutdown was cancelled".into()));
+            return Some(NodeOutput::Stopped { fault });
+        }
+
         loop {
             match self.node.poll()? {
                 // The clean-shutdown file belongs in the directories of the replicas, not in that of the metadata log.
@@ -177,6 +186,7 @@ impl MessageHandler for HostedNode {
                 self.node.send_to_controller(now, self.last_request_id, *request);
             }
             BrokerMessage::CreateTopics(creation) => self.node.auto_create_topics(now, creation),
+            BrokerMessage::CancelShutdown => self.is_shutdown_cancelled = true,
         }
     }
 }

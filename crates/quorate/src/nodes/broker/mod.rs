@@ -3,6 +3,7 @@
 //! | Runs on | Part | File |
 //! |---|---|---|
 //! | the event loop | the `BrokerNode`: registration, heartbeats, the metadata log, requests to controllers | `hosted_node.rs` |
+//! | the socket thread | the node's connections to controllers; those of a controller in this process | `socket_thread.rs` |
 //! | the storage thread | the jobs of the `ReplicaStorage`, one at a time; the clean-shutdown files | `storage_thread.rs` |
 //! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
 //!
@@ -14,6 +15,7 @@ mod handle;
 mod hosted_node;
 mod listeners;
 mod session;
+mod socket_thread;
 mod spec;
 mod start;
 mod storage_thread;

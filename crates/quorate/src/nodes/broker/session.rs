@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_kafka_node::broker::routing::{ClientRequest, ClientSession, Route, SessionError};
 use quorate_runtime::{os_random_bytes, os_seeded_rng};
 use quorate_sasl::Nonces;
+use tokio::time::{Instant, sleep_until};
 
 use super::handle::SharedBroker;
 use super::hosted_node::BrokerMessage;
@@ -27,6 +28,8 @@ pub enum Routed {
 pub struct Session {
     broker: Arc<SharedBroker>,
     client: ClientSession,
+    /// The next request waits until then, because the client has exceeded its quota.
+    throttled_until: Option<Instant>,
 }
 
 impl Session {
@@ -44,7 +47,12 @@ impl Session {
         let router = broker.router.load_full();
         let client =
             ClientSession::new(&router, listener, &address, certificate_subject, rng, nonces);
-        Session { broker, client }
+        Session { broker, client, throttled_until: None }
+    }
+
+    /// Whether the client has logged in, or need not. Limit the time until then.
+    pub fn is_authenticated(&self) -> bool {
+        self.client.is_authenticated()
     }
 
     /// The size of the largest frame to accept next. It is small until the client has logged in.
@@ -58,12 +66,17 @@ impl Session {
     /// Routes a frame without its length prefix. Send the responses of a connection in the order of its requests.
     ///
     /// A request of yours is returned at once; that takes no lock and copies nothing of its body. This waits only for
-    /// the response to a forwarded request, for at most a minute, and after a failed login.
+    /// the response to a forwarded request, for at most a minute, after a failed login, and while the client is
+    /// throttled for its `controller_mutation_rate`.
     ///
     /// # Errors
     /// If the connection must be closed.
     pub async fn route(&mut self, frame: Bytes) -> Result<Routed, SessionError> {
         let broker = &*self.broker;
+        if let Some(until) = self.throttled_until {
+            broker.stop_token.run_until_cancelled(sleep_until(until)).await;
+            self.throttled_until = None;
+        }
         if broker.is_stopped() {
             return Err(SessionError::Stopped);
         }
@@ -79,9 +92,10 @@ impl Session {
             }
             Route::Forward(request) => {
                 let result = broker.send_to_controller(request.to_envelope()?.into()).await;
-                request
-                    .to_response_frame(result.ok_or(SessionError::Stopped)?)
-                    .map(Routed::Answered)
+                let frame = request.to_response_frame(result.ok_or(SessionError::Stopped)?)?;
+                self.throttled_until =
+                    request.throttle_time(&frame).map(|time| Instant::now() + time);
+                Ok(Routed::Answered(frame))
             }
             Route::Login(frame) => Ok(Routed::Answered(frame)),
             Route::LoginFailed { response, delay, reason } => {

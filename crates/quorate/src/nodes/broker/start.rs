@@ -28,14 +28,13 @@ use quorate_storage::vfs::OsVfs;
 use quorate_types::{BrokerEpoch, IncarnationId, NodeId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
-use super::handle::SharedBroker;
+use super::handle::{BrokerThreads, SharedBroker};
 use super::hosted_node::HostedNode;
 use super::listeners::Listeners;
+use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
-use crate::nodes::log_directories::{
-    CheckedDirectories, check_log_directories, lock_log_directories,
-};
+use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
 use crate::nodes::{OnEvent, RunningNode, run_blocking};
 
@@ -53,8 +52,8 @@ struct OpenedLog {
 }
 
 impl BrokerSpec {
-    /// Starts the broker on the current tokio runtime. Returns when its storage has recovered and the controller has
-    /// unfenced it.
+    /// Starts the broker. Returns when its storage has recovered and the controller has unfenced it. The connections of
+    /// clients use the current tokio runtime; those to controllers have a thread of their own.
     ///
     /// It waits for controllers without a time limit, and logs why. Dropping the future stops the broker, so you can
     /// use `tokio::time::timeout`. After a restart it also waits until the session of the previous process has
@@ -93,18 +92,23 @@ impl BrokerSpec {
         if let Some((controller, _)) = &self.controller {
             self.metadata_log_dir.clone_from(&controller.metadata_log_dir);
         }
-        let CheckedDirectories { online: directories, offline, .. } = self.check_and_complete()?;
-        let runtime = RuntimeConfig { tokio, clock: self.clock, limits: self.limits.clone() };
+        let mut checked = self.check_and_complete()?;
         let listeners = Listeners::new(&mut self.listeners, tokio)?;
+        let name = format!("broker-{}", self.node);
+        let socket_thread = SocketThread::start(&name)?;
+        let limits = self.limits.clone();
+        let mut runtime = RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits };
 
-        // The log locks its own directory.
-        let paths: Vec<PathBuf> = directories.iter().map(|(_, path)| path.clone()).collect();
-        let locks = lock_log_directories(&paths, &self.metadata_log_dir)?;
-        let controller = self.start_controller(&runtime)?;
+        // The log locks its own directory. The storage shares that lock, because it may outlive the log.
+        let mut locks = checked.lock(&self.metadata_log_dir)?;
+        let (controller, controller_lock) = self.start_controller(&runtime)?.unzip();
         let opened = match controller {
             Some(_) => self.open_log_in_memory()?,
             None => self.open_log()?,
         };
+        locks.push(controller_lock.unwrap_or_else(|| opened.log.directory_lock()));
+        let CheckedDirectories { online: directories, offline, .. } = checked;
+        let paths: Vec<PathBuf> = directories.iter().map(|(_, path)| path.clone()).collect();
 
         let min_insync_replicas = self.min_insync_replicas()?;
         let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
@@ -121,7 +125,6 @@ impl BrokerSpec {
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
         self.set_security(&mut node);
 
-        let name = format!("broker-{}", self.node);
         let (messages, receiver) = message_channel();
         node.set_waker(messages.waker());
         let (jobs, storage) =
@@ -129,13 +132,19 @@ impl BrokerSpec {
         let shared = Arc::new(SharedBroker::new(&self, &node, listeners, messages));
         let node = HostedNode::new(node, shared.clone(), jobs);
 
+        // This node accepts no connections, so their memory limit would only halve the size of its frames. The response
+        // to a forwarded request can be several times as large as the request.
+        runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
         let worker = DiskWorker::for_observer(opened.log);
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
         let on_event = self.on_event.unwrap_or_else(|| log_events("broker", self.node));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;
-        Ok(RunningBroker::new(shared, node, storage, controller))
+        Ok(RunningBroker::new(
+            shared,
+            BrokerThreads { node, controller, storage, _sockets: socket_thread },
+        ))
     }
 
     /// Starts a broker that holds no records, for tests and tools, and returns at once. Its replicas are empty and stay
@@ -236,7 +245,7 @@ impl BrokerSpec {
     fn start_controller(
         &mut self,
         runtime: &RuntimeConfig<'_>,
-    ) -> Result<Option<RunningNode>, StartError> {
+    ) -> Result<Option<(RunningNode, DirectoryLock)>, StartError> {
         let Some((spec, sockets)) = self.controller.take() else {
             return Ok(None);
         };
@@ -254,7 +263,7 @@ impl BrokerSpec {
         }
 
         let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", spec.node));
-        spec.start_with_listeners(sockets, runtime, seed, on_event).map(Some)
+        spec.start_and_share_lock(sockets, runtime, seed, on_event).map(Some)
     }
 
     fn open_log(&self) -> Result<OpenedLog, StartError> {

@@ -12,10 +12,11 @@ use quorate_broker::replicas::{ReplicaStorage, StorageJob};
 use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_runtime::MessageSender;
 use quorate_storage::StorageError;
-use quorate_storage::vfs::{LockGuard, OsVfs, replace_file};
+use quorate_storage::vfs::{OsVfs, replace_file};
 use tokio::runtime::Handle;
 
 use super::hosted_node::BrokerMessage;
+use crate::nodes::log_directories::DirectoryLock;
 
 /// Work for the thread. It ends when the sender is dropped.
 pub(super) enum StorageCommand {
@@ -37,7 +38,7 @@ impl StorageThread {
         node_name: &str,
         mut storage: Box<dyn ReplicaStorage>,
         directories: Vec<PathBuf>,
-        locks: Vec<Box<dyn LockGuard>>,
+        locks: Vec<DirectoryLock>,
         node: MessageSender<BrokerMessage>,
         tokio: Handle,
     ) -> io::Result<(Sender<StorageCommand>, StorageThread)> {

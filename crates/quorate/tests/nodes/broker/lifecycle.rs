@@ -6,6 +6,7 @@ use quorate::ControllerSpec;
 use quorate::broker::clean_shutdown::FILE_NAME;
 use quorate::kafka_node::events::KafkaEvent;
 use quorate::protocol::messages::Response;
+use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::types::{VersionRange, Voter};
 
 use super::*;
@@ -240,4 +241,66 @@ fn a_broker_shares_its_id_and_its_directory_with_a_controller() {
         cluster.runtime.block_on(broker.shut_down()).unwrap();
         assert!(path.join(FILE_NAME).exists());
     }
+}
+
+#[test]
+fn heartbeats_do_not_need_the_runtime_of_the_caller() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, controller) = start_controller();
+    let heartbeats = || -> u64 {
+        let metrics = cluster.runtime.block_on(controller.metrics().read()).unwrap();
+        let requests = metrics.node.requests.into_iter();
+        requests.filter(|it| it.api == ApiKey::BrokerHeartbeat).map(|it| it.count).sum()
+    };
+
+    // Outside of `block_on` it runs no task, as if a handler had blocked it.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let _broker = runtime.block_on(broker_spec(&cluster, 4, data.path()).start()).unwrap();
+    let before = heartbeats();
+    assert!(eventually(|| heartbeats() > before + 5));
+}
+
+#[test]
+fn a_cancelled_shutdown_ends_the_node_and_a_blocked_storage_keeps_its_only_directory() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let spec = || {
+        let mut spec = broker_spec(&cluster, 4, data.path());
+        spec.log_dirs.truncate(1);
+        spec
+    };
+    let storage = TestStorage::default();
+    let broker = start(&cluster, spec().storage(storage.clone()));
+    let metrics = broker.metrics().clone();
+    let gate = storage.gate.lock();
+    assert_eq!(create_topic(&client_of(&broker), "orders", &[4]), ErrorCode::None);
+    assert!(eventually(|| storage.is_assigning.load(Ordering::Acquire)));
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let stopping =
+        async { tokio::time::timeout(Duration::from_millis(100), broker.shut_down()).await };
+    assert!(runtime.block_on(stopping).is_err());
+    drop(runtime);
+    assert!(eventually(|| cluster.runtime.block_on(metrics.read()).is_none()));
+
+    let retry = async { tokio::time::timeout(TIMEOUT, spec().start()).await };
+    let refusal = cluster.runtime.block_on(retry).unwrap().err().unwrap().to_string();
+    assert!(refusal.contains("another process uses this directory"), "{refusal}");
+
+    drop(gate);
+    let directory = spec().metadata_log_dir;
+    assert!(eventually(|| OsVfs.lock(&directory.join(".lock")).is_ok()));
+    assert!(storage.closed.lock().is_empty() && !directory.join(FILE_NAME).exists());
+}
+
+#[test]
+fn a_directory_that_cannot_be_locked_stays_offline() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let spec = broker_spec(&cluster, 4, data.path());
+    let lock = spec.log_dirs[1].join(".lock");
+    let _ = std::fs::remove_file(&lock);
+    std::fs::create_dir(lock).unwrap();
+    let broker = start(&cluster, spec);
+    assert_eq!(broker.metadata().image.broker(NodeId(4)).unwrap().directories.len(), 1);
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ struct TestStorage {
     closed: Arc<Mutex<Vec<PathBuf>>>,
     /// Assignments block while a test holds this.
     gate: Arc<Mutex<()>>,
+    /// Whether an assignment has reached the gate.
+    is_assigning: Arc<AtomicBool>,
 }
 
 impl TestStorage {
@@ -62,6 +65,7 @@ impl ReplicaStorage for TestStorage {
     }
 
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
+        self.is_assigning.store(true, Ordering::Release);
         let _open = self.gate.lock();
         if let ReplicaRole::Leader(isr) = &replica.role {
             assert!(!replica.topic_name.starts_with("panic"), "a bug in the storage");

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate::protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
@@ -10,6 +11,7 @@ use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate::protocol::messages::{
     AlterClientQuotasRequest, DescribeAclsRequest, DescribeClientQuotasRequest,
     DescribeClusterRequest, DescribeConfigsRequest, DescribeTopicPartitionsRequest, FetchRequest,
+    FindCoordinatorRequest,
 };
 use quorate::types::VersionRange;
 use quorate::{Routed, SessionError};
@@ -158,4 +160,64 @@ fn producer_ids_are_unique_across_blocks_and_brokers() {
             assert!(handle.accept().await.is_none());
         });
     }
+}
+
+#[test]
+fn only_produce_may_fill_a_whole_frame() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let spec = broker_spec(&cluster, 4, data.path());
+    let broker =
+        start(&cluster, spec.serves(ApiKey::Fetch, 4..=12).serves(ApiKey::FindCoordinator, 4..=4));
+    let mut session = broker.session("PLAINTEXT", Ipv4Addr::LOCALHOST.into(), None).unwrap();
+    let mut route = |version, request: Request, bytes| {
+        let mut frame = encode_frame(version, 1, &request).split_off(4);
+        frame.resize(bytes, 0);
+        cluster.runtime.block_on(session.route(frame.into()))
+    };
+
+    assert!(route(9, ProduceRequest::default().into(), 11 << 20).is_ok());
+    let fetch = route(12, FetchRequest::default().into(), 11 << 20);
+    assert!(matches!(fetch, Err(SessionError::TooLarge { .. })));
+    let find = route(4, FindCoordinatorRequest::default().into(), 2 << 20);
+    assert!(matches!(find, Err(SessionError::TooLarge { .. })));
+}
+
+#[test]
+fn a_client_over_its_mutation_quota_waits_at_the_broker() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_controller();
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()));
+    let client = client_of(&broker);
+    let entry = RequestEntryData {
+        entity: vec![EntityData {
+            entity_type: "user".into(),
+            entity_name: None,
+            ..Default::default()
+        }],
+        ops: vec![OpData {
+            key: "controller_mutation_rate".into(),
+            value: 1.0,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    client.send(&AlterClientQuotasRequest { entries: vec![entry], ..Default::default() }).unwrap();
+
+    // The bucket holds 11 partitions, and gets one more each second.
+    let throttled_until = (0..1000).find_map(|count| {
+        let topic = CreatableTopic {
+            name: format!("topic-{count}"),
+            num_partitions: 2,
+            replication_factor: 1,
+            ..Default::default()
+        };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() };
+        let sent_at = Instant::now();
+        let millis = client.send(&request).unwrap().throttle_time_ms;
+        (millis > 0).then(|| sent_at + Duration::from_millis(millis as u64))
+    });
+    client.send(&DescribeClusterRequest::default()).unwrap();
+    assert!(Instant::now() >= throttled_until.unwrap());
 }

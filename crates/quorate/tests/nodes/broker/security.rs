@@ -5,7 +5,8 @@ use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::{
-    AlterUserScramCredentialsRequest, DescribeAclsRequest, DescribeUserScramCredentialsRequest,
+    AlterUserScramCredentialsRequest, CreateDelegationTokenRequest, DescribeAclsRequest,
+    DescribeDelegationTokenRequest, DescribeUserScramCredentialsRequest,
 };
 use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 use quorate::runtime::{ClientSecurity, Clock, Limits, RuntimeConfig};
@@ -198,4 +199,46 @@ fn a_broker_without_a_storage_has_the_same_security() {
         || log_in(broker.address(), plain("alice")).unwrap().send(&metadata_request("orders"));
     assert!(eventually(|| describe().is_ok()));
     assert_eq!(describe().unwrap().topics[0].error_code, ErrorCode::TopicAuthorizationFailed);
+}
+
+#[test]
+fn a_client_that_never_logs_in_is_disconnected() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let mut spec = secure_spec(&cluster, data.path());
+    spec.listeners[0].spec.security.tls = None;
+    spec.limits.login_timeout = Duration::from_millis(100);
+    let broker = start_secure_broker(&cluster, spec);
+
+    let mut stream = std::net::TcpStream::connect(broker.address().unwrap()).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(read_correlation_id(&mut stream).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+}
+
+#[test]
+fn a_token_is_described_to_its_owner_and_to_those_with_permission() {
+    let data = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::new(1);
+    let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
+        use_tls_and_sasl(spec);
+        spec.settings.authorizer = authorizer();
+        spec.settings.delegation_tokens = Some(quorate::kafka::DelegationTokenConfig::new("key"));
+    });
+    let mut spec = secure_spec(&cluster, data.path());
+    spec.router.token_key = Some(Secret::new("key"));
+    let broker = start_secure_broker(&cluster, spec);
+    let [admin, alice] =
+        ["quorum", "alice"].map(|user| log_in(broker.address().unwrap(), plain(user)).unwrap());
+
+    admin.send(&CreateDelegationTokenRequest::default()).unwrap();
+    let own = alice.send(&CreateDelegationTokenRequest::default()).unwrap();
+    assert_eq!(own.error_code, ErrorCode::None);
+    let all = DescribeDelegationTokenRequest { owners: None, ..Default::default() };
+    assert!(eventually(|| admin.send(&all).unwrap().tokens.len() == 2));
+    let tokens = alice.send(&all).unwrap().tokens;
+    assert_eq!(
+        (tokens.len(), &tokens[0].hmac, &*tokens[0].principal_name),
+        (1, &own.hmac, "alice")
+    );
+    assert!(admin.send(&DescribeDelegationTokenRequest::default()).unwrap().tokens.is_empty());
 }
