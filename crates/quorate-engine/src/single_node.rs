@@ -117,6 +117,7 @@ impl<C: CommandHandler> SingleNode<C> {
     }
 
     /// Executes a command while the log refuses all batches as too large. Due tasks run before.
+    #[cfg(feature = "conformance")]
     pub(crate) fn execute_as_too_large(
         &mut self,
         command: C::Command,
@@ -132,6 +133,7 @@ impl<C: CommandHandler> SingleNode<C> {
     }
 
     /// Lets a command expire in the queue.
+    #[cfg(feature = "conformance")]
     pub(crate) fn expire_command(&mut self, command: C::Command) {
         let id = self.submit(command, Some(self.now));
         self.process();
