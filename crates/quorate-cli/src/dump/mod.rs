@@ -65,12 +65,14 @@ fn dump_file(path: &Path, as_json: bool, out: &mut impl Write) -> anyhow::Result
     if !name.ends_with(".log") && !name.ends_with(".checkpoint") {
         anyhow::bail!("{}: neither a segment (.log) nor a snapshot (.checkpoint)", path.display());
     }
+
     if !as_json {
         writeln!(out, "Dumping {}", escape_invisible(&path.to_string_lossy()))?;
         if let Some(line) = offsets_headline(&name) {
             writeln!(out, "{line}")?;
         }
     }
+
     let mut batches = BatchReader::open(&OsVfs, path)?;
     let mut is_complete = true;
     while let Some((position, batch)) = batches.next_batch()? {
@@ -82,6 +84,7 @@ fn dump_file(path: &Path, as_json: bool, out: &mut impl Write) -> anyhow::Result
         }
         is_complete &= print_records::write_records(&name, &batch, as_json, out)?;
     }
+
     let (trailing, error) = batches.trailing_bytes()?;
     if trailing > 0 {
         if !as_json {
@@ -135,6 +138,7 @@ impl DumpedBatchHeader {
         let attributes = batch.header().attributes;
         let count = batch.header().count;
         let base_sequence = i32_at(53);
+
         DumpedBatchHeader {
             last_offset: batch.end_offset().0 - 1,
             producer_id: i64_at(43),
@@ -173,6 +177,7 @@ fn batch_text(position: u64, batch: &BatchView) -> String {
         Some(at) => format!("OptionalLong[{at}]"),
         None => "OptionalLong.empty".into(),
     };
+
     format!(
         "baseOffset: {} lastOffset: {} count: {} baseSequence: {} lastSequence: {} \
          producerId: {} producerEpoch: {} partitionLeaderEpoch: {} isTransactional: {} \

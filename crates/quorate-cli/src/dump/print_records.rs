@@ -79,11 +79,12 @@ pub fn write_records(
                 if !as_json {
                     write!(out, "{}", record_prefix(offset, batch, &record))?;
                 }
-                match batch.is_control() {
-                    true => decode_control_record(&record),
-                    false => decode_metadata_record(&record.value),
-                }
-                .map_err(|error| error.to_string())
+                let decoded = if batch.is_control() {
+                    decode_control_record(&record)
+                } else {
+                    decode_metadata_record(&record.value)
+                };
+                decoded.map_err(|error| error.to_string())
             }
             Err(error) => {
                 if !as_json {
@@ -92,6 +93,7 @@ pub fn write_records(
                 Err(error.to_string())
             }
         };
+
         is_complete &= content.is_ok();
         if as_json {
             writeln!(out, "{}", record_json(file, offset, batch, content))?;

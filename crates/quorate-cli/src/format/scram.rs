@@ -40,11 +40,12 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
     let Some(Mechanism::Scram(hash)) = Mechanism::from_name(name) else {
         bail!("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512");
     };
-    let fields = fields
+    let list = fields
         .strip_prefix('[')
         .and_then(|fields| fields.strip_suffix(']'))
         .context("the fields must be enclosed in [ and ]")?;
-    let mut fields = split_fields(fields)?;
+    let mut fields = split_fields(list)?;
+
     let user = fields.remove("name").context("name is missing")?;
     let iterations = match fields.remove("iterations") {
         Some(text) => text.parse().context("iterations must be a number")?,
@@ -57,6 +58,7 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
         .remove("salt")
         .map(|text| decode_base64(text).context("salt must be base64"))
         .transpose()?;
+
     // Like Kafka, this ignores `saltedpassword` if there is a `password`.
     let (salt, salted) = match (fields.remove("password"), fields.remove("saltedpassword")) {
         (Some(""), _) | (None, Some("")) => bail!("the password must not be empty"),
@@ -71,9 +73,11 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
         ),
         (None, None) => bail!("password or saltedpassword is missing"),
     };
+
     if let Some(unknown) = fields.keys().next() {
         bail!("unknown field {unknown}");
     }
+
     let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
     let record = UserScramCredentialRecord::new(user, hash.into(), &credential);
     Ok(record)

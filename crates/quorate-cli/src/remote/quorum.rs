@@ -51,16 +51,18 @@ impl Quorum {
             Command::Status(query) => {
                 let state = QuorumInfo::request_quorum_info(&query.client)?;
                 let cluster = query.client.describe_cluster()?.cluster_id;
-                match query.json {
-                    true => output::print_json(&state.status_json(&cluster)),
-                    false => output::print_text(state.status_text(&cluster)),
+                if query.json {
+                    output::print_json(&state.status_json(&cluster));
+                } else {
+                    output::print_text(state.status_text(&cluster));
                 }
             }
             Command::Replication(query) => {
                 let state = QuorumInfo::request_quorum_info(&query.client)?;
-                match query.json {
-                    true => output::print_json(&state.replicas_json()),
-                    false => output::print_text(state.replicas_text()),
+                if query.json {
+                    output::print_json(&state.replicas_json());
+                } else {
+                    output::print_text(state.replicas_text());
                 }
             }
         }
@@ -127,9 +129,11 @@ impl QuorumInfo {
                 error => error,
             }
         })?;
+
         if response.error_code != ErrorCode::None {
             bail!(error_text(response.error_code, &response.error_message));
         }
+
         let partition = metadata_partition(&response)
             .context("the response does not contain the quorum")?
             .clone();
@@ -140,8 +144,10 @@ impl QuorumInfo {
     }
 
     fn leader(&self) -> Option<&ReplicaState> {
-        let mut voters = self.partition.current_voters.iter();
-        voters.find(|voter| voter.replica_id == self.partition.leader_id)
+        self.partition
+            .current_voters
+            .iter()
+            .find(|voter| voter.replica_id == self.partition.leader_id)
     }
 
     fn log_end_offset(&self) -> i64 {
@@ -187,13 +193,15 @@ impl QuorumInfo {
         let list = |replicas: &[ReplicaState]| {
             let shown = replicas.iter().map(|replica| {
                 let endpoints = self.node_endpoints(replica.replica_id);
-                match endpoints.is_empty() {
-                    true => replica.replica_id.to_string(),
-                    false => format!("{} ({})", replica.replica_id, endpoints.join(", ")),
+                if endpoints.is_empty() {
+                    replica.replica_id.to_string()
+                } else {
+                    format!("{} ({})", replica.replica_id, endpoints.join(", "))
                 }
             });
             shown.collect::<Vec<_>>().join(", ")
         };
+
         format!(
             "ClusterId:             {cluster}\n\
              LeaderId:              {}\n\

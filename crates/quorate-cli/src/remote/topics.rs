@@ -144,9 +144,12 @@ impl ListTopics {
             .filter(|(_, is_internal)| !(self.exclude_internal && *is_internal))
             .map(|(name, _)| name)
             .collect();
-        match self.json {
-            true => output::print_json(&names),
-            false => names.iter().for_each(|name| output::print_line(format_args!("{name}"))),
+        if self.json {
+            output::print_json(&names);
+        } else {
+            for name in &names {
+                output::print_line(format_args!("{name}"));
+            }
         }
         Ok(true)
     }
@@ -155,24 +158,28 @@ impl ListTopics {
 impl DescribeTopics {
     fn run(&self) -> anyhow::Result<bool> {
         require_broker_servers(&self.client)?;
-        let names = match self.topics.is_empty() {
-            true => request_topic_names(&self.client)?.into_iter().map(|(name, _)| name).collect(),
-            false => self.topics.clone(),
+        let names = if self.topics.is_empty() {
+            request_topic_names(&self.client)?.into_iter().map(|(name, _)| name).collect()
+        } else {
+            self.topics.clone()
         };
-        let topics = match names.is_empty() {
-            true => Vec::new(),
-            false => self.request_topic_descriptions(names)?,
-        };
+        let topics =
+            if names.is_empty() { Vec::new() } else { self.request_topic_descriptions(names)? };
+
         let known = |it: &DescribeTopicPartitionsResponseTopic| it.error_code == ErrorCode::None;
         for topic in topics.iter().filter(|topic| !known(topic)) {
             let name = topic.name.as_deref().unwrap_or_default();
             output::print_error(format_args!("{name}: {}", topic.error_code));
         }
+
         let is_success = topics.iter().all(known);
         let shown: Vec<_> = topics.into_iter().filter(known).collect();
-        match self.json {
-            true => output::print_json(&Vec::from_iter(shown.iter().map(topic_json))),
-            false => shown.iter().for_each(|topic| output::print_text(topic_text(topic))),
+        if self.json {
+            output::print_json(&Vec::from_iter(shown.iter().map(topic_json)));
+        } else {
+            for topic in &shown {
+                output::print_text(topic_text(topic));
+            }
         }
         Ok(is_success)
     }
@@ -195,12 +202,15 @@ impl DescribeTopics {
                 ..Default::default()
             };
             let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+
             for topic in response.topics {
+                // A topic can continue on the next page.
                 match topics.last_mut().filter(|last| last.name == topic.name) {
                     Some(last) => last.partitions.extend(topic.partitions),
                     None => topics.push(topic),
                 }
             }
+
             if response.next_cursor.is_none() {
                 return Ok(topics);
             }
@@ -214,10 +224,7 @@ impl DescribeTopics {
 
 fn join_ids(ids: &[i32]) -> String {
     let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
-    match ids.is_empty() {
-        true => "–".into(),
-        false => ids.join(","),
-    }
+    if ids.is_empty() { "–".into() } else { ids.join(",") }
 }
 
 fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
@@ -228,6 +235,7 @@ fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
         topic.topic_id,
         topic.partitions.len()
     );
+
     let columns = ["  Partition", "Leader", "Epoch", "Replicas", "InSync", "Eligible", "Offline"];
     let mut rows = vec![columns.map(str::to_owned).to_vec()];
     rows.extend(topic.partitions.iter().map(|partition| {
@@ -334,17 +342,21 @@ fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCod
 
 impl CreateTopics {
     fn run(&self) -> anyhow::Result<bool> {
-        let configs = self.config.iter().map(|text| {
-            let (name, value) = text
-                .split_once('=')
-                .with_context(|| format!("--config {text}: expected NAME=VALUE"))?;
-            Ok(CreatableTopicConfig {
-                name: name.trim().to_owned(),
-                value: Some(value.to_owned()),
-                ..Default::default()
+        let configs = self
+            .config
+            .iter()
+            .map(|text| {
+                let (name, value) = text
+                    .split_once('=')
+                    .with_context(|| format!("--config {text}: expected NAME=VALUE"))?;
+                Ok(CreatableTopicConfig {
+                    name: name.trim().to_owned(),
+                    value: Some(value.to_owned()),
+                    ..Default::default()
+                })
             })
-        });
-        let configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
+            .collect::<anyhow::Result<Vec<_>>>()?;
+
         let topics = self.topics.iter().map(|name| CreatableTopic {
             name: name.clone(),
             num_partitions: self.partitions,
@@ -358,9 +370,11 @@ impl CreateTopics {
             validate_only: self.validate_only,
             ..Default::default()
         };
+
         let response = self.client.send_with_retries(&request, |response| {
             first_retriable_error(response.topics.iter().map(|topic| topic.error_code))
         })?;
+
         let outcomes = response.topics.into_iter().map(|topic| {
             let result = match topic.error_code {
                 ErrorCode::None if self.validate_only => Ok("can be created"),
@@ -390,9 +404,11 @@ impl DeleteTopics {
             timeout_ms: self.client.timeout_ms(),
             ..Default::default()
         };
+
         let response = self.client.send_with_retries(&request, |response| {
             first_retriable_error(response.responses.iter().map(|topic| topic.error_code))
         })?;
+
         let outcomes = response.responses.into_iter().map(|topic| {
             let result = match topic.error_code {
                 ErrorCode::None => Ok("deleted"),

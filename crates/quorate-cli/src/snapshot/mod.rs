@@ -45,9 +45,10 @@ impl Snapshot {
         let Command::Show(show) = &self.command;
         let end = Offset(show.at.unwrap_or(i64::MAX));
         let found = StoredMetadata::read_until(&OsVfs, &show.dir, end)?;
-        match show.json {
-            true => output::print_json(&report::snapshot_json(&found)),
-            false => output::print_text(report::snapshot_text(&found)),
+        if show.json {
+            output::print_json(&report::snapshot_json(&found));
+        } else {
+            output::print_text(report::snapshot_text(&found));
         }
         for problem in &found.problems {
             output::print_error(problem);

@@ -26,6 +26,7 @@ pub fn snapshot_text(found: &StoredMetadata) -> String {
             None => String::new(),
         }
     );
+
     let features: Vec<String> =
         image.features().iter().map(|(name, level)| format!("{name} {level}")).collect();
     let _ = writeln!(text, "\nFeatures: {}", features.join(", "));
@@ -33,6 +34,7 @@ pub fn snapshot_text(found: &StoredMetadata) -> String {
         let ids: Vec<String> = voters.ids().map(|id| id.to_string()).collect();
         let _ = writeln!(text, "Voters: {}", ids.join(", "));
     }
+
     text.push_str(&nodes_text(image));
     text.push_str(&topics_text(image));
     let _ = writeln!(text, "\nOther metadata: {}", other_section_counts(image).join(", "));
@@ -189,6 +191,7 @@ pub fn snapshot_json(found: &StoredMetadata) -> SnapshotJson<'_> {
         id: controller.id.0,
         endpoints: endpoint_texts(&controller.endpoints),
     });
+
     SnapshotJson {
         end: found.end.offset.0,
         epoch: found.end.epoch.0,
@@ -270,9 +273,11 @@ fn topic_configs<'a>(
     topic: Topic<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
     let name = topic.name().clone();
-    let all = image.configs().iter();
-    all.filter(move |(resource, ..)| {
-        resource.kind == quorate::metadata::ConfigKind::TOPIC && resource.name == name
-    })
-    .map(|(_, name, value)| (name, value))
+    image
+        .configs()
+        .iter()
+        .filter(move |(resource, ..)| {
+            resource.kind == quorate::metadata::ConfigKind::TOPIC && resource.name == name
+        })
+        .map(|(_, name, value)| (name, value))
 }

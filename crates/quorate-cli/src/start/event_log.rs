@@ -30,6 +30,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
     let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
     let limiter = Arc::new(Mutex::new(EventRateLimiter::default()));
     let writer_limiter = limiter.clone();
+
     let writer = thread::Builder::new()
         .name("events".into())
         .spawn(move || {
@@ -48,6 +49,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
             }
         })
         .context("cannot start a thread")?;
+
     let mut together = Vec::new();
     let on_event = move |event: KafkaEvent| {
         let mut limiter = limiter.lock();
@@ -55,6 +57,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
             return;
         };
         drop(limiter);
+
         // Events of topics are logged together with the next other event, which is at the latest that of
         // their publication.
         let is_last = !is_topic_event(&event);
@@ -116,6 +119,7 @@ fn log_topics(events: &[&KafkaEvent]) {
             _ => {}
         }
     }
+
     if !created.is_empty() {
         info!(
             target: TOPICS, event = "topics_created",

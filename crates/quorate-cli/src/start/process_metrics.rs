@@ -25,6 +25,7 @@ impl ProcessMetrics {
                 text.write_sample("", &[], value);
             }
         };
+
         let started = self.started_at.0 as f64 / 1000.0;
         gauge(
             "process_start_time_seconds",

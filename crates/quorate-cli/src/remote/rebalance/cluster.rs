@@ -167,6 +167,7 @@ impl ClusterLayout {
         if metadata.brokers.len() > BROKERS_MAX {
             bail!("the cluster has more than {BROKERS_MAX} brokers");
         }
+
         let mut sorted = BTreeMap::new();
         for topic in metadata.topics {
             let name = topic.name.unwrap_or_default();
@@ -175,6 +176,7 @@ impl ClusterLayout {
             }
             sorted.insert(name, topic.partitions);
         }
+
         let mut cluster = ClusterLayout::default();
         for broker in metadata.brokers {
             let described = Broker { host: broker.host, rack: broker.rack, ..Default::default() };
@@ -192,7 +194,9 @@ impl ClusterLayout {
             }));
             cluster.topics.push(name);
         }
+
         cluster.read_reassignments(client)?;
+
         // The metadata may have been read just before one of these was completed.
         for topic in moving_before {
             for partition in topic.partitions {
@@ -243,8 +247,12 @@ impl ClusterLayout {
     ) {
         let Some(mut broker) = self.brokers.remove(&id) else { return };
         broker.throttle_rates = configs.map(ThrottleRates::from_configs);
-        let cordoned = configs.into_iter().flatten().find(|it| it.name == CORDONED_LOG_DIRS);
-        let cordoned = cordoned.and_then(|config| config.value.as_deref()).unwrap_or("");
+        let cordoned = configs
+            .into_iter()
+            .flatten()
+            .find(|it| it.name == CORDONED_LOG_DIRS)
+            .and_then(|config| config.value.as_deref())
+            .unwrap_or("");
 
         for directory in described {
             if directory.error_code != ErrorCode::None {
@@ -367,8 +375,9 @@ pub fn describe_log_dirs(
     topics: Option<Vec<DescribableLogDirTopic>>,
 ) -> anyhow::Result<DescribeLogDirsResponse> {
     let request = DescribeLogDirsRequest { topics, ..Default::default() };
-    let response = client.send_to_broker(broker, &request);
-    let response = response.with_context(|| format!("broker {broker} does not respond"))?;
+    let response = client
+        .send_to_broker(broker, &request)
+        .with_context(|| format!("broker {broker} does not respond"))?;
     match response.error_code {
         ErrorCode::None => Ok(response),
         code => Err(anyhow!("broker {broker}: {code}")),
@@ -385,8 +394,9 @@ pub fn read_broker_configs(
         resources: vec![describe_configs_resource(BROKER_RESOURCE, id.to_string(), &keys)],
         ..Default::default()
     };
-    let response = client.send_to_broker(id, &request);
-    let response = response.with_context(|| format!("broker {id} does not respond"))?;
+    let response = client
+        .send_to_broker(id, &request)
+        .with_context(|| format!("broker {id} does not respond"))?;
     let result = response.results.into_iter().next().unwrap_or_default();
     match result.error_code {
         ErrorCode::None => Ok(Some(result.configs)),

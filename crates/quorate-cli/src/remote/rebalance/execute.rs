@@ -64,9 +64,12 @@ impl PlanExecution<'_> {
         };
 
         // This is the last check that can refuse the command. Nothing changes before it.
-        let batches = self.plan.changed_partitions.chunks(self.batch_size);
-        let batches = batches.chain([self.plan.moving_partitions.as_slice()]);
-        let batches = batches.map(|batch| self.replicas_to_throttle(batch));
+        let batches = self
+            .plan
+            .changed_partitions
+            .chunks(self.batch_size)
+            .chain([self.plan.moving_partitions.as_slice()])
+            .map(|batch| self.replicas_to_throttle(batch));
         let mut throttle = ReplicationThrottle::prepare(self.client, self.cluster, rate, batches)?;
 
         self.cancel_reassignments()?;
@@ -263,14 +266,16 @@ impl PlanExecution<'_> {
         &self,
         partitions: &[usize],
     ) -> anyhow::Result<BTreeMap<usize, Vec<i32>>> {
-        let topics = self.group_by_topic(partitions.iter().copied()).into_keys();
-        let topics =
-            topics.map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() });
+        let topics = self
+            .group_by_topic(partitions.iter().copied())
+            .into_keys()
+            .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() });
         let request = MetadataRequest {
             topics: Some(topics.collect()),
             allow_auto_topic_creation: false,
             ..Default::default()
         };
+
         let mut current = BTreeMap::new();
         for topic in self.client.send_with_retries(&request, |_| ErrorCode::None)?.topics {
             let name = topic.name.unwrap_or_default();
@@ -303,14 +308,16 @@ impl PlanExecution<'_> {
                 chosen.entry(directory).or_default().push(*at);
             }
         }
+
         for ((id, directory), partitions) in chosen {
             let broker = &self.cluster.brokers[&id];
-            let topics = self.group_by_topic(partitions.into_iter()).into_iter();
-            let topics = topics.map(|(name, partitions)| AlterReplicaLogDirTopic {
-                name,
-                partitions: self.partition_indices(&partitions),
-                ..Default::default()
-            });
+            let topics = self.group_by_topic(partitions.into_iter()).into_iter().map(
+                |(name, partitions)| AlterReplicaLogDirTopic {
+                    name,
+                    partitions: self.partition_indices(&partitions),
+                    ..Default::default()
+                },
+            );
             let request = AlterReplicaLogDirsRequest {
                 dirs: vec![AlterReplicaLogDir {
                     path: broker.directories[directory].path.clone(),
@@ -319,6 +326,7 @@ impl PlanExecution<'_> {
                 }],
                 ..Default::default()
             };
+
             let response = self.client.send_to_broker(id, &request)?;
             for topic in response.results {
                 for partition in topic.partitions {
@@ -364,12 +372,13 @@ impl PlanExecution<'_> {
             replicas: replicas(at),
             ..Default::default()
         };
-        let topics = self.group_by_topic(partitions.iter().copied()).into_iter();
-        let topics = topics.map(|(name, partitions)| ReassignableTopic {
-            name,
-            partitions: partitions.into_iter().map(partition).collect(),
-            ..Default::default()
-        });
+        let topics = self.group_by_topic(partitions.iter().copied()).into_iter().map(
+            |(name, partitions)| ReassignableTopic {
+                name,
+                partitions: partitions.into_iter().map(partition).collect(),
+                ..Default::default()
+            },
+        );
         let request = AlterPartitionReassignmentsRequest {
             timeout_ms: self.client.timeout_ms(),
             topics: topics.collect(),
@@ -420,6 +429,7 @@ impl PlanExecution<'_> {
             let future = self.cluster.partitions[*at].locations.iter().filter(|it| it.is_future);
             receivers.extend(future.map(|location| location.broker));
         }
+
         loop {
             let pause = match self.check_reassignments(&partitions, &receivers, progress) {
                 Ok(true) => return Ok(()),
@@ -462,13 +472,16 @@ impl PlanExecution<'_> {
         partitions: &BTreeSet<usize>,
         receivers: &BTreeSet<i32>,
     ) -> anyhow::Result<CopyState> {
-        let topics = self.group_by_topic(partitions.iter().copied()).into_iter();
-        let topics = topics.map(|(topic, partitions)| DescribableLogDirTopic {
-            topic,
-            partitions: self.partition_indices(&partitions),
-            ..Default::default()
-        });
-        let topics: Vec<DescribableLogDirTopic> = topics.collect();
+        let topics: Vec<DescribableLogDirTopic> = self
+            .group_by_topic(partitions.iter().copied())
+            .into_iter()
+            .map(|(topic, partitions)| DescribableLogDirTopic {
+                topic,
+                partitions: self.partition_indices(&partitions),
+                ..Default::default()
+            })
+            .collect();
+
         let mut state = CopyState {
             copied_bytes: 0,
             has_no_future_replicas: true,
@@ -478,15 +491,16 @@ impl PlanExecution<'_> {
             if !self.cluster.brokers.contains_key(id) {
                 continue;
             }
-            let described = describe_log_dirs(self.client, *id, Some(topics.clone()));
-            let described = described.map_err(|error| {
-                let error = output::error_with_causes(&error);
-                anyhow!("{error}. Start the broker, or {}", advice_to_remove(*id))
-            })?;
-            let mut directories = described.results.iter();
-            if directories.any(|directory| directory.error_code != ErrorCode::None) {
+
+            let described =
+                describe_log_dirs(self.client, *id, Some(topics.clone())).map_err(|error| {
+                    let error = output::error_with_causes(&error);
+                    anyhow!("{error}. Start the broker, or {}", advice_to_remove(*id))
+                })?;
+            if described.results.iter().any(|directory| directory.error_code != ErrorCode::None) {
                 state.broker_with_failed_disk = Some(*id);
             }
+
             for topic in described.results.iter().flat_map(|directory| &directory.topics) {
                 for replica in &topic.partitions {
                     let at = self.cluster.partition_position(&topic.name, replica.partition_index);
@@ -511,17 +525,20 @@ impl PlanExecution<'_> {
     }
 
     fn elect_leaders_in_batch(&self, batch: &[usize]) -> anyhow::Result<()> {
-        let topics = self.group_by_topic(batch.iter().copied()).into_iter();
-        let topics = topics.map(|(topic, partitions)| TopicPartitions {
-            topic,
-            partitions: self.partition_indices(&partitions),
-            ..Default::default()
-        });
+        let topics =
+            self.group_by_topic(batch.iter().copied()).into_iter().map(|(topic, partitions)| {
+                TopicPartitions {
+                    topic,
+                    partitions: self.partition_indices(&partitions),
+                    ..Default::default()
+                }
+            });
         let request = ElectLeadersRequest {
             topic_partitions: Some(topics.collect()),
             timeout_ms: self.client.timeout_ms(),
             ..Default::default()
         };
+
         let response = send_to_controller(self.client, &request, |response| response.error_code)?;
         let mut problems = PartitionProblems::default();
         for topic in response.replica_election_results {

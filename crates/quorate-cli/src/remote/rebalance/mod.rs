@@ -120,14 +120,16 @@ impl Rebalance {
             let text = serde_json::to_string(&plan.reassignment_file(&cluster))?;
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        let text = match self.json {
-            true => to_indented_json(&report::plan_json(&cluster, &plan, &options)),
-            false => report::plan_text(&cluster, &plan, &options),
+        let text = if self.json {
+            to_indented_json(&report::plan_json(&cluster, &plan, &options))
+        } else {
+            report::plan_text(&cluster, &plan, &options)
         };
         // `print_line` exits with code 0 if nobody reads, which would promise that the plan fits and has run.
-        match self.execute || fits.is_err() {
-            true => output::print_progress(text.trim_end()),
-            false => output::print_line(text.trim_end()),
+        if self.execute || fits.is_err() {
+            output::print_progress(text.trim_end());
+        } else {
+            output::print_line(text.trim_end());
         }
         fits?;
         if !self.execute {

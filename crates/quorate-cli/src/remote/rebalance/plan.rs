@@ -89,14 +89,13 @@ impl PlanOptions<'_> {
 
     /// What to do so that a broker that is no receiver gets replicas.
     fn advice_for(&self, cluster: &ClusterLayout, id: i32) -> String {
-        match cluster.brokers[&id].is_cordoned() {
-            true => {
-                format!("Broker {id} could take it, but is cordoned: change its cordoned.log.dirs")
-            }
-            false => format!(
+        if cluster.brokers[&id].is_cordoned() {
+            format!("Broker {id} could take it, but is cordoned: change its cordoned.log.dirs")
+        } else {
+            format!(
                 "Broker {id} could take it: use --add-brokers {}",
                 join_ids(self.added.iter().chain([&id]))
-            ),
+            )
         }
     }
 }
@@ -202,6 +201,7 @@ impl RebalancePlan {
             if after.len() >= before.len() {
                 continue;
             }
+
             let mut remaining = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
             if let Some(id) = remaining.find(|id| !after.contains(&rack(id))) {
                 bail!(
@@ -235,26 +235,33 @@ impl RebalancePlan {
             brokers.filter(|(id, it)| it.directories.len() > 1 && options.is_target(**id))
         {
             let held = on_broker.remove(id).unwrap_or_default();
-            let replicas = held.iter().map(|at| {
-                let partition = &cluster.partitions[*at];
-                let is_new = !partition.replicas.contains(id);
-                let location = partition.location(*id).filter(|_| !is_new);
-                AssignedPartition {
-                    topic_number: partition.topic,
-                    replicas: vec![location.map_or(NO_DIRECTORY, |it| NodeId(it.directory as i32))],
-                    replica_bytes: partition.bytes,
-                    is_movable: is_new
-                        || is_movable(partition) && !partition.is_moving && location.is_some(),
-                }
-            });
-            let replicas: Vec<AssignedPartition> = replicas.collect();
+            let replicas: Vec<AssignedPartition> = held
+                .iter()
+                .map(|at| {
+                    let partition = &cluster.partitions[*at];
+                    let is_new = !partition.replicas.contains(id);
+                    let location = partition.location(*id).filter(|_| !is_new);
+                    AssignedPartition {
+                        topic_number: partition.topic,
+                        replicas: vec![
+                            location.map_or(NO_DIRECTORY, |it| NodeId(it.directory as i32)),
+                        ],
+                        replica_bytes: partition.bytes,
+                        is_movable: is_new
+                            || is_movable(partition) && !partition.is_moving && location.is_some(),
+                    }
+                })
+                .collect();
 
             let as_brokers: Vec<UsableBroker> = (0..broker.directories.len() as i32)
                 .map(|index| UsableBroker::new(index, None))
                 .collect();
-            let receivers = as_brokers.iter().zip(&broker.directories);
-            let receivers = receivers.filter(|(_, directory)| !directory.is_cordoned);
-            let receivers: Vec<NodeId> = receivers.map(|(as_broker, _)| as_broker.id).collect();
+            let receivers: Vec<NodeId> = as_brokers
+                .iter()
+                .zip(&broker.directories)
+                .filter(|(_, directory)| !directory.is_cordoned)
+                .map(|(as_broker, _)| as_broker.id)
+                .collect();
             let (measure, goal) = (options.measure, options.goal());
             let options = RebalanceOptions { measure, goal, receivers: Some(&receivers) };
             let balanced = rebalance(&as_brokers, &replicas, options)
@@ -355,23 +362,28 @@ fn balance_brokers(
     let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
     let brokers: Vec<UsableBroker> =
         used.clone().map(|(id, broker)| UsableBroker::new(*id, broker.rack.as_deref())).collect();
-    let receivers = used.filter(|(id, broker)| options.is_target(**id) && !broker.is_cordoned());
-    let receivers: Vec<NodeId> = receivers.map(|(id, _)| NodeId(*id)).collect();
-    let assigned = cluster.partitions.iter().map(|partition| AssignedPartition {
-        topic_number: partition.topic,
-        replicas: partition.replicas.iter().map(|id| NodeId(*id)).collect(),
-        replica_bytes: partition.bytes,
-        is_movable: is_movable(partition),
-    });
-    let assigned: Vec<AssignedPartition> = assigned.collect();
+    let receivers: Vec<NodeId> = used
+        .filter(|(id, broker)| options.is_target(**id) && !broker.is_cordoned())
+        .map(|(id, _)| NodeId(*id))
+        .collect();
+    let assigned: Vec<AssignedPartition> = cluster
+        .partitions
+        .iter()
+        .map(|partition| AssignedPartition {
+            topic_number: partition.topic,
+            replicas: partition.replicas.iter().map(|id| NodeId(*id)).collect(),
+            replica_bytes: partition.bytes,
+            is_movable: is_movable(partition),
+        })
+        .collect();
 
     let (measure, goal) = (options.measure, options.goal());
-    let balanced = rebalance(
+    let result = rebalance(
         &brokers,
         &assigned,
         RebalanceOptions { measure, goal, receivers: Some(&receivers) },
     );
-    let balanced = balanced.map_err(|error| match error {
+    let balanced = result.map_err(|error| match error {
         RebalanceError::TooFewBrokers { partition, .. } => anyhow!(
             "cannot balance {}: {error}. Add a broker, or lower the replication factor",
             cluster.partition_name(partition)

@@ -73,17 +73,18 @@ impl CopyProgress {
 
     pub fn print_copy_progress(&mut self, state: &CopyState, complete: usize) {
         self.last_printed_at = Instant::now();
-        let copied = self.completed_bytes.saturating_add(state.copied_bytes);
-        let copied = copied.min(self.total_bytes);
+        let copied = self.completed_bytes.saturating_add(state.copied_bytes).min(self.total_bytes);
         let mut line = format!("{complete} of {} partitions", self.total_partitions);
         if self.total_bytes > 0 {
             let [copied, total] = [copied, self.total_bytes].map(format_bytes);
             line += &format!(", {copied} of {total}");
         }
+
         if copied > self.last_copied_bytes {
             self.last_copied_bytes = copied;
             self.last_progress_at = self.last_printed_at;
         }
+
         let unchanged = self.last_progress_at.elapsed();
         if copied == self.total_bytes {
             line += ", waiting until the new replicas are in sync";
@@ -106,6 +107,7 @@ impl CopyProgress {
                 _ => format!(", {} min left", seconds.div_ceil(60)),
             };
         }
+
         output::print_progress(line);
     }
 }

@@ -110,6 +110,7 @@ impl RemainingReplicas {
                     "the broker has not deleted the replica yet. Run the command again"
                 }
             };
+
             let verb = if *obstacle == Obstacle::PossiblyHidden { "may keep" } else { "keeps" };
             format!("Broker {id} {verb} {}: {reason}.", super::report::name_partitions(names))
         };

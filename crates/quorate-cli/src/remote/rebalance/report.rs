@@ -97,6 +97,7 @@ pub fn plan_text(
         };
         format!("{:<20} {count}", "█".repeat(width as usize))
     };
+
     let [replicas, bytes] = match measure {
         Measure::Replicas => ["REPLICAS BEFORE", "SIZE"],
         Measure::Bytes => ["SIZE BEFORE", "REPLICAS"],
@@ -118,24 +119,26 @@ pub fn plan_text(
             format!("{} → {}", other(before), other(after)),
         ]
     }));
+
     let summary = PlanSummary::new(cluster, plan);
     let mut text = format_table(&rows) + "\n";
     for note in notes(cluster, plan, options) {
         text += &(note + "\n");
     }
+
     if plan.changed_partitions.is_empty() {
         let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
         let amounts: Vec<u64> = remaining.map(|(_, [_, after])| amount(after)).collect();
         let is_drained =
             RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
-        return text
-            + match is_drained && is_balanced(&amounts, measure) {
-                true => "The cluster is balanced.\n",
-                false => {
-                    "No replica moves. With these options, racks and sizes, no move improves the balance.\n"
-                }
-            };
+        let verdict = if is_drained && is_balanced(&amounts, measure) {
+            "The cluster is balanced.\n"
+        } else {
+            "No replica moves. With these options, racks and sizes, no move improves the balance.\n"
+        };
+        return text + verdict;
     }
+
     text += &format!(
         "{} of {} replicas move to other brokers ({}), {} to other directories; {} preferred leaders change.\n",
         summary.moved_replicas,

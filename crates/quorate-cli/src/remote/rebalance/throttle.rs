@@ -184,8 +184,8 @@ impl<'a> ReplicationThrottle<'a> {
 
     fn remove_rates(&self, id: i32, keeps_replication_rates: bool) -> anyhow::Result<()> {
         let configs = read_broker_configs(self.client, id)?.unwrap_or_default();
-        let keys = keys_to_remove(ThrottleRates::from_configs(&configs), self.rate);
-        let keys = keys.filter(|key| !keeps_replication_rates || *key == THROTTLE_RATE_KEYS[2]);
+        let keys = keys_to_remove(ThrottleRates::from_configs(&configs), self.rate)
+            .filter(|key| !keeps_replication_rates || *key == THROTTLE_RATE_KEYS[2]);
         self.alter_broker(id, keys.map(|key| (key, None)), AlterMode::Apply)
     }
 
@@ -253,8 +253,11 @@ fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyho
             bail!("--throttle needs the permission DescribeConfigs on the cluster");
         };
         if rates.is_foreign() {
-            let keys = THROTTLE_RATE_KEYS.into_iter().zip(rates.0);
-            let keys: Vec<&str> = keys.filter_map(|(key, rate)| rate.map(|_| key)).collect();
+            let keys: Vec<&str> = THROTTLE_RATE_KEYS
+                .into_iter()
+                .zip(rates.0)
+                .filter_map(|(key, rate)| rate.map(|_| key))
+                .collect();
             commands += &format!(
                 "\n  kafka-configs {} --entity-type brokers --entity-name {id} --alter --delete-config {}",
                 client.kafka_tool_arguments(),
@@ -262,6 +265,7 @@ fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyho
             );
         }
     }
+
     if !commands.is_empty() {
         bail!(
             "another tool limits the replication of brokers, and --throttle would replace its rates. Wait until it \
@@ -288,6 +292,7 @@ fn read_lists<'t>(
     let resources = topics.map(|name| {
         describe_configs_resource(TOPIC_RESOURCE, name.clone(), &THROTTLED_REPLICAS_KEYS)
     });
+
     let mut lists = BTreeMap::new();
     for resources in resources.collect::<Vec<_>>().chunks(TOPICS_PER_REQUEST) {
         let request =
@@ -304,6 +309,7 @@ fn read_lists<'t>(
                     error_text(code, &topic.error_message)
                 ),
             }
+
             let values = THROTTLED_REPLICAS_KEYS.map(|key| {
                 let config = topic.configs.iter().find(|config| config.name == key);
                 config.and_then(|config| config.value.clone()).unwrap_or_default()
@@ -348,8 +354,11 @@ fn with_own_entries(lists: &ReplicaLists, replicas: &[(i32, i32)]) -> ReplicaLis
     lists.each_ref().map(|list| {
         let foreign = foreign_entries(list);
         let listed: BTreeSet<&str> = foreign.iter().copied().collect();
-        let own = replicas.iter().map(|(partition, broker)| format!("{partition}:{broker}"));
-        let own: Vec<String> = own.filter(|entry| !listed.contains(entry.as_str())).collect();
+        let own: Vec<String> = replicas
+            .iter()
+            .map(|(partition, broker)| format!("{partition}:{broker}"))
+            .filter(|entry| !listed.contains(entry.as_str()))
+            .collect();
         if own.is_empty() || foreign == [ALL_REPLICAS] {
             return foreign.join(",");
         }

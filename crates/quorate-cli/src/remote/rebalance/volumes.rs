@@ -78,6 +78,7 @@ impl<'a> Volumes<'a> {
                 }
                 freed = freed.saturating_add(removed);
             }
+
             if needed > available {
                 let hint = match volume.directories.len() {
                     1 => "",
