@@ -145,8 +145,8 @@ impl ConnectionProtocol {
         is_handshake: bool,
     ) -> Result<Bytes, ProtocolError> {
         let api = request.api();
-        let version = newest_common_version(api, self.versions(api));
-        let version = version.ok_or(ProtocolError::Unsupported(api))?;
+        let version = newest_common_version(api, self.versions(api))
+            .ok_or(ProtocolError::Unsupported(api))?;
         self.encode_request(request, version, is_handshake)
     }
 
@@ -182,8 +182,7 @@ impl ConnectionProtocol {
     pub fn handle_frame(&mut self, frame: &Bytes) -> Result<ProtocolEvent, ProtocolError> {
         let sent = self.sent.pop_front().ok_or(ProtocolError::Unrequested)?;
         let SentRequest { api, version, .. } = sent;
-        let response = Response::from_frame(api, version, sent.correlation_id, frame);
-        let response = response
+        let response = Response::from_frame(api, version, sent.correlation_id, frame)
             .map_err(|error| ProtocolError::InvalidResponse { api, reason: error.to_string() })?;
         match response {
             response if !sent.is_handshake => Ok(ProtocolEvent::Response { version, response }),
@@ -203,6 +202,7 @@ impl ConnectionProtocol {
             (supported.api_key, VersionRange { min, max })
         });
         let versions: BTreeMap<_, _> = ranges.collect();
+
         match response.error_code {
             ErrorCode::None => {}
             ErrorCode::UnsupportedVersion if version > 0 => {
@@ -216,6 +216,7 @@ impl ConnectionProtocol {
                 return Err(ProtocolError::InvalidResponse { api, reason });
             }
         }
+
         self.versions = versions;
         self.log_in()
     }

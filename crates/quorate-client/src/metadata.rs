@@ -178,9 +178,12 @@ impl ClientMetadata {
         if response.error_code == ErrorCode::RebootstrapRequired {
             return self.rebootstrap(now);
         }
+        // A broker that has just started can know no brokers yet. Such a response would leave the
+        // client without a node to ask, so Kafka's client ignores it too.
         if !response.error_code.is_none() || response.brokers.is_empty() {
             return self.back_off(now);
         }
+
         self.no_response_since = None;
         self.version.0 += 1;
         self.needs_partial_update = id.request_version < self.request_version;
@@ -188,6 +191,7 @@ impl ClientMetadata {
             self.needs_full_update = false;
             self.last_full_update_at = Some(now);
         }
+
         let has_changes = self.apply_response(response, version, id.is_partial);
         self.backoff.on_response(now, has_changes, &mut self.rng);
     }
@@ -232,10 +236,12 @@ impl ClientMetadata {
         if !is_newer || !is_node || self.snapshot.partition(topic, partition).is_none() {
             return false;
         }
+
         let snapshot = Arc::make_mut(&mut self.snapshot);
         for node in nodes {
             snapshot.nodes.insert(node.id, node.clone());
         }
+
         let topic_info = snapshot.topics.get_key_value(topic);
         let Some(name) = topic_info.map(|(name, _)| name.clone()) else {
             return false;
@@ -356,6 +362,7 @@ impl ClientMetadata {
         if partial {
             self.keep_other_topics(response, &mut next);
         }
+
         let mut has_changes = false;
         for topic in &response.topics {
             let Some(name) = topic.name.as_deref().map(Arc::from) else {
@@ -366,6 +373,7 @@ impl ClientMetadata {
                 has_changes |= self.apply_topic(&name, topic, version, &mut next);
             }
         }
+
         let tracked = &self.topics;
         self.epochs.retain_topics(|topic| tracked.contains(topic));
         self.snapshot = Arc::new(next);
@@ -413,6 +421,7 @@ impl ClientMetadata {
                 return false;
             }
         }
+
         let known = self.snapshot.topics.get(name);
         let id = topic.topic_id.non_zero().map(TopicId);
         let known_id = known.and_then(|known| known.id);
@@ -420,8 +429,11 @@ impl ClientMetadata {
         let mut info =
             TopicInfo { id, is_internal: topic.is_internal, partitions: BTreeMap::new() };
         let mut has_changes = false;
+
         for partition in &topic.partitions {
             let index = partition.partition_index;
+            // Before version 9, brokers can report stale leader epochs during a reassignment, so
+            // Kafka's client does not use them.
             let is_reliable = version >= 9 && partition.leader_epoch >= 0;
             let epoch = is_reliable.then_some(LeaderEpoch(partition.leader_epoch));
             let order = self.epochs.compare_and_update(name, index, epoch, other_id);
@@ -434,6 +446,7 @@ impl ClientMetadata {
             info.partitions.extend(accepted.map(|accepted| (index, accepted)));
             self.request_update_on_error(partition.error_code);
         }
+
         next.topics.insert(name.clone(), info);
         has_changes
     }

@@ -78,6 +78,7 @@ impl Client {
             auto_create_topics: false,
             ..ClientMetadataConfig::new(bootstrap.collect::<Result<Vec<Address>, _>>()?)
         };
+
         let seed = getrandom::u64().unwrap_or_default();
         let client = Client {
             shared: Arc::new(ClientInner {
@@ -89,6 +90,7 @@ impl Client {
                 controllers: Mutex::default(),
             }),
         };
+
         client.shared.connect_to_any().await?;
         Ok(client)
     }
@@ -156,8 +158,7 @@ impl Client {
         request: &R,
     ) -> Result<R::Response, ClientError> {
         let metadata = self.metadata().await?;
-        let node = metadata.nodes.get(&broker);
-        let node = node.ok_or(ClientError::UnknownBroker(broker))?;
+        let node = metadata.nodes.get(&broker).ok_or(ClientError::UnknownBroker(broker))?;
         let server = self.shared.connect_to(&node.address).await?;
         self.shared.send(&server, request).await
     }
@@ -193,9 +194,10 @@ impl Client {
         }
 
         let server = self.shared.connect_to_any().await?;
-        match is_controller(&server) {
-            true => self.shared.send_to_active_controller(request).await,
-            false => self.shared.send(&server, request).await,
+        if is_controller(&server) {
+            self.shared.send_to_active_controller(request).await
+        } else {
+            self.shared.send(&server, request).await
         }
     }
 }
@@ -251,6 +253,7 @@ impl ClientInner {
                 let next = (!is_current).then(|| metadata.next_request(now)).flatten();
                 (is_current, next, metadata.deadline())
             };
+
             if is_current {
                 return Ok(());
             }
@@ -261,6 +264,7 @@ impl ClientInner {
                 sleep(due.min(deadline).since(now).max(Duration::from_millis(1))).await;
                 continue;
             };
+
             let pending = PendingUpdate { shared: self, id: next.id };
             let attempt = async {
                 let server = self.connect_to_any().await?;
@@ -269,6 +273,7 @@ impl ClientInner {
                 server.send_with_timeout(&next.request, timeout).await
             };
             let response = timeout(deadline.since(now), attempt).await;
+
             match response.unwrap_or(Err(ClientError::NoMetadata)) {
                 Ok((version, response)) => {
                     self.metadata().on_response(self.now(), next.id, version, &response);
@@ -309,9 +314,10 @@ impl ClientInner {
                     metadata.on_no_usable_node(self.now());
                     metadata.servers()
                 };
-                match bootstrap == known {
-                    true => Err(error),
-                    false => self.connect_to_first_reachable(&bootstrap).await,
+                if bootstrap == known {
+                    Err(error)
+                } else {
+                    self.connect_to_first_reachable(&bootstrap).await
                 }
             }
         }

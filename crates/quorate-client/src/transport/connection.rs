@@ -70,6 +70,7 @@ impl Connection {
             None => None,
         };
         let mut protocol = ConnectionProtocol::new(&config.client_id, credentials);
+
         let mut stream = stream::connect(server, config).await.map_err(failed)?;
         let mut next = protocol.on_connected().map_err(invalid)?;
         let renew_after = loop {
@@ -81,6 +82,7 @@ impl Connection {
                 ProtocolEvent::Response { .. } => return Err(invalid(ProtocolError::Unrequested)),
             }
         };
+
         let protocol = Arc::new(Mutex::new(protocol));
         let (requests, queue) = mpsc::unbounded_channel();
         let task = tokio::spawn(run_connection(stream, queue, protocol.clone()));
@@ -194,6 +196,7 @@ async fn run_connection(
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader);
     let (sent, mut pending) = mpsc::unbounded_channel();
+
     let write = async {
         while let Some((frame, to)) = queue.recv().await {
             if sent.send(to).is_err() || write_frame(&mut writer, &frame).await.is_err() {
@@ -201,6 +204,7 @@ async fn run_connection(
             }
         }
     };
+
     let read = async {
         // It also reads without a pending request, to notice that the server has closed the connection.
         while let Ok(frame) = read_frame(&mut reader).await {
@@ -220,6 +224,7 @@ async fn run_connection(
             }
         }
     };
+
     tokio::select! {
         () = write => {}
         () = read => {}

@@ -64,9 +64,10 @@ pub(super) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
     let mut frame = Vec::new();
     let mut rest = stream.take(length.into());
     rest.read_to_end(&mut frame).await?;
-    match frame.len() == length as usize {
-        true => Ok(frame.into()),
-        false => Err(explain_eof(io::ErrorKind::UnexpectedEof.into())),
+    if frame.len() == length as usize {
+        Ok(frame.into())
+    } else {
+        Err(explain_eof(io::ErrorKind::UnexpectedEof.into()))
     }
 }
 
