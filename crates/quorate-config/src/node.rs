@@ -25,8 +25,7 @@ const CLUSTER_WIDE_LISTENER_CONFIGS: [&str; 3] =
 
 /// Every key that a properties file can have.
 pub fn file_keys() -> impl Iterator<Item = &'static ConfigKey> {
-    let of_nodes = config_keys(Scope::Node).iter();
-    of_nodes.filter(|key| !key.is_quota()).chain(config_keys(Scope::File))
+    config_keys(Scope::Node).iter().filter(|key| !key.is_quota()).chain(config_keys(Scope::File))
 }
 
 /// The key of a properties file with exactly this name.

@@ -116,6 +116,7 @@ impl ConfigType {
             let reason = format!("Not a number of type {kind}");
             (value.to_owned(), reason)
         };
+
         let parsed = match self {
             ConfigType::Boolean => {
                 java::parse_boolean(value).map(|flag| flag.to_string()).ok_or_else(|| {
@@ -141,6 +142,7 @@ impl ConfigType {
                 .and_then(|number| accepts.check_double(number)),
             ConfigType::List => return accepts.check_list(name, java::split_list(value)),
         };
+
         parsed.map_err(|invalid| invalid_config_value(name, invalid))
     }
 }
@@ -293,6 +295,7 @@ impl Validator {
             }
             _ => {}
         }
+
         Ok(members.join(","))
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn is_character_property(name: &str, unicode_classes: bool) -> bool {
         let name = name.to_uppercase();
         UNICODE_BLOCKS.lines().any(|block| block == name)
     };
+
     if let Some((kind, name)) = name.split_once('=') {
         match kind.to_lowercase().as_str() {
             "sc" | "script" => is_listed_in_upper_case(UNICODE_SCRIPTS, name),

@@ -9,6 +9,7 @@ pub fn parse_duration(text: &str) -> Option<i128> {
     if text.ends_with('T') {
         return None;
     }
+
     let text = text.to_ascii_uppercase();
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
     let rest = unsigned.strip_prefix('P')?;
@@ -16,6 +17,7 @@ pub fn parse_duration(text: &str) -> Option<i128> {
     if days.is_empty() && time.is_empty() {
         return None;
     }
+
     let (days, rest) = parse_time_unit(days, 'D', 86_400)?;
     if !rest.is_empty() {
         return None;
@@ -23,10 +25,13 @@ pub fn parse_duration(text: &str) -> Option<i128> {
     let (hours, rest) = parse_time_unit(time, 'H', 3600)?;
     let (minutes, rest) = parse_time_unit(rest, 'M', 60)?;
     let (seconds, nanos) = parse_seconds(rest)?;
-    let seconds = minutes.checked_add(seconds)?;
-    let seconds = days.checked_add(hours.checked_add(seconds)?)?;
-    let nanos = i128::from(seconds) * NANOS_PER_SECOND + i128::from(nanos);
-    let nanos = if text.starts_with('-') { -nanos } else { nanos };
+
+    let time_seconds = hours.checked_add(minutes.checked_add(seconds)?)?;
+    let total_seconds = days.checked_add(time_seconds)?;
+    let magnitude = i128::from(total_seconds) * NANOS_PER_SECOND + i128::from(nanos);
+    let nanos = if text.starts_with('-') { -magnitude } else { magnitude };
+
+    // A Java `Duration` holds its seconds in a `long`.
     i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).ok()?;
     Some(nanos)
 }
@@ -49,7 +54,7 @@ fn parse_seconds(text: &str) -> Option<(i64, i64)> {
     if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
-    let nanos = if seconds.starts_with('-') { -nanos } else { nanos };
+    let magnitude: i64 = format!("{fraction:0<9}").parse().ok()?;
+    let nanos = if seconds.starts_with('-') { -magnitude } else { magnitude };
     Some((seconds.parse().ok()?, nanos))
 }

@@ -44,6 +44,7 @@ fn escape_quotations(text: &str) -> Vec<char> {
             rest = after;
             continue;
         }
+
         plain.extend(rest[..at].chars());
         let (quoted, after) = after.split_once("\\E").unwrap_or((after, ""));
         for (index, character) in quoted.chars().enumerate() {
@@ -57,6 +58,7 @@ fn escape_quotations(text: &str) -> Vec<char> {
         }
         rest = after;
     }
+
     plain.extend(rest.chars());
     plain
 }
@@ -115,9 +117,10 @@ impl PatternParser {
     }
 
     fn is_line_end(&self, character: char) -> bool {
-        match self.pattern_flags.unix_lines {
-            true => matches!(character, '\n' | '\0'),
-            false => matches!(character, '\0' | '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}'),
+        if self.pattern_flags.unix_lines {
+            matches!(character, '\n' | '\0')
+        } else {
+            matches!(character, '\0' | '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
         }
     }
 
@@ -222,10 +225,12 @@ impl PatternParser {
             return Err(InvalidPattern);
         }
         let least = self.parse_count()?;
-        let most = match self.consume_char(',') {
-            true if self.peek_char() == Some('}') => i32::MAX,
-            true => self.parse_count()?,
-            false => least,
+        let most = if !self.consume_char(',') {
+            least
+        } else if self.peek_char() == Some('}') {
+            i32::MAX
+        } else {
+            self.parse_count()?
         };
         self.expect_char('}')?;
         if least <= most { Ok(most <= 1000) } else { Err(InvalidPattern) }
@@ -268,6 +273,7 @@ impl PatternParser {
                 }
             }
         }
+
         self.parse_with_depth_limit(PatternParser::parse_alternatives)?;
         self.expect_char(')')?;
         self.pattern_flags = outside;
@@ -434,6 +440,7 @@ impl PatternParser {
     /// Parses the members of a character class up to its `]`. A `]` that comes first is a member.
     fn parse_class_members(&mut self) -> PatternResult {
         let mut is_empty = true;
+
         while let Some(next) = self.peek_char() {
             match next {
                 ']' if !is_empty => return Ok(()),
@@ -489,11 +496,13 @@ impl PatternParser {
         let PatternEscape::Character(first) = first else {
             return Ok(());
         };
+
         if self.peek_char() != Some('-')
             || matches!(self.text.get(self.position + 1), Some('[' | ']'))
         {
             return Ok(());
         }
+
         self.position += 1;
         let last = match self.next_char()? {
             '\\' => {
