@@ -69,8 +69,8 @@ pub fn api_versions_response(
     let apis = APIS.iter().filter_map(|api| Some((api.code(), api.versions()?)));
     let features = image.features();
     // A cluster without a metadata.version is at the lowest one.
-    let lowest = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());
-    let lowest = (!features.has_metadata_version()).then_some(lowest);
+    let minimum = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());
+    let lowest = (!features.has_metadata_version()).then_some(minimum);
     let finalized = features.iter().chain([(Features::KRAFT, kraft_version.0)]).chain(lowest);
     let finalized_epoch = end.map_or(-1, |end| end.0 - 1);
     let supported = supported_features();

@@ -135,10 +135,12 @@ impl ControllerNode {
         let SaslLogin::InProgress(server) = login else {
             return false;
         };
+
         let listener = self.authenticator.listeners.get(listener);
         let Some(config) = listener.and_then(|listener| listener.sasl.as_ref()) else {
             return false;
         };
+
         let tokens = self.replica.engine.controller().config().delegation_tokens.as_ref();
         let mut users = MetadataScramUsers {
             image: &self.published_image,
@@ -147,6 +149,7 @@ impl ControllerNode {
             token_credentials: &mut self.authenticator.token_credentials,
         };
         let nonces = &mut self.authenticator.nonces;
+
         match server.handle_frame(now.mono, frame, config, &mut users, nonces) {
             AuthOutcome::Request => return true,
             AuthOutcome::Respond(response) => self.connections.respond(slot, response),
@@ -160,6 +163,7 @@ impl ControllerNode {
                 self.connections.respond(slot, response);
             }
             AuthOutcome::Failed { response, reason } => {
+                // The response is delayed, which slows down the guessing of passwords.
                 let at = now.mono + config.failure_delay;
                 *login = SaslLogin::Failed { at, slot, response };
                 self.authenticator.failed_logins.insert((at, conn));

@@ -79,6 +79,7 @@ pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Respo
         Ok(operation) => return Some(operation.error_response(error).into()),
         Err(request) => request,
     };
+
     Some(match request {
         Request::Fetch(_) => with_code!(FetchResponse, error),
         Request::FetchSnapshot(_) => with_code!(FetchSnapshotResponse, error),

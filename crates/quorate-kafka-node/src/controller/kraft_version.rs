@@ -73,10 +73,12 @@ impl ControllerNode {
         let Some(epoch) = self.replica.engine.active_epoch() else {
             return Ok(());
         };
+
         let updates = request.feature_updates.len();
         let Some(update) = take_kraft_version_update(request) else {
             return Ok(());
         };
+
         let to = KRaftVersion(update.max_version_level);
         let upgrade = KRaftVersionUpgrade {
             epoch,
@@ -106,6 +108,7 @@ impl ControllerNode {
         if !response.error_code.is_none() {
             return Some(response.into());
         }
+
         if to.api_version() <= 1 {
             let result = UpdatableFeatureResult {
                 feature: Features::KRAFT.to_owned(),
@@ -113,14 +116,18 @@ impl ControllerNode {
             };
             response.results.extend(std::iter::repeat_n(result, upgrade.update_count));
         }
+
         if upgrade.validate_only || self.replica.quorum.raft().kraft_version() == upgrade.version {
             return Some(response.into());
         }
+
         let KRaftVersionUpgrade { epoch, version, .. } = upgrade;
         let upgraded = self.replica.quorum.upgrade_kraft_version(now, epoch, version, false);
         if let Err(error) = upgraded {
             return Some(kraft_version_upgrade_error(&error, version).into());
         }
+
+        // The response waits for the commit, because a new leader may not have the record.
         self.kraft_version_upgrades.waiting_for_commit.push(PendingResponse {
             end: self.replica.quorum.raft().log_end(),
             to: to.clone(),
@@ -167,13 +174,16 @@ impl ControllerNode {
         let reject = |reason: &str| {
             Err(error_response(invalid_feature_update(Features::KRAFT, to.0, reason)))
         };
+
         let is_upgrade = update.upgrade_type == UPGRADE;
         if !UPGRADE_TYPES.contains(&update.upgrade_type) {
             return reject(UNKNOWN_UPGRADE_TYPE_MESSAGE);
         }
+
         let (config, image) = (self.config(), self.replica.engine.state());
         check_feature_support(config, image, &self.voter_ids(), &update.feature, to.0)
             .or_else(|error| reject(&error.to_string()))?;
+
         if to < from {
             return reject(if is_upgrade {
                 UPGRADE_TO_OLDER_MESSAGE
@@ -184,6 +194,7 @@ impl ControllerNode {
         if to > from && !is_upgrade {
             return reject(DOWNGRADE_TO_NEWER_MESSAGE);
         }
+
         self.replica
             .quorum
             .upgrade_kraft_version(now, epoch, to, true)

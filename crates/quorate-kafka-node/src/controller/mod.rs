@@ -105,6 +105,7 @@ impl ControllerNode {
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
         let (quorum, controller, engine) = (config.quorum, config.controller, config.engine);
+
         let conn_ids = ConnIdAllocator::default();
         let mut registration =
             ControllerRegistrationManager::new(config.registration, &quorum, conn_ids.clone());
@@ -114,6 +115,7 @@ impl ControllerNode {
             replica.quorum.set_credentials(credentials.clone(), nonces.fork());
             registration.pool.set_credentials(credentials, nonces.fork());
         }
+
         Ok(ControllerNode {
             replica,
             connections: AcceptedConnections::default(),
@@ -275,10 +277,12 @@ impl ControllerNode {
             let response = result.ok().and_then(|response| response.try_into().ok());
             return self.registration.on_response(now.mono, response);
         }
+
         let Some(PendingCommand { to, request_body: body }) = self.pending_commands.remove(&id)
         else {
             return;
         };
+
         match result {
             Ok(reply) => {
                 let response = self.continue_kraft_version_upgrade(now, id, &to, reply.into());

@@ -88,6 +88,7 @@ impl ControllerRegistrationManager {
         let node = quorum.raft.local.id;
         let mut features: Vec<_> = supported_features().into_iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
+
         ControllerRegistrationManager {
             request: ControllerRegistrationRequest {
                 controller_id: node.0,

@@ -53,6 +53,7 @@ impl ControllerNode {
         if !self.authenticate_frame(now, slot, frame) {
             return;
         }
+
         let mut reader = Reader::from_shared(frame);
         let header = match RequestHeader::read_from(&mut reader) {
             Ok(header) => header,
@@ -60,10 +61,13 @@ impl ControllerNode {
                 return self.close_on_invalid_request(conn, &format!("malformed header: {error}"));
             }
         };
+
         let to = Responder::new(slot, &header);
         let api = ApiKey::from_code(header.api_key);
         if !api_versions::is_supported_api(api, header.api_version) {
             return if api == ApiKey::ApiVersions {
+                // The client cannot know the supported versions yet. Every client can read version
+                // 0, and learns from it which version to use (KIP-511).
                 let to = to.with_version_0();
                 let response = Response::from(unsupported_version_response());
                 to.send_response(&response, &mut self.connections);
@@ -75,16 +79,19 @@ impl ControllerNode {
                 );
             };
         }
+
         let (bytes, max) = (frame.len(), max_request_bytes(api));
         if bytes > max {
             let what = format!("{api} of {bytes} bytes exceeds the limit of {max}");
             return self.close_on_invalid_request(conn, &what);
         }
+
         let body = frame.slice(reader.position()..);
         let decode = |_: &mut Self| Request::decode(api, header.api_version, &mut reader);
         let Ok(decoded) = self.catch_panic(api, decode) else {
             return self.connections.close_connection(conn);
         };
+
         match decoded {
             Ok(request) => {
                 let Some(context) = self.request_context(now, conn, &header) else {
@@ -352,11 +359,13 @@ impl ControllerNode {
         if let Some(response) = operation.response_if_empty() {
             return to.send_response(&response.into(), &mut self.connections);
         }
+
         context.request_bytes = body.len();
         context.kraft_version = self.replica.quorum.raft().kraft_version();
         context.voters = self.voter_ids();
         let command = Command { context, request: operation };
         self.pending_commands.insert(id, PendingCommand { to, request_body: body });
+
         let hosts = match &command.request {
             ControllerRequest::AlterClientQuotas(request) if self.is_active() => {
                 hosts_to_resolve(request)
@@ -366,6 +375,7 @@ impl ControllerNode {
         if hosts.is_empty() {
             return self.submit_command(id, command);
         }
+
         self.resolving_commands.insert(id, command);
         let lookup = id.0;
         self.outputs.push_back(NodeOutput::Resolve { lookup, hosts });
@@ -470,21 +480,25 @@ fn unwrap_envelope(
     broker: RequestContext,
 ) -> Result<(Responder, Bytes, Request, RequestContext), ErrorCode> {
     let sent = envelope.request_principal.as_ref();
-    let identity = sent.and_then(caller::decode_principal);
-    let identity = identity.ok_or(ErrorCode::PrincipalDeserializationFailure)?;
+    let identity = sent
+        .and_then(caller::decode_principal)
+        .ok_or(ErrorCode::PrincipalDeserializationFailure)?;
     let host =
         caller::format_host(&envelope.client_host_address).ok_or(ErrorCode::InvalidRequest)?;
+
     let data = &envelope.request_data;
     let mut reader = Reader::from_shared(data);
     let header =
         RequestHeader::read_from(&mut reader).map_err(|_| ErrorCode::UnsupportedVersion)?;
     let api = ApiKey::from_code(header.api_key);
+    // An Envelope must not bypass the size limit, or reach an API that brokers do not forward.
     if !FORWARDABLE_API_KEYS.contains(&header.api_key) || data.len() > max_request_bytes(api) {
         return Err(ErrorCode::InvalidRequest);
     }
     let body = data.slice(reader.position()..);
     let request = Request::decode(api, header.api_version, &mut reader)
         .map_err(|_| ErrorCode::UnsupportedVersion)?;
+
     let client = RequestContext {
         principal: identity.principal,
         is_token_authenticated: identity.is_token_authenticated,

@@ -62,12 +62,15 @@ impl ScramUsers for MetadataScramUsers<'_> {
         if left_ms == 0 {
             return None;
         }
+
         let principal: Principal = token.owner.parse().ok()?;
         let owner =
             TokenOwner { name: principal.name, expires: now + Duration::from_millis(left_ms) };
+
         let key = (hash, id.to_owned());
         let TokenCredentialCache { credentials: cache, salts } = &mut *self.token_credentials;
         if !cache.contains_key(&key) {
+            // The credentials of deleted tokens are dropped here, so that the cache stays bounded.
             cache.retain(|(_, id), _| all.get(id).is_some());
         }
         let credential = cache.entry(key).or_insert_with(|| {
