@@ -65,10 +65,11 @@ impl StoredMetadata {
         end: Offset,
     ) -> Result<StoredMetadata, StorageError> {
         let first = read_files(vfs, dir, end)?;
-        match first.problems.is_empty() {
-            true => Ok(first),
+        if first.problems.is_empty() {
+            Ok(first)
+        } else {
             // A running node may have deleted or truncated a file during the read.
-            false => read_files(vfs, dir, end),
+            read_files(vfs, dir, end)
         }
     }
 }
@@ -82,6 +83,7 @@ fn read_files(vfs: &dyn Vfs, dir: &Path, limit: Offset) -> Result<StoredMetadata
             start: start.0,
         });
     }
+
     let mut reader = ImageReader {
         files: &files,
         limit,
@@ -95,6 +97,7 @@ fn read_files(vfs: &dyn Vfs, dir: &Path, limit: Offset) -> Result<StoredMetadata
             problems: Vec::new(),
         },
     };
+
     reader.read_snapshot();
     if let Err(problem) = reader.read_log() {
         reader.found.problems.push(problem);
@@ -152,6 +155,7 @@ impl ImageReader<'_> {
             if next.is_some_and(|next| *next <= self.found.end.offset) {
                 continue;
             }
+
             let path = self.files.segment_path(*base);
             let mut batches = self.files.open_segment(*base).map_err(error_text)?;
             while let Some((position, batch)) = batches.next_batch().map_err(error_text)? {
@@ -164,6 +168,7 @@ impl ImageReader<'_> {
                 self.apply(&batch)
                     .map_err(|error| format!("{}, position {position}: {error}", path.display()))?;
             }
+
             if let (bytes, Some(error)) = batches.trailing_bytes().map_err(error_text)? {
                 return Err(format!(
                     "{}: the last {bytes} bytes are not a valid batch: {error}",

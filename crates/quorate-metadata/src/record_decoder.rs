@@ -43,10 +43,7 @@ pub fn decode_records(batch: &BatchView) -> Result<Vec<VersionedRecord>, RecordD
 
 /// A batch of the log as a state machine takes it: a control batch has no records for it.
 pub fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, RecordDecodeError> {
-    let records = match batch.is_control() {
-        true => Vec::new(),
-        false => decode_records(batch)?,
-    };
+    let records = if batch.is_control() { Vec::new() } else { decode_records(batch)? };
     Ok(DecodedBatch {
         base: batch.base_offset(),
         end: batch.end_offset(),

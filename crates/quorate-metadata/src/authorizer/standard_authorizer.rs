@@ -52,11 +52,13 @@ pub(super) fn authorize(
     action: RequestedAction<'_>,
 ) -> AuthorizationResult {
     let RequestedAction { principal, resource_type, resource_name: name, .. } = action;
+
     let any = (!name.starts_with(WILDCARD)).then_some(WILDCARD);
-    let literals = iter::once(name).chain(any);
-    let literals = literals.map(|name| (PatternType::LITERAL, name));
-    let prefixes = acls.matching_prefixes(resource_type, name);
-    let prefixes = prefixes.map(|prefix| (PatternType::PREFIXED, prefix));
+    let literals = iter::once(name).chain(any).map(|name| (PatternType::LITERAL, name));
+    let prefixes =
+        acls.matching_prefixes(resource_type, name).map(|prefix| (PatternType::PREFIXED, prefix));
+
+    // A denial wins, so the search goes on after an ACL that allows.
     let (mut is_allowed, mut has_acls) = (false, false);
     for (pattern_type, name) in literals.chain(prefixes) {
         for principal in [principal, WILDCARD_PRINCIPAL] {
@@ -71,6 +73,7 @@ pub(super) fn authorize(
         let mut entries = acls.for_pattern(resource_type, pattern_type, name);
         has_acls = has_acls || entries.next().is_some();
     }
+
     match (is_allowed, has_acls) {
         (true, _) => AuthorizationResult::Allowed,
         (false, true) => AuthorizationResult::Denied,

@@ -96,9 +96,11 @@ impl LocalChanges {
         if before.and_then(|before| before.directory(broker)) != directory {
             self.directory_ids.extend(directory.map(|directory| (id, directory)));
         }
+
         if before.is_some_and(|before| before.partition_epoch == after.partition_epoch) {
             return;
         }
+
         let leads = after.leader == Some(broker);
         let replica = LocalReplica {
             id,

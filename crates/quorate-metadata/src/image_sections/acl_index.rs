@@ -225,6 +225,7 @@ impl Acls {
     ) -> impl Iterator<Item = &'a str> {
         let before = move |end| AclPosition::before(resource_type, PatternType::PREFIXED, end, "");
         let mut end = Some(AclPosition::after(resource_type, PatternType::PREFIXED, name));
+
         iter::from_fn(move || {
             loop {
                 let last = self.index.last_before(end.take()?)?;
@@ -234,6 +235,7 @@ impl Acls {
                 {
                     return None;
                 }
+
                 let shared = common_prefix(pattern, name);
                 if shared == pattern {
                     end = Some(before(shared));

@@ -128,6 +128,7 @@ impl Cluster {
             1 => true,
             other => return Err(unknown("InControlledShutdown", other)),
         };
+
         let epoch = BrokerEpoch(record.broker_epoch);
         let broker = self.registered_broker(NodeId(record.broker_id), epoch)?;
         let mut next = broker.clone();
@@ -139,6 +140,7 @@ impl Cluster {
         if let Some(cordoned) = &record.cordoned_log_dirs {
             next.cordoned_directories = Some(sorted_directories(cordoned));
         }
+
         if next != *broker {
             self.put_broker(next.id, Some(next));
         }
@@ -327,6 +329,7 @@ impl PartialEq for BrokerRegistration {
             cordoned_directories: cordoned,
             registration_offset: _,
         } = self;
+
         *id == other.id
             && *epoch == other.epoch
             && *incarnation == other.incarnation
@@ -454,8 +457,7 @@ fn feature_levels(features: &[records::Feature]) -> BTreeMap<String, VersionRang
 }
 
 fn feature_records(features: &BTreeMap<String, VersionRange>) -> Vec<records::Feature> {
-    let features = features.iter();
-    features.map(|(name, levels)| records::Feature::new(name, *levels)).collect()
+    features.iter().map(|(name, levels)| records::Feature::new(name, *levels)).collect()
 }
 
 fn directory_uuids(directories: &[DirectoryId]) -> Vec<Uuid> {

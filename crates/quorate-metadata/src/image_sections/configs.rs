@@ -129,8 +129,8 @@ impl Configs {
     /// names.
     pub(crate) fn drop_missing_topics(&mut self, exists: impl Fn(&str) -> bool) -> Vec<Arc<str>> {
         let topics = self.resources_of(ConfigKind::TOPIC);
-        let missing = topics.filter(|topic| !exists(&topic.name));
-        let missing: Vec<_> = missing.map(|topic| topic.name.clone()).collect();
+        let missing: Vec<_> =
+            topics.filter(|topic| !exists(&topic.name)).map(|topic| topic.name.clone()).collect();
         for name in &missing {
             self.remove_topic(name.clone());
         }

@@ -48,9 +48,10 @@ impl SnapshotRecords {
     pub fn new(image: MetadataImage) -> Result<SnapshotRecords, UnwritableMetadataError> {
         let version = image.features.metadata_version();
         let lost = image.unsupported_metadata(version);
-        match lost.is_empty() {
-            true => Ok(SnapshotRecords { image, version, stage: SnapshotStage::Features }),
-            false => Err(UnwritableMetadataError { version, lost }),
+        if lost.is_empty() {
+            Ok(SnapshotRecords { image, version, stage: SnapshotStage::Features })
+        } else {
+            Err(UnwritableMetadataError { version, lost })
         }
     }
 
@@ -132,9 +133,11 @@ impl SnapshotRecords {
             Some((name, _)) => (topics.iter_from(name).find(|topic| topic.name() != name)?, 0),
             None => (topics.iter().next()?, 0),
         };
+
         if first == 0 {
             self.write_records(out, [topic_record(topic)]);
         }
+
         let mut next = i32::MAX;
         for (written, (index, partition)) in topic.partitions_from(first).enumerate() {
             if written >= room {
@@ -145,6 +148,7 @@ impl SnapshotRecords {
             let record = partition.to_record(id, self.version, &self.image.features);
             self.write_records(out, [record]);
         }
+
         Some((topic.name().clone(), next))
     }
 

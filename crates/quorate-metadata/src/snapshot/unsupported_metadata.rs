@@ -63,6 +63,7 @@ impl MetadataImage {
                 })
             })
         };
+
         let mut lost = Vec::new();
         if !version.has_controller_registration() && self.controllers().next().is_some() {
             lost.push(UnsupportedMetadata::Controllers);
@@ -75,17 +76,20 @@ impl MetadataImage {
                 lost.push(UnsupportedMetadata::ReplicaDirectories);
             }
         }
+
         if !version.has_cordoned_directories()
             && self.brokers().any(|broker| broker.cordoned_directories.is_some())
         {
             lost.push(UnsupportedMetadata::CordonedDirectories);
         }
+
         if !version.has_scram() && !self.scram().is_empty() {
             lost.push(UnsupportedMetadata::Scram);
         }
         if !version.has_delegation_tokens() && !self.delegation_tokens().is_empty() {
             lost.push(UnsupportedMetadata::DelegationTokens);
         }
+
         lost
     }
 }

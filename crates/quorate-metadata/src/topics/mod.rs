@@ -222,6 +222,7 @@ impl Topics {
                 return Some("partitions of a topic");
             }
         }
+
         if self.iter().map(|topic| topic.entry.ordinal_count).sum::<u32>()
             != self.ordinals.allocated_count()
         {
@@ -230,6 +231,7 @@ impl Topics {
         if count != self.partition_count || self.packed_partitions.iter_from(0).count() != count {
             return Some("partition count");
         }
+
         self.indexes.first_difference(&rebuilt)
     }
 

@@ -65,6 +65,7 @@ impl PackedPartition {
         if partition.replicas.contains(&NodeId(NO_NODE)) {
             return None;
         }
+
         let mut packed = PackedPartition {
             layout: match partition.leader_recovery {
                 LeaderRecovery::Recovered => PackedLayout::Recovered,
@@ -75,6 +76,7 @@ impl PackedPartition {
         for (place, replica) in partition.replicas.iter().enumerate() {
             packed.replicas[place] = replica.0;
         }
+
         packed.isr = packed.positions(&partition.isr)?;
         packed.elr = packed.positions(&partition.elr)?;
         packed.last_known_elr = packed.positions(&partition.last_known_elr)?;
@@ -82,6 +84,8 @@ impl PackedPartition {
             Some(leader) => packed.position(leader)?,
             None => ReplicaPosition(0),
         };
+
+        // The directories come last, so that a partition that cannot be packed interns none.
         for (place, directory) in partition.directories.iter().enumerate() {
             packed.directories[place] = directories.assign_number(*directory);
         }
@@ -139,6 +143,7 @@ impl PackedPartition {
         if moves_replicas || self.is_out_of_line() {
             return None;
         }
+
         let mut packed = *self;
         if let Some(isr) = &record.isr {
             packed.isr = self.positions_of_ids(isr)?;
@@ -149,6 +154,7 @@ impl PackedPartition {
         if let Some(last_known) = &record.last_known_elr {
             packed.last_known_elr = self.positions_of_ids(last_known)?;
         }
+
         if record.leader != SAME_LEADER {
             packed.leader = match NodeId::from_wire(record.leader) {
                 Some(leader) => self.position(leader)?,
@@ -162,6 +168,7 @@ impl PackedPartition {
                 LeaderRecovery::Recovering => PackedLayout::Recovering,
             };
         }
+
         packed.partition_epoch = packed.partition_epoch.wrapping_add(1);
         Some(packed)
     }

@@ -45,10 +45,12 @@ impl Partition {
         let or = |new: &Option<Vec<i32>>, old: &NodeList| {
             new.as_deref().map_or_else(|| old.clone(), node_list)
         };
+
         let replicas = or(&record.replicas, &self.replicas);
         let new_directories = record.directories.as_deref().map(directory_list);
         let same_leader = record.leader == SAME_LEADER;
         let leader_epoch = self.leader_epoch.0.wrapping_add(i32::from(!same_leader));
+
         Ok(Partition {
             directories: replica_directories(
                 id,
@@ -108,6 +110,7 @@ impl Partition {
         };
         let directories: &[DirectoryId] =
             if version.has_directories() { &self.directories } else { &[] };
+
         PartitionRecord {
             partition_id: id.index,
             topic_id: id.topic.0,

@@ -136,6 +136,7 @@ impl<T: Clone> TreeNode<T> {
                 TreeNode::Inner(Arc::new(std::array::from_fn(|_| TreeNode::Empty)))
             };
         }
+
         let removing = value.is_none();
         let (before, empty) = match self {
             TreeNode::Empty => return None,
@@ -151,6 +152,7 @@ impl<T: Clone> TreeNode<T> {
                 (before, removing && inner.iter().all(empty))
             }
         };
+
         if empty {
             *self = TreeNode::Empty;
         }
@@ -167,6 +169,7 @@ impl<T: Clone> TreeNode<T> {
             *self = TreeNode::Empty;
             return;
         }
+
         let empty = match self {
             TreeNode::Empty => return,
             TreeNode::Leaf(leaf) => {
@@ -186,6 +189,7 @@ impl<T: Clone> TreeNode<T> {
                 inner.iter().all(|child| matches!(child, TreeNode::Empty))
             }
         };
+
         if empty {
             *self = TreeNode::Empty;
         }

@@ -142,13 +142,14 @@ impl<'a> TopicsDiff<'a> {
     /// The changes of leaders among the partitions that [`changes_by_ordinal`](TopicsDiff::changes_by_ordinal) compares.
     /// There may be hundreds of thousands, so they are compared without unpacking them.
     fn leader_changes_by_ordinal(self) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
-        let changes = self.before.packed_partitions.diff(&self.after.packed_partitions);
-        let changes = changes.filter_map(move |(ordinal, one, two)| {
+        let differences = self.before.packed_partitions.diff(&self.after.packed_partitions);
+        let changes = differences.filter_map(move |(ordinal, one, two)| {
             let (one, two) = (one?, two?);
             if one.is_out_of_line() || two.is_out_of_line() {
                 let mut changes = self.changes_at(ordinal, Some(one), Some(two));
                 return changes.find_map(|change| PartitionLeaderChange::of(&change));
             }
+
             let is_same =
                 one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
             if one.leader() == two.leader() || !is_same {
@@ -156,6 +157,7 @@ impl<'a> TopicsDiff<'a> {
             }
             Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))
         });
+
         let out_of_line = self.out_of_line_changes();
         changes.chain(out_of_line.filter_map(|change| PartitionLeaderChange::of(&change)))
     }
@@ -206,6 +208,7 @@ impl<'a> TopicsDiff<'a> {
             }
             _ => [(old, new), (None, None)],
         };
+
         pairs.into_iter().filter_map(move |(old, new)| {
             let id = match (old, new) {
                 (Some(packed), _) => self.before.partition_id(ordinal, packed),

@@ -27,11 +27,13 @@ impl Topics {
             let (id, name) = (topic.id(), topic.name().clone());
             return Err(InvalidRecordKind::TopicNameTaken { name, id });
         }
+
         let slot = match self.free_slots.iter().next() {
             Some(slot) => slot,
             None => u32::try_from(self.len()).map_err(|_| InvalidRecordKind::CapacityExceeded)?,
         };
         self.free_slots.remove(slot);
+
         let name: Arc<str> = name.into();
         self.indexes.add_name(&name);
         self.by_id.insert(id, slot);
@@ -59,8 +61,10 @@ impl Topics {
     fn remove_partitions(&mut self, topic: &TopicEntry) {
         let range = topic.first_ordinal..topic.first_ordinal + topic.ordinal_count;
         let out_of_line = &self.out_of_line;
-        let partitions = self.packed_partitions.iter_from(range.start);
-        let partitions = partitions.take_while(|(ordinal, _)| *ordinal < range.end);
+        let partitions = self
+            .packed_partitions
+            .iter_from(range.start)
+            .take_while(|(ordinal, _)| *ordinal < range.end);
         let fields = partitions.map(|(ordinal, packed)| match out_of_line.get(&ordinal) {
             Some(partition) => IndexedFields::from(&**partition),
             None => packed.indexed_fields(),
@@ -145,9 +149,12 @@ impl Topics {
 
     /// The partitions of one topic, or of all topics, that have an ELR or last known ELR.
     pub(crate) fn partitions_with_elr(&self, topic: Option<TopicId>) -> Vec<PartitionId> {
-        let has_elr = |ordinal: u32, packed: &PackedPartition| match packed.is_out_of_line() {
-            true => self.out_of_line.get(&ordinal).is_some_and(|partition| partition.has_elr()),
-            false => packed.has_elr(),
+        let has_elr = |ordinal: u32, packed: &PackedPartition| {
+            if packed.is_out_of_line() {
+                self.out_of_line.get(&ordinal).is_some_and(|partition| partition.has_elr())
+            } else {
+                packed.has_elr()
+            }
         };
         let of_topic = topic.and_then(|id| self.by_id(id)).into_iter();
         let of_all = topic.is_none().then(|| self.packed_partitions.iter_from(0)).into_iter();
@@ -171,6 +178,7 @@ impl Topics {
             self.slots.get_mut(slot)?.ordinal_count = len;
             return Some(());
         }
+
         // A relocated topic gets spare ordinals, so that it is relocated less often. It is placed
         // after all others, so that a running walk does not miss it.
         let len = len.max(old + old / 2);
@@ -178,12 +186,14 @@ impl Topics {
             0 => self.ordinals.allocate(len)?,
             _ => self.ordinals.allocate_at_end(len)?,
         };
+
         for from in self.ordinals_of(slot) {
             let packed = self.packed_partitions.get(from);
             let moved = packed.and_then(|packed| self.unpack_partition(from, packed));
             self.replace_partition(from, slot, None);
             self.replace_partition(to + (from - first), slot, moved);
         }
+
         self.ordinals.free(first, old);
         let entry = self.slots.get_mut(slot)?;
         (entry.first_ordinal, entry.ordinal_count) = (to, len);
@@ -200,8 +210,10 @@ impl Topics {
         let packed = after
             .as_ref()
             .and_then(|partition| PackedPartition::pack(partition, slot, &mut self.directories));
-        let fields = packed.as_ref().map(PackedPartition::indexed_fields);
-        let fields = fields.or_else(|| after.as_ref().map(IndexedFields::from));
+        let fields = packed
+            .as_ref()
+            .map(PackedPartition::indexed_fields)
+            .or_else(|| after.as_ref().map(IndexedFields::from));
         let (packed, out_of_line) = match (packed, after) {
             (Some(packed), _) => (Some(packed), None),
             (None, Some(partition)) => {
@@ -209,6 +221,7 @@ impl Topics {
             }
             (None, None) => (None, None),
         };
+
         let is_there = packed.is_some();
         let before = self.packed_partitions.set(ordinal, packed);
         let was_out_of_line = before.as_ref().is_some_and(PackedPartition::is_out_of_line);
@@ -218,11 +231,13 @@ impl Topics {
             None if was_out_of_line => self.out_of_line.remove(&ordinal),
             None => None,
         };
+
         let fields_before = match &out_of_line_before {
             Some(partition) => Some(IndexedFields::from(&**partition)),
             None => before.as_ref().map(PackedPartition::indexed_fields),
         };
         self.indexes.update_partition(ordinal, fields_before, fields);
+
         let (more, fewer) = (usize::from(is_there), usize::from(before.is_some()));
         self.partition_count = self.partition_count + more - fewer;
         if more != fewer
