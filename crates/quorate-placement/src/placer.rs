@@ -77,6 +77,7 @@ impl PlacementSpec {
             let placed = placed.len();
             return Err(InvalidPlacement::Partitions { placed, expected });
         }
+
         let expected = usize::try_from(self.replication_factor).unwrap_or(0);
         // Whether each broker is fenced, and its last partition so far.
         let mut seen: BTreeMap<NodeId, (bool, Option<i32>)> =
@@ -86,6 +87,7 @@ impl PlacementSpec {
                 let placed = replicas.len();
                 return Err(InvalidPlacement::Replicas { partition, placed, expected });
             }
+
             for (index, &broker) in replicas.iter().enumerate() {
                 let Some((fenced, last)) = seen.get_mut(&broker) else {
                     return Err(InvalidPlacement::Unknown { partition, broker });

@@ -78,11 +78,13 @@ impl RackList {
             let rotations = by_rack.entry(broker.rack.as_deref()).or_default();
             rotations[usize::from(broker.fenced)].push(broker.id);
         }
-        let racks = by_rack.into_values().map(|[unfenced, fenced]| Rack {
-            fenced: BrokerList::new(rng, fenced),
-            unfenced: BrokerList::new(rng, unfenced),
-        });
-        let racks: Vec<Rack> = racks.collect();
+        let racks: Vec<Rack> = by_rack
+            .into_values()
+            .map(|[unfenced, fenced]| Rack {
+                fenced: BrokerList::new(rng, fenced),
+                unfenced: BrokerList::new(rng, unfenced),
+            })
+            .collect();
         RackList {
             offset: rng.index(racks.len()),
             racks,
@@ -99,6 +101,7 @@ impl RackList {
         if self.partitions_since_shuffle == self.unfenced_count && self.unfenced_count > 1 {
             self.shuffle(rng);
         }
+
         let racks = self.racks.len();
         let mut placed = Vec::with_capacity(replicas);
         let mut leader_rack = self.offset;
@@ -108,6 +111,8 @@ impl RackList {
                 None => leader_rack = (leader_rack + 1) % racks,
             }
         }
+
+        // The leader's rack is passed over once, because it already has a replica of this round.
         let mut rack = self.offset;
         let mut skipped_rack = Some(leader_rack);
         while placed.len() < replicas {
@@ -118,6 +123,7 @@ impl RackList {
             }
             rack = (rack + 1) % racks;
         }
+
         self.partitions_since_shuffle += 1;
         self.offset = (self.offset + 1) % racks;
         placed

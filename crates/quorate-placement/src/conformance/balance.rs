@@ -187,9 +187,10 @@ impl PlacerSuite {
 
     /// The expected number of replicas on each broker. A broker cannot have more than one of each partition.
     fn replica_shares(&self, brokers: &[UsableBroker], partitions: f64, factor: f64) -> Vec<f64> {
-        let racks = brokers.iter().map(|broker| &broker.rack);
-        let racks: std::collections::BTreeSet<_> = racks.collect();
+        let racks: std::collections::BTreeSet<_> =
+            brokers.iter().map(|broker| &broker.rack).collect();
         let in_rack = partitions * factor / racks.len() as f64;
+
         let mut shares = vec![0.0; brokers.len()];
         for rack in racks {
             let mut rest = in_rack;
@@ -210,6 +211,7 @@ impl PlacerSuite {
                 open = fitting;
             }
         }
+
         shares
     }
 }

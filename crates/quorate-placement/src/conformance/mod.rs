@@ -281,10 +281,8 @@ pub(crate) fn existing_partitions(
     spec: PlacementSpec,
     brokers: &mut [UsableBroker],
 ) -> Vec<Vec<NodeId>> {
-    let ids = brokers.iter().map(|broker| broker.id);
-    let ids: Vec<NodeId> = ids.chain([MISSING_BROKER]).collect();
-    let factor = usize::try_from(spec.replication_factor).unwrap_or(0);
-    let factor = factor.clamp(1, ids.len());
+    let ids: Vec<NodeId> = brokers.iter().map(|broker| broker.id).chain([MISSING_BROKER]).collect();
+    let factor = usize::try_from(spec.replication_factor).unwrap_or(0).clamp(1, ids.len());
     let replicas = |partition| {
         let in_turn = ids.iter().cycle().skip(partition);
         in_turn.take(factor).copied().collect()

@@ -100,6 +100,7 @@ pub fn check_cluster(
 ) -> Result<(), Violation<PlacerProperty>> {
     let fenced: BTreeMap<NodeId, bool> =
         brokers.iter().map(|broker| (broker.id, broker.fenced)).collect();
+
     for (partition, replicas) in (0..).zip(partitions) {
         let mut seen = BTreeSet::new();
         for &broker in replicas {
@@ -115,6 +116,7 @@ pub fn check_cluster(
         }
         check_partition(PlacerProperty::RackSpread, brokers, replicas)?;
     }
+
     let mut rack_sizes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for broker in brokers {
         *rack_sizes.entry(broker.rack.as_deref()).or_default() += 1;
@@ -122,6 +124,7 @@ pub fn check_cluster(
     if rack_sizes.values().collect::<BTreeSet<_>>().len() != 1 {
         return Ok(());
     }
+
     let held = BrokerCounts::from_ids(brokers, partitions.iter().flatten());
     let led =
         BrokerCounts::from_ids(brokers, partitions.iter().filter_map(|replicas| replicas.first()));
@@ -143,15 +146,18 @@ pub(super) fn check_partition(
         used: Vec<&'a UsableBroker>,
         unused: Vec<&'a UsableBroker>,
     }
+
     let mut racks: BTreeMap<Option<&str>, Rack<'_>> = BTreeMap::new();
     for broker in brokers {
         let rack = racks.entry(broker.rack.as_deref()).or_default();
-        match replicas.contains(&broker.id) {
-            true => rack.used.push(broker),
-            false => rack.unused.push(broker),
+        if replicas.contains(&broker.id) {
+            rack.used.push(broker)
+        } else {
+            rack.unused.push(broker)
         }
     }
     let ids: Vec<i32> = replicas.iter().map(|id| id.0).collect();
+
     if property == PlacerProperty::UnfencedFirst {
         for rack in racks.values() {
             let fenced = rack.used.iter().find(|broker| broker.fenced);
@@ -166,6 +172,7 @@ pub(super) fn check_partition(
         }
         return Ok(());
     }
+
     let fullest = racks.iter().max_by_key(|(_, rack)| rack.used.len());
     let free = racks.iter().filter(|(_, rack)| !rack.unused.is_empty());
     let emptiest = free.min_by_key(|(_, rack)| rack.used.len());
@@ -267,6 +274,7 @@ impl<'a> BrokerCounts<'a> {
                 worst = Some((difference, at));
             }
         }
+
         let Some((_, wrong)) = worst else {
             return Ok(());
         };

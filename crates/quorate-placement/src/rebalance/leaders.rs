@@ -35,6 +35,7 @@ impl LeaderBalancer {
         let mut counts = vec![0; ids.len()];
         let mut topic_leader_counts = BTreeMap::new();
         let position = |id: &NodeId| ids.binary_search(id).ok();
+
         for (index, partition) in all.iter().enumerate() {
             let Some(leader) = partition.replicas.first().and_then(position) else {
                 continue;
@@ -51,6 +52,7 @@ impl LeaderBalancer {
                 });
             }
         }
+
         LeaderBalancer {
             partitions,
             led_partitions,
@@ -85,6 +87,7 @@ impl LeaderBalancer {
         let mut is_reached = vec![false; brokers];
         is_reached[first] = true;
         let mut reached_last = vec![first];
+
         while !reached_last.is_empty() {
             let mut reached = Vec::new();
             for from in reached_last {
@@ -101,6 +104,7 @@ impl LeaderBalancer {
                     }
                 }
             }
+
             let least = reached.iter().copied().min_by_key(|to| (self.loads.get(*to), *to));
             if let Some(last) = least.filter(|to| self.loads.get(*to) + 2 <= self.loads.get(first))
             {
@@ -108,6 +112,7 @@ impl LeaderBalancer {
             }
             reached_last = reached;
         }
+
         // None of them leads fewer than the first one minus 1, so none of them can relieve another one.
         Err((0..brokers).filter(|broker| is_reached[*broker]).collect())
     }

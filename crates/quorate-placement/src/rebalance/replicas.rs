@@ -71,6 +71,7 @@ impl ReplicaBalancer {
             rack_sizes[rack] += 1;
             racks.push(rack);
         }
+
         let mut this = ReplicaBalancer {
             measure,
             broker_racks: racks,
@@ -89,16 +90,17 @@ impl ReplicaBalancer {
             tolerance: 1,
             first_relevant: 0,
         };
+
         let mut total = BrokerTotals::default();
         let mut topic_sizes: BTreeMap<usize, usize> = BTreeMap::new();
         let mut sorted = Vec::new();
         for (index, partition) in partitions.iter().enumerate() {
             let mut replicas = Vec::with_capacity(partition.replicas.len());
             for id in &partition.replicas {
-                let broker = ids.binary_search(id).ok();
-                let broker = broker.filter(|broker| !replicas.contains(broker));
+                let broker = ids.binary_search(id).ok().filter(|broker| !replicas.contains(broker));
                 replicas.push(broker.unwrap_or(REMOVED_BROKER));
             }
+
             let known = replicas.iter().filter(|broker| **broker != REMOVED_BROKER);
             for broker in known.clone() {
                 this.broker_totals[*broker].add(partition.replica_bytes);
@@ -107,6 +109,7 @@ impl ReplicaBalancer {
             }
             let counted = if partition.is_movable { replicas.len() } else { known.count() };
             (0..counted).for_each(|_| total.add(partition.replica_bytes));
+
             if partition.is_movable {
                 let in_topic = topic_sizes.entry(partition.topic_number).or_default();
                 *in_topic += 1;
@@ -119,6 +122,7 @@ impl ReplicaBalancer {
                 sorted.push((*in_topic, planned));
             }
         }
+
         // Of partitions with the same size, neighbours are from different topics.
         sorted.sort_by_key(|(in_topic, planned)| (planned.replica_bytes, *in_topic, planned.index));
         this.partitions = sorted.into_iter().map(|(_, planned)| planned).collect();
@@ -128,6 +132,7 @@ impl ReplicaBalancer {
                 this.partitions_on_broker[*broker].insert(number);
             }
         }
+
         this.loads =
             BrokerLoads::new(this.broker_totals.iter().map(|held| held.load(measure)).collect());
         if measure == Measure::Bytes {
@@ -319,8 +324,10 @@ impl ReplicaBalancer {
             self.first_movable_cache[from] = vec![0; self.broker_totals.len()];
         }
         let start = self.first_movable_cache[from][to].max(self.first_relevant);
-        let mut rest = self.partitions_on_broker[from].range(start..).copied();
-        let first = rest.find(|number| self.is_movable(*number, from, to));
+        let first = self.partitions_on_broker[from]
+            .range(start..)
+            .copied()
+            .find(|number| self.is_movable(*number, from, to));
         self.first_movable_cache[from][to] = first.unwrap_or(self.partitions.len());
         first
     }
@@ -328,6 +335,7 @@ impl ReplicaBalancer {
     /// The partition to move between two brokers of which the first has more.
     fn select_partition(&mut self, from: usize, to: usize) -> Option<usize> {
         let first = self.find_first_movable(from, to)?;
+
         let (more, less) = (self.broker_totals[from], self.broker_totals[to]);
         let bytes = more.bytes.saturating_sub(less.bytes);
         let (best, max) = match self.measure {
@@ -338,22 +346,31 @@ impl ReplicaBalancer {
             Measure::Bytes => (bytes / 2, bytes / 4 * 3),
         };
         let middle = self.first_with_min_size(best).max(first);
+
         // In addition, some of all sizes, so that all topics are distributed.
         let interval = (self.partitions.len() - first) / ANY_SIZE_CANDIDATES + 1;
-        let samples = match self.measure {
+        let sample_count = match self.measure {
             Measure::Replicas => ANY_SIZE_CANDIDATES,
             Measure::Bytes => 0,
         };
-        let samples = (first + self.move_count % interval..).step_by(interval).take(samples);
+        let samples = (first + self.move_count % interval..).step_by(interval).take(sample_count);
+
         let nearest = |may_have_moved: bool| {
             let is_suitable = |number: &usize| {
                 (may_have_moved || !self.has_moved[*number]) && self.is_movable(*number, from, to)
             };
-            let smaller = self.partitions_on_broker[from].range(first..middle).rev().copied();
-            let larger = self.partitions_on_broker[from].range(middle..).copied();
-            let larger = larger.take_while(|number| self.partitions[*number].replica_bytes <= max);
-            let smaller = smaller.filter(is_suitable).take(SIMILAR_SIZE_CANDIDATES);
-            let larger = larger.filter(is_suitable).take(SIMILAR_SIZE_CANDIDATES);
+            let smaller = self.partitions_on_broker[from]
+                .range(first..middle)
+                .rev()
+                .copied()
+                .filter(is_suitable)
+                .take(SIMILAR_SIZE_CANDIDATES);
+            let larger = self.partitions_on_broker[from]
+                .range(middle..)
+                .copied()
+                .take_while(|number| self.partitions[*number].replica_bytes <= max)
+                .filter(is_suitable)
+                .take(SIMILAR_SIZE_CANDIDATES);
             let samples = samples.clone().filter_map(|start| {
                 self.partitions_on_broker[from].range(start..).copied().find(is_suitable)
             });
@@ -365,6 +382,7 @@ impl ReplicaBalancer {
                 (surplus, partition.replica_bytes.abs_diff(best), *number)
             })
         };
+
         nearest(false).or_else(|| nearest(true))
     }
 
@@ -373,8 +391,7 @@ impl ReplicaBalancer {
         let Some(number) = self.select_partition(from, to) else {
             return false;
         };
-        let mut replicas = self.partitions[number].replicas.iter();
-        let slot = replicas.position(|broker| *broker == from);
+        let slot = self.partitions[number].replicas.iter().position(|broker| *broker == from);
         self.put_replica(number, slot.unwrap_or(0), to);
         true
     }
@@ -384,8 +401,8 @@ impl ReplicaBalancer {
     fn relieve_in_two_moves(&mut self, from: usize) -> bool {
         let load = self.loads.get(from).0;
         let brokers = 0..self.broker_totals.len();
-        let lower = |to: &usize| load - self.loads.get(*to).0.min(load) > self.tolerance;
-        let lower: Vec<usize> = brokers.clone().filter(lower).collect();
+        let is_lower = |to: &usize| load - self.loads.get(*to).0.min(load) > self.tolerance;
+        let lower: Vec<usize> = brokers.clone().filter(is_lower).collect();
         if lower.is_empty() {
             return false;
         }
