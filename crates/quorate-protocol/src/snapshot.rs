@@ -160,9 +160,10 @@ impl SnapshotReader {
     /// The next entry; `None` if more bytes are needed or the snapshot is complete.
     pub fn next_entry(&mut self) -> Result<Option<SnapshotEntry>, SnapshotError> {
         if self.has_read_footer {
-            return match self.buffer.is_empty() {
-                true => Ok(None),
-                false => Err(self.invalid_structure("there are bytes after the footer")),
+            return if self.buffer.is_empty() {
+                Ok(None)
+            } else {
+                Err(self.invalid_structure("there are bytes after the footer"))
             };
         }
         let first = BatchView::first(&self.buffer).map_err(|error| self.invalid_batch(error))?;
@@ -226,6 +227,7 @@ impl SnapshotReader {
         else {
             return Err(self.invalid_structure("the first batch is not a snapshot header"));
         };
+
         let quorum = match quorum {
             [] => None,
             [ControlRecord::KRaftVersion(version), ControlRecord::Voters(voters)] => {
@@ -238,6 +240,7 @@ impl SnapshotReader {
                 );
             }
         };
+
         Ok(SnapshotHeader {
             last_contained_log_timestamp: *last_contained,
             quorum,

@@ -191,12 +191,12 @@ impl<'a> Reader<'a> {
         } else {
             i64::from(self.read_i16()?)
         };
-        let length = self.check_length(length)?;
-        match length {
+        let checked = self.check_length(length)?;
+        match checked {
             Some(length) if length > MAX_STRING_LENGTH => {
                 Err(self.error(DecodeErrorKind::StringTooLong { length }))
             }
-            _ => Ok(length),
+            _ => Ok(checked),
         }
     }
 
@@ -263,6 +263,8 @@ impl<'a> Reader<'a> {
             if size > self.remaining() {
                 return Err(self.truncated_error(size));
             }
+
+            // The reader is limited to the field, so that `known` cannot read into the next one.
             let outer = self.end;
             self.end = self.position + size;
             if !known(tag, self)? {
@@ -276,6 +278,7 @@ impl<'a> Reader<'a> {
             }
             self.end = outer;
         }
+
         unknown.sort().map_err(|tag| self.error(DecodeErrorKind::DuplicateTag { tag }))?;
         Ok(unknown)
     }

@@ -74,6 +74,8 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
             (KRAFT_VOTERS, VotersRecord::from(voters).to_bytes(VERSION)?)
         }
     };
+
+    // The key is two 16-bit numbers: its version, which is 0, and the type.
     let mut key = [0; 4];
     key[2..].copy_from_slice(&kind.to_be_bytes());
     Ok(EncodedControlRecord { key: Bytes::copy_from_slice(&key), value })
@@ -89,6 +91,7 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
         }));
     }
     let kind = key.read_i16()?;
+
     let mut reader = Reader::from_shared(value);
     let record = match kind {
         LEADER_CHANGE => {
@@ -123,6 +126,7 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
         }
         kind => return Err(key.error(DecodeErrorKind::UnknownControlType { kind })),
     };
+
     reader.finish()?;
     Ok(record)
 }
