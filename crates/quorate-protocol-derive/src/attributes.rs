@@ -55,6 +55,7 @@ impl WireField<'_> {
         let Some(ident) = &field.ident else {
             return Err(syn::Error::new_spanned(field, "fields must have names"));
         };
+
         let mut wire = WireField {
             ident,
             ty: &field.ty,
@@ -69,6 +70,7 @@ impl WireField<'_> {
         for attribute in attributes_named(&field.attrs, "field") {
             attribute.parse_nested_meta(|meta| wire.set_attribute(&meta))?;
         }
+
         if let (Some(since), Some(until)) = (wire.since, wire.until)
             && since > until
         {
@@ -112,6 +114,7 @@ pub fn parse_wire_fields(input: &DeriveInput) -> syn::Result<(Vec<WireField<'_>>
             return Err(syn::Error::new_spanned(input, "fields must have names"));
         }
     };
+
     let mut wire = Vec::new();
     let mut has_unknown_tags = false;
     for field in fields {
@@ -121,6 +124,7 @@ pub fn parse_wire_fields(input: &DeriveInput) -> syn::Result<(Vec<WireField<'_>>
             wire.push(WireField::parse(field)?);
         }
     }
+
     if let Some(field) = wire.iter().find(|field| field.tag.is_some() && !has_unknown_tags) {
         let message = "a struct with tagged fields needs a field `unknown_tags: UnknownTags`";
         return Err(syn::Error::new_spanned(field.ident, message));
@@ -131,6 +135,7 @@ pub fn parse_wire_fields(input: &DeriveInput) -> syn::Result<(Vec<WireField<'_>>
             return Err(syn::Error::new_spanned(field.ident, "another field has this tag"));
         }
     }
+
     Ok((wire, has_unknown_tags))
 }
 

@@ -93,11 +93,9 @@ pub fn expand_to_json(input: &DeriveInput) -> syn::Result<TokenStream> {
         };
         let set = field.tag.map(|_| not_default_condition(field));
         let conditions: Vec<_> = version_condition(field).into_iter().chain(set).collect();
-        match conditions.is_empty() {
-            true => entry,
-            false => quote!(if #(#conditions)&&* { #entry }),
-        }
+        if conditions.is_empty() { entry } else { quote!(if #(#conditions)&&* { #entry }) }
     });
+
     Ok(quote! {
         #[automatically_derived]
         #[allow(clippy::all, unused_variables)]
@@ -218,6 +216,7 @@ fn expand_write(
             }
         }
     });
+
     let tags = has_unknown_tags.then(|| expand_write_tags(ident, fields));
     quote!(#(#plain)* #tags)
 }
@@ -233,6 +232,7 @@ fn expand_write_tags(ident: &syn::Ident, fields: &[WireField<'_>]) -> TokenStrea
             Some(in_version) => quote!(format.flexible && #in_version && #set),
         }
     });
+
     let checks = tagged.iter().zip(&flags).filter(|((_, field), _)| !field.ignorable).map(
         |((_, field), flag)| {
             let (qualified_name, set) =
@@ -249,10 +249,12 @@ fn expand_write_tags(ident: &syn::Ident, fields: &[WireField<'_>]) -> TokenStrea
             }
         },
     );
+
     let writes = tagged.iter().zip(&flags).map(|((tag, field), flag)| {
         let name = field.ident;
         quote!(if #flag { tags.write_known(#tag, &self.#name, format, sink)?; })
     });
+
     let unknown = format!("{ident}.unknown_tags");
     // Only a struct with known tagged fields needs a mutable writer.
     let binding = if tagged.is_empty() { quote!(tags) } else { quote!(mut tags) };
@@ -295,11 +297,13 @@ fn expand_read(
     if !has_unknown_tags {
         return quote!(::core::result::Result::Ok(#ident { #(#values)* }));
     }
+
     let arms = tagged_fields(fields).into_iter().map(|(tag, field)| {
         let (name, read) = (field.ident, expand_read_field(ident, field));
         let guard = version_condition(field).map(|in_version| quote!(if #in_version));
         quote!(#tag #guard => value.#name = #read,)
     });
+
     quote! {
         let mut value = #ident {
             #(#values)*
