@@ -57,13 +57,14 @@ impl Acceptor {
             }
         };
         set_nodelay(&stream);
+
         let origin = ConnectionOrigin { listener: self.listener_name.clone(), address };
         let report = |what: &str| {
             let event = origin.error_event(ConnectionErrorKind::TooManyConnections, what);
             self.context.report_event(event);
         };
-        let permit = self.context.quotas.acquire_permit(self.listener_index, address, report);
-        let permit = match permit.await {
+        let acquired = self.context.quotas.acquire_permit(self.listener_index, address, report);
+        let permit = match acquired.await {
             Ok(permit) => permit,
             Err(TooManyFromIp(max)) => {
                 return report(&format!(
@@ -71,6 +72,7 @@ impl Acceptor {
                 ));
             }
         };
+
         let pending = PendingConnection { origin, permit };
         match &self.tls {
             None => self.open_connection(pending, ConnectionStream::Plain(stream), None),
@@ -96,6 +98,7 @@ impl Acceptor {
             listener_index: self.listener_index,
             certificate_subject: subject,
         };
+
         let flow = FlowControl::new(
             self.context.clock,
             &self.context.limits,
@@ -103,6 +106,7 @@ impl Acceptor {
             permit,
             self.requires_sasl,
         );
+
         let accepted = Some((origin, Arc::new(flow)));
         let input = NodeInput::Accepted { conn, peer };
         self.context.open_connection(conn, stream, input, accepted);

@@ -137,6 +137,7 @@ impl ConnectionQuotas {
             on_wait("waits: connections come faster than max.connection.creation.rate");
             tokio::time::sleep(delay).await;
         }
+
         let mut has_reported = false;
         loop {
             // Created before the check, so that no change after it is missed.
@@ -145,6 +146,7 @@ impl ConnectionQuotas {
             let Some(reason) = full else {
                 return self.add_connection(listener, address);
             };
+
             if !has_reported {
                 on_wait(&reason);
                 has_reported = true;
@@ -241,8 +243,7 @@ impl SharedQuotas {
         let held = |connection: &&Arc<CountedConnection>| {
             connection.usage.lock().memory_times_idle_time(now)
         };
-        let holding = state.connections.values().filter(|it| held(it) > 0);
-        let mut holding: Vec<_> = holding.collect();
+        let mut holding: Vec<_> = state.connections.values().filter(|it| held(it) > 0).collect();
         holding.sort_by_cached_key(|connection| Reverse(held(connection)));
         for connection in holding {
             if self.memory_bytes.load(Ordering::Relaxed) <= self.max_memory_bytes {
@@ -319,10 +320,7 @@ impl QuotaState {
             return Some(full(listener.connection_count, &limit));
         }
         // Connections of other listeners are closed if a protected one needs their descriptors.
-        let count = match self.is_protected(index) {
-            true => listener.connection_count,
-            false => total,
-        };
+        let count = if self.is_protected(index) { listener.connection_count } else { total };
         if count >= self.max_descriptors {
             return Some(full(count, "the limit of open files (ulimit -n)"));
         }

@@ -35,6 +35,7 @@ pub(crate) fn run_disk_jobs(
         if crashed.load(Ordering::Acquire) {
             return;
         }
+
         let (deferred, urgent) = batch.into_iter().partition(DiskJob::can_wait);
         for jobs in [urgent, deferred] {
             for done in worker.execute_jobs(jobs) {
@@ -42,6 +43,7 @@ pub(crate) fn run_disk_jobs(
             }
         }
     }
+
     if !crashed.load(Ordering::Acquire)
         && let Err(error) = worker.close()
     {

@@ -69,6 +69,7 @@ impl<N: Node> EventLoop<N> {
             if let Some(reason) = self.execute_outputs() {
                 return reason;
             }
+
             let wait_start = self.clock.mono();
             self.loop_times.record_round_time(round_start, wait_start);
             let wait = match self.node.deadline() {
@@ -77,6 +78,7 @@ impl<N: Node> EventLoop<N> {
                 None => IDLE_WAIT,
             };
             let message = self.messages.recv_timeout(wait);
+
             let now = self.clock.now();
             self.loop_times.record_idle_time(wait_start, now.mono);
             round_start = now.mono;
@@ -145,6 +147,7 @@ impl<N: Node> EventLoop<N> {
             EventLoopMessage::Wake => return Ok(()),
             EventLoopMessage::Crash => return Err(CrashRequested),
         };
+
         match input.conn() {
             Some(conn @ ConnId::Accepted(_)) => {
                 let is_urgent = input.is_urgent();
@@ -205,10 +208,8 @@ impl<N: Node> EventLoop<N> {
                     }
                 }
                 NodeOutput::Disk(job) => {
-                    let thread = match job.is_background() {
-                        true => &self.background_jobs,
-                        false => &self.disk_jobs,
-                    };
+                    let thread =
+                        if job.is_background() { &self.background_jobs } else { &self.disk_jobs };
                     if thread.send(job).is_err() {
                         let reason = "a disk thread has ended unexpectedly";
                         return Some(ExitReason::Failed(reason.into()));

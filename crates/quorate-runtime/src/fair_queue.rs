@@ -64,9 +64,10 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
     }
 
     fn schedule(&mut self, key: K, is_urgent: bool) {
-        match is_urgent {
-            true => self.urgent_keys.push_back(key),
-            false => self.normal_keys.push_back(key),
+        if is_urgent {
+            self.urgent_keys.push_back(key);
+        } else {
+            self.normal_keys.push_back(key);
         }
     }
 }

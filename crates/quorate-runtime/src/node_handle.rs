@@ -252,7 +252,7 @@ impl<M> NodeHandle<M> {
             round: 0,
             loop_times: EventLoopTimes::new(runtime.clock.mono()),
         };
-        let event_loop = {
+        let event_loop_thread = {
             let ShutdownTokens { abort_token: aborted, stop_token: stopping } = shutdown.clone();
             spawn_thread(name.to_owned(), move || {
                 // Closes the sockets even after a panic, so that other nodes notice that this one is gone.
@@ -274,7 +274,7 @@ impl<M> NodeHandle<M> {
             socket_server,
             metrics,
             is_crash_requested: crashed,
-            event_loop: Some(event_loop),
+            event_loop: Some(event_loop_thread),
             disk_thread: Some(disk),
             background_thread: Some(background),
             disk_thread_end_receiver: disk_ended,
@@ -321,8 +321,7 @@ impl<M> NodeHandle<M> {
         let disk_timeout = self.disk_thread_end_receiver.recv_timeout(DISK_CLOSE_TIMEOUT)
             == Err(RecvTimeoutError::Timeout);
         // A blocked thread cannot be ended; it is left behind.
-        let disk = self.disk_thread.take().filter(|_| !disk_timeout);
-        let disk = disk.map(JoinHandle::join);
+        let disk = self.disk_thread.take().filter(|_| !disk_timeout).map(JoinHandle::join);
         self.await_listeners_closed();
         let aborted = self.shutdown.abort_token.clone();
         self.tokio.spawn(async move {
@@ -386,6 +385,7 @@ impl SocketServer {
         let _entered = self.context.runtime.enter();
         listener.socket.set_nonblocking(true)?;
         let socket = tokio::net::TcpListener::from_std(listener.socket)?;
+
         let tls = match listener.tls {
             Some(tls) => {
                 let stopping = self.context.shutdown.stop_token.clone();
@@ -393,6 +393,7 @@ impl SocketServer {
             }
             None => None,
         };
+
         let acceptor = Arc::new(Acceptor {
             context: self.context.clone(),
             listener_index: self.context.quotas.add_listener(listener.name.clone()),
@@ -400,6 +401,7 @@ impl SocketServer {
             tls,
             requires_sasl: listener.requires_sasl,
         });
+
         let (open, closed) = crossbeam_channel::unbounded::<()>();
         self.listener_close_receivers.lock().push(closed);
         self.context.runtime.spawn(async move {

@@ -71,12 +71,14 @@ impl FlowControl {
         permit: ConnectionPermit,
         requires_authentication: bool,
     ) -> FlowControl {
-        let max_frame_bytes = match requires_authentication {
-            true => limits.max_login_frame_bytes.min(limits.max_frame_bytes),
-            false => limits.max_frame_bytes,
+        let max_frame_bytes = if requires_authentication {
+            limits.max_login_frame_bytes.min(limits.max_frame_bytes)
+        } else {
+            limits.max_frame_bytes
         };
         let max_in_flight = limits.max_in_flight_per_connection.max(1);
         let min_cost = (limits.max_memory_bytes / 4 / max_in_flight).max(1);
+
         FlowControl {
             clock,
             permit,
@@ -113,24 +115,28 @@ impl FlowControl {
         while let Some(time) = self.remaining_throttle_time() {
             tokio::time::sleep(time).await;
         }
+
         // Including the length prefix.
         let bytes = 4 + request.len();
         let is_large = has_large_response(request);
-        let cost = match is_large {
-            true => self.max_in_flight_cost.div_ceil(2),
-            false => bytes.clamp(self.min_request_cost, self.max_in_flight_cost),
+        let cost = if is_large {
+            self.max_in_flight_cost.div_ceil(2)
+        } else {
+            bytes.clamp(self.min_request_cost, self.max_in_flight_cost)
         };
         self.wait_until(|state| {
             state.in_flight_cost + cost <= self.max_in_flight_cost
                 && (state.unanswered_request_count == 0 || !is_large)
         })
         .await;
+
         let shared_permit = tokio::select! {
             biased;
             () = self.wait_until(|state| state.unanswered_request_count == 0) => None,
             // The semaphore is never closed.
             permit = self.shared_request_permits.clone().acquire_owned() => permit.ok(),
         };
+
         let mut state = self.state.lock();
         state.in_flight.push_back(InFlightRequest { cost, bytes });
         state.in_flight_cost += cost;

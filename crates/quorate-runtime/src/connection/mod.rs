@@ -170,11 +170,13 @@ impl ConnectionContext {
                 (Box::new(read), WriteStream::Encrypted(write))
             }
         };
+
         let closing = self.shutdown.stop_token.child_token();
         let (origin, flow) = accepted.unzip();
         let (sender, writer) =
             writer::frame_queue(write, flow.clone(), closing.clone().drop_guard());
         self.inbox.send_message(EventLoopMessage::Opened { conn: id, sender, input: opened });
+
         let connection =
             Connection { context: self.clone(), id, origin, flow, close_token: closing };
         let aborted = self.shutdown.abort_token.clone();
@@ -234,6 +236,7 @@ impl Connection {
             () = self.wait_until_idle(idle_timeout) => CloseReason::Idle,
             result = self.read_frames(read) => CloseReason::ReaderEnded(result),
         };
+
         self.report_connection_end(&end);
         self.context.inbox.send_input(NodeInput::Closed { conn: self.id });
         if let (CloseReason::Closed, Some(flow)) = (&end, &self.flow) {

@@ -116,6 +116,7 @@ impl FrameSender {
         let is_first = self.last_round.replace(round) != Some(round);
         let is_idle = self.queued_frame_count.load(Ordering::Acquire) == 0;
         let mut written = 0;
+        // A frame is written here only if none is queued, so that it cannot overtake another.
         if let Some(socket) = &self.socket
             && is_first
             && is_idle
@@ -124,6 +125,7 @@ impl FrameSender {
             // The task gets the same error again, and closes the connection.
             written = try_write(socket, &frame).unwrap_or(0);
         }
+
         let is_written = written == 4 + frame.len();
         if let Some(flow) = &self.flow {
             flow.record_response(if is_written { 0 } else { frame.len() });
@@ -131,6 +133,7 @@ impl FrameSender {
                 flow.record_written_responses(1, 0);
             }
         }
+
         if !is_written {
             self.queued_frame_count.fetch_add(1, Ordering::AcqRel);
             // Fails only if the connection is closed. The node is notified of that anyway.
@@ -176,6 +179,7 @@ impl FrameWriter {
         while let Some(QueuedFrame { frame, written_bytes: written }) = next {
             frames += 1;
             bytes += frame.len();
+
             let prefix = length_prefix(&frame)?;
             small.extend_from_slice(prefix.get(written..).unwrap_or_default());
             let rest = frame.get(written.saturating_sub(4)..).unwrap_or_default();
@@ -186,11 +190,13 @@ impl FrameWriter {
                 small.clear();
                 self.write_all(rest).await?;
             }
+
             if small.len() > WRITE_BYTES {
                 break;
             }
             next = self.queue.try_recv().ok();
         }
+
         self.write_all(&small).await?;
         Ok((frames, bytes))
     }
@@ -210,11 +216,13 @@ impl FrameWriter {
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+
             bytes = bytes.get(written..).unwrap_or_default();
             if let Some(flow) = &self.flow {
                 flow.record_activity();
             }
         }
+
         match &mut self.stream {
             WriteStream::Plain(_) => Ok(()),
             WriteStream::Encrypted(stream) => stream.flush().await,

@@ -69,9 +69,12 @@ impl HandshakeThread {
 /// Completes when the task is woken, because the peer has sent or received something.
 async fn wait_for_wake() {
     let mut is_woken = false;
-    poll_fn(|_| match std::mem::replace(&mut is_woken, true) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
+    poll_fn(|_| {
+        if is_woken {
+            return Poll::Ready(());
+        }
+        is_woken = true;
+        Poll::Pending
     })
     .await;
 }

@@ -55,6 +55,7 @@ impl Handshakes {
         let accepting = TlsAcceptor::from(self.tls.0.current()).accept(stream);
         let PendingConnection { origin, permit } = &pending;
         permit.add_memory(HANDSHAKE_BYTES);
+
         let limits = &acceptor.context.limits;
         let handshake = self.thread.run_handshake(origin.address, accepting.into_fallible());
         let result = tokio::select! {
@@ -64,6 +65,7 @@ impl Handshakes {
             }
             result = tokio::time::timeout(limits.tls_handshake_timeout, handshake) => result,
         };
+
         permit.release_memory(HANDSHAKE_BYTES);
         let (error, _stream) = match result {
             Ok(Ok(stream)) => match client_subject(&stream, acceptor.requires_sasl) {
@@ -76,6 +78,7 @@ impl Handshakes {
             Ok(Err((error, stream))) => (error.to_string(), Some(stream)),
             Err(_elapsed) => ("the handshake timed out".to_owned(), None),
         };
+
         let what = format!("closed: TLS failed: {error}");
         let event = origin.error_event(ConnectionErrorKind::Tls, what);
         acceptor.context.report_event(event);

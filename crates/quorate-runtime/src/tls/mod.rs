@@ -154,24 +154,27 @@ impl ServerTls {
         options: &TlsOptions,
     ) -> Result<ServerTls, TlsError> {
         let (provider, versions) = options.select_protocols_and_ciphers()?;
-        let builder = ServerConfig::builder_with_provider(provider.clone())
+        let with_versions = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions)
             .map_err(TlsError::Identity)?;
         let builder = match client_auth {
-            ClientAuth::None => builder.with_no_client_auth(),
+            ClientAuth::None => with_versions.with_no_client_auth(),
             _ => {
                 let roots = Arc::new(required_roots(trust)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-                let verifier = match client_auth {
-                    ClientAuth::Requested => verifier.allow_unauthenticated(),
-                    _ => verifier,
-                };
-                builder.with_client_cert_verifier(verifier.build().map_err(|_| TlsError::NoTrust)?)
+                let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+                if client_auth == ClientAuth::Requested {
+                    verifier = verifier.allow_unauthenticated();
+                }
+
+                with_versions
+                    .with_client_cert_verifier(verifier.build().map_err(|_| TlsError::NoTrust)?)
             }
         };
+
         let mut config = builder
             .with_single_cert(key.chain.clone(), key.key.clone_key())
             .map_err(TlsError::Identity)?;
+        // A resumed session would skip the verification of the client's certificate.
         if client_auth != ClientAuth::None {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
@@ -244,6 +247,7 @@ impl TlsOptions {
         if versions.is_empty() {
             return Err(TlsError::Protocols(self.protocols.join(",")));
         }
+
         let mut provider = rustls::crypto::ring::default_provider();
         if !self.cipher_suites.is_empty() {
             let all = std::mem::take(&mut provider.cipher_suites);

@@ -26,8 +26,12 @@ const ATTRIBUTE_KEYWORDS: [(&str, &str); 9] = [
 /// The subject of a certificate; `None` if it is empty or cannot be read.
 pub fn certificate_subject(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-    let parts = certificate.tbs_certificate.subject.0.iter().rev();
-    let parts: Vec<String> = parts
+    let parts: Vec<String> = certificate
+        .tbs_certificate
+        .subject
+        .0
+        .iter()
+        .rev()
         .map(|part| {
             let pairs: Vec<String> = part.0.iter().map(format_attribute).collect();
             pairs.join("+")
