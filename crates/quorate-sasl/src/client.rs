@@ -63,6 +63,7 @@ impl SaslClient {
     ) -> LoginStep {
         let state = std::mem::replace(&mut self.state, LoginState::Finished);
         let invalid_response = || LoginStep::Failed("the server's response is invalid".into());
+
         match (state, response) {
             (LoginState::Handshake, Response::SaslHandshake(response)) => {
                 if !response.error_code.is_none() {
@@ -80,6 +81,7 @@ impl SaslClient {
                     let message = response.error_message.as_deref().unwrap_or_default();
                     return LoginStep::Failed(format!("{}: {message}", response.error_code));
                 }
+
                 let session = u64::try_from(response.session_lifetime_ms)
                     .ok()
                     .filter(|millis| *millis > 0)

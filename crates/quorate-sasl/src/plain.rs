@@ -46,18 +46,21 @@ pub fn verify_client_message(
     let [authorization_id, user, password] = tokens[..] else {
         return Err(PlainError::TokenCount(tokens.len().min(4)));
     };
+
     if user.is_empty() {
         return Err(PlainError::NoUsername);
     }
     if password.is_empty() {
         return Err(PlainError::NoPassword);
     }
+
     // Unknown users take the same time as wrong passwords.
     let no_password = Secret::new("");
     let expected = users.get(user).unwrap_or(&no_password);
     if !crate::is_same_password(expected, password) {
         return Err(PlainError::InvalidCredentials);
     }
+
     if !authorization_id.is_empty() && authorization_id != user {
         return Err(PlainError::OtherAuthorizationId);
     }

@@ -57,6 +57,7 @@ impl ClientFirstMessage {
             "" => None,
             name => Some(unescape(name.strip_prefix("a=")?)?),
         };
+
         let mut fields = bare.split(',');
         let user = unescape(fields.next()?.strip_prefix("n=")?)?;
         let nonce = fields.next()?.strip_prefix("r=")?;
@@ -69,6 +70,7 @@ impl ClientFirstMessage {
             }
             by_token |= name == "tokenauth" && value.eq_ignore_ascii_case("true");
         }
+
         is_printable(nonce).then(|| ClientFirstMessage {
             user,
             authorization_id,
@@ -147,17 +149,25 @@ impl ScramServer {
         let mut fields = without_proof.split(',');
         let binding = STANDARD.decode(fields.next()?.strip_prefix("c=")?).ok()?;
         let nonce = fields.next()?.strip_prefix("r=")?;
+
+        // The signed text omits the header of the first message, so the client repeats it here. The
+        // nonce ties the proof to this exchange, so that a recorded one is of no use (RFC 5802,
+        // section 5.1).
         if binding != self.gs2_header.as_bytes() || nonce != self.nonce {
             return None;
         }
+
         let auth_message =
             [&*self.client_first_bare, &*self.first_message, without_proof].join(",");
         let stored = &self.credential.stored_key;
         let signature = self.hash.hmac(stored, &[auth_message.as_bytes()]);
         let proof = STANDARD.decode(proof).ok()?;
+        // `xor` stops at the shorter operand, so it would ignore the rest of a longer proof.
         if proof.len() != signature.len() {
             return None;
         }
+
+        // The proof hides the client key, and the stored key is its hash (RFC 5802, section 3).
         let client_key = xor(&signature, &proof);
         if !constant_time_eq(&self.hash.hash(&client_key), stored) {
             return None;
@@ -181,10 +191,7 @@ impl ScramClient {
     /// Starts an exchange with a fresh nonce.
     pub fn new(hash: ScramHash, credentials: &Credentials, nonce: String) -> ScramClient {
         let name = credentials.username.replace('=', "=3D").replace(',', "=2C");
-        let extension = match credentials.by_token {
-            true => ",tokenauth=true",
-            false => "",
-        };
+        let extension = if credentials.by_token { ",tokenauth=true" } else { "" };
         ScramClient {
             hash,
             client_first_bare: format!("n={name},r={nonce}{extension}"),
@@ -209,17 +216,24 @@ impl ScramClient {
         let nonce = fields.next()?.strip_prefix("r=")?;
         let salt = STANDARD.decode(fields.next()?.strip_prefix("s=")?).ok()?;
         let iterations: i32 = fields.next()?.strip_prefix("i=")?.parse().ok()?;
+
+        // The server's nonce must extend the client's, or the exchange could be a replay (RFC 5802,
+        // section 5.1). The server chooses the iterations, so their limit bounds the client's work.
         let is_valid_nonce = nonce.starts_with(&self.nonce) && is_printable(nonce);
         if !is_valid_nonce || !(1..=ITERATIONS_MAX).contains(&iterations) {
             return None;
         }
+
         let password = credentials.password.expose().as_bytes();
         let salted = self.hash.pbkdf2(password, &salt, iterations);
         let client_key = self.hash.hmac(&salted, &[b"Client Key"]);
         let stored = self.hash.hash(&client_key);
+
+        // `biws` is the header `n,,` in Base64.
         let without_proof = format!("c=biws,r={nonce}");
         let auth_message = [&*self.client_first_bare, server_first, &*without_proof].join(",");
         let proof = xor(&client_key, &self.hash.hmac(&stored, &[auth_message.as_bytes()]));
+
         let server_key = self.hash.hmac(&salted, &[b"Server Key"]);
         self.server_signature = Some(self.hash.hmac(&server_key, &[auth_message.as_bytes()]));
         Some(format!("{without_proof},p={}", STANDARD.encode(proof)).into_bytes())

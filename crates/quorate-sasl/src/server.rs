@@ -198,6 +198,7 @@ impl SaslServer {
         users: &mut dyn ScramUsers,
         nonces: &mut Nonces,
     ) -> AuthOutcome {
+        // The state stays `Failed` unless a step sets another, so no error leaves a login open.
         let state = std::mem::replace(&mut self.state, SaslState::Failed);
         match state {
             SaslState::Initial => self.handle_initial_frame(frame, config),
@@ -233,17 +234,20 @@ impl SaslServer {
         frame: &Bytes,
         config: &SaslConfig,
     ) -> AuthOutcome {
+        // A session without an expiry is never authenticated again.
         let expires = self.session.as_ref().and_then(|session| session.expires);
         let Some(expires) = expires else {
             self.state = SaslState::Authenticated;
             return AuthOutcome::Request;
         };
+
         let mut reader = Reader::from_shared(frame);
         let header = RequestHeader::read_from(&mut reader).ok();
         let handshake = header.filter(|it| ApiKey::from_code(it.api_key) == ApiKey::SaslHandshake);
         let may_reauthenticate = self
             .last_reauthentication
             .is_none_or(|last| last + REAUTHENTICATION_INTERVAL_MIN <= now);
+
         match handshake {
             Some(header) if may_reauthenticate => {
                 self.last_reauthentication = Some(now);
@@ -267,6 +271,7 @@ impl SaslServer {
         let Ok(Request::SaslHandshake(request)) = request else {
             return close_outcome("a malformed SaslHandshake");
         };
+
         let enabled = config.mechanisms.keys();
         let mut response = SaslHandshakeResponse {
             error_code: ErrorCode::None,
@@ -281,6 +286,7 @@ impl SaslServer {
                 reason: format!("unsupported SASL mechanism {:.40}", request.mechanism),
             };
         };
+
         self.state = SaslState::Authenticating {
             exchange: Exchange::Start(mechanism),
             has_header: header.api_version >= 1,
@@ -303,6 +309,7 @@ impl SaslServer {
             Ok(decoded) => decoded,
             Err(outcome) => return *outcome,
         };
+
         let failed = |reason: String| AuthOutcome::Failed {
             response: header.as_ref().and_then(|header| {
                 let response = SaslAuthenticateResponse {
@@ -325,6 +332,7 @@ impl SaslServer {
                 encode_response(header, response)
             }
         };
+
         let mechanism = exchange.mechanism();
         let session = self.session.as_ref();
         if let Some(session) = session.filter(|session| session.mechanism != mechanism) {
@@ -334,6 +342,7 @@ impl SaslServer {
                 session.mechanism
             ));
         }
+
         match exchange.handle_message(&message, &mut context, session.is_some()) {
             MechanismStep::Failed(reason) => failed(reason),
             MechanismStep::Continue(exchange, message) => {
@@ -345,6 +354,7 @@ impl SaslServer {
             }
             MechanismStep::Authenticated(user, message) => {
                 let User { name, token_expires } = user;
+                // Re-authentication renews a session; it cannot change the principal (KIP-368).
                 if let Some(session) = session.filter(|session| session.user != name) {
                     return failed(format!(
                         "Cannot change principals during re-authentication from User.{}: \
@@ -352,12 +362,15 @@ impl SaslServer {
                         session.user
                     ));
                 }
+
+                // A session must not outlive the delegation token that opened it.
                 let now = context.now;
                 let config = context.config.mechanisms.get(&mechanism);
                 let configured = config.and_then(|config| config.session_lifetime);
                 let token = token_expires.map(|expires| expires.since(now));
                 let lifetime = configured.into_iter().chain(token).min();
                 let lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis());
+
                 self.session = Some(Session {
                     mechanism,
                     user: name.clone(),
@@ -399,6 +412,7 @@ impl Exchange {
                  mechanism {mechanism}"
             ))
         };
+
         match self {
             Exchange::Start(Mechanism::Plain) => {
                 let config = context.config.mechanisms.get(&Mechanism::Plain);
@@ -424,6 +438,7 @@ impl Exchange {
                             .into(),
                     );
                 }
+
                 let message = scram.first_message();
                 let exchange = Exchange::ScramFirst { hash, user, scram: Box::new(scram) };
                 MechanismStep::Continue(exchange, message)
@@ -444,10 +459,12 @@ fn decode_message(
     if !has_header {
         return Ok((None, frame.clone()));
     }
+
     let mut reader = Reader::from_shared(frame);
     let Ok(header) = RequestHeader::read_from(&mut reader) else {
         return Err(Box::new(close_outcome("a malformed request header")));
     };
+
     let api = ApiKey::from_code(header.api_key);
     let error_code = ErrorCode::IllegalSaslState;
     let response = match Request::decode(api, header.api_version, &mut reader) {
@@ -462,6 +479,7 @@ fn decode_message(
         }
         _ => None,
     };
+
     let reason = format!("{api} during the authentication");
     Err(Box::new(match response {
         Some(_) => AuthOutcome::Failed { response, reason },
