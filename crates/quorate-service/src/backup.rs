@@ -88,8 +88,9 @@ pub(crate) fn write_backup<S: StateMachine>(
     let now = Clock::new().now().wall;
     let header = SnapshotHeader { last_contained_log_timestamp: now, ..SnapshotHeader::default() };
     let first = LogRecord::Backup { end: end.offset.0, service: S::name().to_owned() };
-    let content = SnapshotEncoder::new(Some(first), full, &header, end.epoch, now);
-    let mut content = content.map_err(BackupError::Record)?;
+    let mut content = SnapshotEncoder::new(Some(first), full, &header, end.epoch, now)
+        .map_err(BackupError::Record)?;
+
     // Another backup to the same path may be running.
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{:016x}.tmp", os_seeded_rng().next_u64()));
@@ -115,8 +116,7 @@ fn write_batches(content: &mut SnapshotEncoder, path: &Path) -> Result<(), Backu
 }
 
 fn sync_parent(path: &Path) -> Result<(), BackupError> {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     OsVfs.sync_dir(parent).map_err(io_error(parent))
 }
 
@@ -143,6 +143,7 @@ pub fn backup_from_directory<S: StateMachine>(
             expected: S::name().to_owned(),
         }));
     }
+
     let lock = directory.join(file_names::LOCK);
     let _lock = match OsVfs.exists(&lock).then(|| OsVfs.lock(&lock)) {
         Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -151,6 +152,7 @@ pub fn backup_from_directory<S: StateMachine>(
         // The directory may be read-only.
         lock => lock,
     };
+
     let recovered = MetadataLog::verify(&OsVfs, directory)?;
     let full = load_state::<S>(directory, &recovered)?;
     let end = OffsetAndEpoch { offset: recovered.end, epoch: recovered.last_epoch() };
@@ -166,6 +168,7 @@ fn load_state<S: StateMachine>(
     let files = LogFiles::list(&OsVfs, directory)?;
     let mut full = FullState::<S>::default();
     let mut next = Offset::ZERO;
+
     if let Some(id) = recovered.latest_snapshot() {
         let mut records = RecordDecoder::default();
         for entry in files.open_snapshot(id)?.entries() {
@@ -176,6 +179,7 @@ fn load_state<S: StateMachine>(
         records.finish().map_err(BackupError::Record)?;
         next = id.offset;
     }
+
     for base in files.segments() {
         let mut segment = files.open_segment(*base)?;
         while let Some((_, batch)) = segment.next_batch()? {
@@ -188,6 +192,7 @@ fn load_state<S: StateMachine>(
             }
         }
     }
+
     Ok(full)
 }
 
@@ -246,20 +251,24 @@ fn create_replica_directory<S: StateMachine>(
 ) -> Result<(), BackupError> {
     let log = directory.join(file_names::METADATA_PARTITION_DIR);
     OsVfs.create_dir_all(&log).map_err(io_error(&log))?;
+
     // A replica does not start with this file and without `meta.properties`, which is written last.
     let state = QuorumState { epoch: end.epoch, ..QuorumState::default() };
     let path = log.join(file_names::QUORUM_STATE);
     replace_file(&OsVfs, &path, &state.encode(KRaftVersion::STATIC)).map_err(io_error(&path))?;
+
     let path = log.join(file_names::snapshot_file_name(end));
     let mut original = fs::File::open(backup).map_err(io_error(backup))?;
     let mut copy = fs::File::create_new(&path).map_err(io_error(&path))?;
     io::copy(&mut original, &mut copy).map_err(io_error(&path))?;
     copy.sync_all().map_err(io_error(&path))?;
     OsVfs.set_read_only(&path).map_err(io_error(&path))?;
+
     // The log continues here.
     let path = LogFiles::list(&OsVfs, directory)?.segment_path(end.offset);
     OsVfs.open(&path, OpenMode::Write).map_err(io_error(&path))?;
     OsVfs.sync_dir(&log).map_err(io_error(&log))?;
+
     let properties = MetaProperties {
         cluster_id: Some(restored_cluster_id::<S>(checksum)),
         node: Some(NodeId(id)),
@@ -275,6 +284,7 @@ fn verify_backup<S: StateMachine>(path: &Path) -> Result<(OffsetAndEpoch, u64), 
     let (mut end, mut checksum) = (None, 0u64);
     let file = SnapshotFile::open(&OsVfs, path.to_owned(), OffsetAndEpoch::default())?;
     let mut records = RecordDecoder::default();
+
     for entry in file.entries() {
         let SnapshotEntry::Data(batch) = entry? else {
             continue;
@@ -298,6 +308,7 @@ fn verify_backup<S: StateMachine>(path: &Path) -> Result<(OffsetAndEpoch, u64), 
             }
         }
     }
+
     records.finish().map_err(BackupError::Record)?;
     Ok((end.ok_or_else(not_a_backup)?, checksum))
 }

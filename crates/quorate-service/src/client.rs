@@ -164,8 +164,8 @@ impl<S: StateMachine> Client<S> {
 
     /// Begins a linearizable read. Returns the offset that the state must have reached.
     pub(crate) async fn begin_linearizable_read(&self) -> Result<i64, RequestError> {
-        let end = self.send(ClientRequest::Read).await?;
-        let end = str::from_utf8(&end).ok().and_then(|end| end.parse().ok());
+        let response = self.send(ClientRequest::Read).await?;
+        let end = str::from_utf8(&response).ok().and_then(|end| end.parse().ok());
         end.ok_or_else(|| incompatible_versions("an offset was expected".into()))
     }
 

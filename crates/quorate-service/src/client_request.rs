@@ -165,6 +165,7 @@ impl RequestAttempts {
                 self.possibly_effective_count -= 1;
                 Ok(None)
             }
+            // The attempt may have reached the leader, so it still counts as possibly effective.
             ErrorCode::NetworkException => Ok(None),
             // The leader does not remember such an attempt if it had no effect. A later one could then take effect
             // after the caller was told otherwise.

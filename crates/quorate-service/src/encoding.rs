@@ -36,10 +36,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
             end: batch.end_offset(),
             epoch: batch.epoch(),
             appended_at: batch.timestamp(),
-            records: match batch.is_control() {
-                true => Vec::new(),
-                false => decode_records::<S>(batch)?,
-            },
+            records: if batch.is_control() { Vec::new() } else { decode_records::<S>(batch)? },
         })
     }
 
@@ -58,14 +55,15 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         chunk: Bytes,
     ) -> Result<Option<LoadedState<FullState<S>>>, CodecError> {
         let failed = |error: CodecError| CodecError::in_snapshot(id, error);
-        let current = loading.take().filter(|loading| loading.id == id);
-        let mut current = current.unwrap_or_else(|| SnapshotDecoder {
-            id,
-            reader: SnapshotReader::new(),
-            records: RecordDecoder::default(),
-            last_append_time: WallTime(0),
-            full_state: FullState::default(),
-        });
+        let mut current =
+            loading.take().filter(|loading| loading.id == id).unwrap_or_else(|| SnapshotDecoder {
+                id,
+                reader: SnapshotReader::new(),
+                records: RecordDecoder::default(),
+                last_append_time: WallTime(0),
+                full_state: FullState::default(),
+            });
+
         if chunk.is_empty() {
             if !current.reader.is_complete() {
                 return Err(CodecError::in_snapshot(id, "the file ends before its footer"));
@@ -76,6 +74,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
                 warning: None,
             }));
         }
+
         current.reader.feed(chunk);
         while let Some(entry) =
             current.reader.next_entry().map_err(|error| CodecError::in_snapshot(id, error))?
@@ -92,6 +91,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
                 SnapshotEntry::Footer => current.records.finish().map_err(failed)?,
             }
         }
+
         *loading = Some(current);
         Ok(None)
     }
@@ -158,8 +158,8 @@ fn decode_log_record<S: StateMachine>(
 
 fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, CodecError> {
     decode_log_record::<S>(value).map_err(|error| {
-        let text = &value[..value.len().min(200)];
-        let text = String::from_utf8_lossy(text.strip_prefix(&[CHANGE]).unwrap_or(text));
+        let start = &value[..value.len().min(200)];
+        let text = String::from_utf8_lossy(start.strip_prefix(&[CHANGE]).unwrap_or(start));
         let name = S::name();
         CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
     })
@@ -276,14 +276,12 @@ impl SnapshotEncoder {
     ) -> Result<SnapshotEncoder, CodecError> {
         let (writer, first) = SnapshotWriter::new(epoch, header, now).map_err(CodecError::new)?;
         let changes = catch_panic(|| S::snapshot(full.state)).map_err(CodecError::new)?;
-        let completed = full.completed_requests.into_iter();
-        let completed = completed.map(|(request, completion, at_ms)| LogRecord::Completed {
-            request,
-            at_ms,
-            completion,
+
+        let completed = full.completed_requests.into_iter().map(|(request, completion, at_ms)| {
+            LogRecord::Completed { request, at_ms, completion }
         });
-        let records = first_record.into_iter();
-        let records = records.chain(changes.map(LogRecord::Change)).chain(completed);
+        let records =
+            first_record.into_iter().chain(changes.map(LogRecord::Change)).chain(completed);
         let values = records.flat_map(|record| {
             let (encoded, error) = match encode_log_record::<S>(&record) {
                 Ok(encoded) => (Some(encoded), None),
@@ -291,6 +289,7 @@ impl SnapshotEncoder {
             };
             encoded.into_iter().flat_map(split_record).map(Ok).chain(error.map(Err))
         });
+
         Ok(SnapshotEncoder {
             header_batch: Some(first),
             writer: Some(writer),
@@ -317,6 +316,7 @@ impl SnapshotContent for SnapshotEncoder {
         let Some(mut writer) = self.writer.take() else {
             return Ok(None);
         };
+
         let (mut values, mut bytes) = (Vec::new(), 0);
         while let Some(value) = self.next_record()? {
             bytes += value.len();
@@ -326,13 +326,13 @@ impl SnapshotContent for SnapshotEncoder {
             }
             values.push(value);
         }
-        let batch = match values.is_empty() {
-            true => writer.finish(self.now),
-            false => {
-                let batch = writer.encode_data_batch(self.now, &values);
-                self.writer = Some(writer);
-                batch
-            }
+
+        let batch = if values.is_empty() {
+            writer.finish(self.now)
+        } else {
+            let batch = writer.encode_data_batch(self.now, &values);
+            self.writer = Some(writer);
+            batch
         };
         batch.map(Some).map_err(CodecError::new)
     }

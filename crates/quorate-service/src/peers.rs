@@ -32,8 +32,7 @@ pub struct InvalidPeers(String);
 impl Peers {
     /// The replica with this id, or an error if it is not in the list.
     pub(crate) fn replica(&self, id: i32) -> io::Result<(NodeId, Address)> {
-        let replica = self.0.get_key_value(&NodeId(id));
-        let replica = replica.map(|(id, address)| (*id, address.clone()));
+        let replica = self.0.get_key_value(&NodeId(id)).map(|(id, address)| (*id, address.clone()));
         replica.ok_or_else(|| invalid_input(format!("{self} does not contain replica {id}")))
     }
 

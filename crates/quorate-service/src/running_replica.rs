@@ -101,6 +101,7 @@ impl<S: StateMachine> RunningReplica<S> {
         let engine = EngineConfig::default();
         let client_id = quorum.raft.local.id.to_string();
         let backoff = quorum.raft.retry_backoff;
+
         let replica =
             Replica::new(quorum, controller, engine, state, conn_ids.clone(), &mut rng, now)?;
         Ok(RunningReplica {
@@ -148,16 +149,21 @@ impl<S: StateMachine> RunningReplica<S> {
         let Some(slot) = self.connections.begin_request(conn) else {
             return;
         };
+
         let mut reader = Reader::from_shared(frame);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };
+
         let api = ApiKey::from_code(header.api_key);
         let is_for_clients = matches!(api, ApiKey::ApiVersions | ApiKey::Envelope);
         let is_peer = self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
+        // Only the replicas' listener takes requests of Raft, so that a client cannot vote or fetch
+        // the log.
         if !APIS.contains(&api) || !(is_for_clients || is_peer) {
             return self.connections.close_connection(conn);
         }
+
         let to = Responder::new(slot, &header);
         match Request::decode(api, header.api_version, &mut reader) {
             Ok(Request::ApiVersions(request)) => {
@@ -224,6 +230,7 @@ impl<S: StateMachine> RunningReplica<S> {
         if !self.replica.is_active() {
             return self.forward_to_leader(now, to, envelope, origin);
         }
+
         let data = &envelope.request_data;
         match ClientRequest::decode(data.clone()) {
             Some(ClientRequest::Submit { id, is_repeated, request }) => {
@@ -273,8 +280,7 @@ impl<S: StateMachine> RunningReplica<S> {
         origin: RequestOrigin,
     ) {
         let own = self.replica.quorum.config().raft.local.id;
-        let leader = self.replica.quorum.leader_address();
-        let leader = leader.filter(|(id, _)| *id != own);
+        let leader = self.replica.quorum.leader_address().filter(|(id, _)| *id != own);
         let cluster_id = &self.replica.quorum.config().cluster_id;
         let envelope = origin.forwarding_envelope(&received.request_data, cluster_id);
         let (Some((_, address)), Some(envelope)) = (leader, envelope) else {
@@ -338,6 +344,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     }
                 }
                 ReplicaEvent::Leader { epoch, leader } => {
+                    // A read is confirmed only in the epoch in which it began.
                     for (_, to) in std::mem::take(&mut self.pending_reads) {
                         self.respond_to_client(&to, Err(ErrorCode::NotController));
                     }
@@ -444,6 +451,7 @@ pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsR
             ..Default::default()
         })
     });
+
     let mut response = ApiVersionsResponse {
         api_keys: apis.collect(),
         supported_features: vec![SupportedFeatureKey {
@@ -454,6 +462,7 @@ pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsR
         }],
         ..Default::default()
     };
+
     if let Some(status) = status {
         status.add_to_response(&mut response);
     }

@@ -337,11 +337,11 @@ impl<S: StateMachine> Service<S> {
         read: impl Fn(&CommittedState<S>) -> T,
     ) -> Result<T, RequestError> {
         let end = self.client.begin_linearizable_read().await?;
-        let mut committed = self.committed_state.clone();
-        let committed = committed
-            .wait_for(|committed| committed.has_caught_up && committed.end.offset.0 >= end);
-        let committed = tokio::time::timeout(READ_TIMEOUT, committed).await;
-        match committed {
+        let mut states = self.committed_state.clone();
+        let caught_up =
+            states.wait_for(|committed| committed.has_caught_up && committed.end.offset.0 >= end);
+        let outcome = tokio::time::timeout(READ_TIMEOUT, caught_up).await;
+        match outcome {
             Ok(Ok(committed)) => Ok(read(&committed)),
             _ => Err(RequestError::ReplicaBehind),
         }

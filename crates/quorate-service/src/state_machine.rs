@@ -147,9 +147,9 @@ pub trait StateMachine: Sized + Send + 'static {
     /// The name of the service, which is written to its files. Replicas of another service are rejected. By
     /// default it is the name of the type, so return the old name if you rename the type.
     fn name() -> &'static str {
-        let name = std::any::type_name::<Self>();
-        let name = name.split('<').next().unwrap_or(name);
-        name.rsplit("::").next().unwrap_or(name)
+        let full_name = std::any::type_name::<Self>();
+        let path = full_name.split('<').next().unwrap_or(full_name);
+        path.rsplit("::").next().unwrap_or(path)
     }
 }
 
@@ -362,17 +362,18 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             return Ok(Err(RESPONSE_LOST));
         }
         let response = S::encode(&response)
+            .map(Bytes::from)
             .unwrap_or_else(|error| panic!("the response cannot be encoded: {error}"));
-        let response = Bytes::from(response);
         self.report_call(proposal, Some(command.id));
 
         // A request without an effect need not be remembered, unless another attempt may still arrive: that
         // must not take effect after this response.
         if has_effect || (command.is_repeated && !is_completed) {
             let is_stored = has_effect || response.len() <= STORED_READ_RESPONSE_BYTES_MAX;
-            let completion = match is_stored {
-                true => Completion::Response(response.clone()),
-                false => Completion::NoEffect,
+            let completion = if is_stored {
+                Completion::Response(response.clone())
+            } else {
+                Completion::NoEffect
             };
             let at_ms = proposal.wall_time().0;
             proposal.push(LogRecord::Completed { request: command.id, at_ms, completion })?;

@@ -159,6 +159,7 @@ impl<S: StateMachine> World<'_, S> {
         let is_first = operation.attempt_id == 0;
         operation.attempt_id = attempt;
         operation.pending_read = None;
+
         let (sent, request) = operation.attempts.next_attempt();
         let text = operation.to_string();
         let timeout = ClientEvent::Timeout { operation: index, attempt };
@@ -166,11 +167,13 @@ impl<S: StateMachine> World<'_, S> {
         if is_first {
             self.note(|| format!("{text} is sent to replica {id}"));
         }
+
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
         let frame = Request::Envelope(request).to_frame(&header).expect("an Envelope of any size");
         let conn = ConnId::Accepted(FIRST_CLIENT_CONN_ID + attempt);
         self.pending_attempts
             .insert(conn, PendingAttempt { operation: index, id: attempt, attempt: sent });
+
         let peer =
             AcceptedPeer { listener_index: 1, ..AcceptedPeer::with_address(vec![127, 0, 0, 1]) };
         let simulation = &mut self.simulation;
@@ -202,10 +205,12 @@ impl<S: StateMachine> World<'_, S> {
         if operation.outcome.is_some() || self.simulation.rng.one_in(20) {
             return Ok(());
         }
+
         let response = Response::from_frame(ApiKey::Envelope, 0, 0, frame);
         let Ok(Response::Envelope(response)) = response else {
             return Err("a replica sent an invalid response".to_owned());
         };
+
         let response = operation.attempts.on_response(pending.attempt, response);
         match response.map_err(|error| format!("{operation} has failed: {error}"))? {
             Some(data) if operation.request.is_empty() => {

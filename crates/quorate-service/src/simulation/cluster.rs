@@ -113,6 +113,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         let (_, address) = self.peers.replica(id.0)?;
         let status = read_status::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, recovered)?;
         let state = startup::initial_raft_state(recovered, None, true)?;
+
         let (publisher, committed) = watch::channel(CommittedState::empty());
         self.committed_states.insert(id, committed);
         let handled = Arc::clone(&self.handled_requests);
@@ -120,6 +121,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             let mut handled = handled.lock();
             handled.push(request);
         };
+
         let config = NodeConfig {
             service: (self.new_service)(),
             status,

@@ -86,6 +86,7 @@ fn check_outcome<S: StateMachine<State: PartialEq>>(
     let Some(outcome) = &operation.outcome else {
         return Err(format!("{operation} got no response, although all faults have ended"));
     };
+
     match outcome {
         Outcome::Read { state, end } => {
             if *end < earliest {

@@ -282,8 +282,8 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
         is_traced: bool,
     ) -> Result<Summary, Box<Failure>> {
         let mut world = World::new(&self.new_service, &self.new_request, seed, is_traced);
-        let completed = world.run(faults);
-        let completed = completed.and_then(|()| world.run_until_conditions_hold(&self.conditions));
+        let completed =
+            world.run(faults).and_then(|()| world.run_until_conditions_hold(&self.conditions));
         match self.check_run(&world, completed) {
             Ok(()) => Ok(world.summary()),
             Err(failed) => {

@@ -37,9 +37,10 @@ pub(super) fn check_steps<S: StateMachine<State: PartialEq + Debug>>(
 
         if let Err(violation) = check_step(&step, call.has_records(), invariants) {
             let cause = operation.map_or_else(|| "a tick".to_owned(), ToString::to_string);
-            let effect = match call.has_records() {
-                true => format!("changes {before:?} to {after:?}"),
-                false => format!("leaves {before:?} unchanged"),
+            let effect = if call.has_records() {
+                format!("changes {before:?} to {after:?}")
+            } else {
+                format!("leaves {before:?} unchanged")
             };
             let description = format!("{cause} at offset {} {effect}", call.offset);
             return Err(FailedStep { at: call.at, description, violation });
@@ -55,8 +56,8 @@ fn check_step<S: StateMachine<State: PartialEq + Debug>>(
 ) -> Result<(), String> {
     // Replicas load only a few snapshots in a run, and later changes can hide what those have lost.
     if has_records {
-        let loaded = catch_panic(|| reload_snapshot::<S>(step.after));
-        let loaded = loaded.map_err(|panic| format!("a snapshot fails: {panic}"))?;
+        let loaded = catch_panic(|| reload_snapshot::<S>(step.after))
+            .map_err(|panic| format!("a snapshot fails: {panic}"))?;
         if loaded != *step.after {
             return Err(format!("the snapshot of {:?} is loaded as {loaded:?}", step.after));
         }
@@ -99,8 +100,12 @@ pub(super) fn check_replicas<S: StateMachine<State: PartialEq + Debug>>(
 impl<S: StateMachine> World<'_, S> {
     /// The newest state that a replica knows to be committed.
     pub(super) fn committed_state(&self) -> S::State {
-        let replicas = self.simulation.cluster.committed_states.values();
-        let states = replicas.map(|committed| committed.borrow().state_and_offset());
+        let states = self
+            .simulation
+            .cluster
+            .committed_states
+            .values()
+            .map(|committed| committed.borrow().state_and_offset());
         states.max_by_key(|(_, end)| *end).map(|(state, _)| state).unwrap_or_default()
     }
 

@@ -61,8 +61,8 @@ impl<'a, S: StateMachine> World<'a, S> {
         seed: u64,
         is_traced: bool,
     ) -> World<'a, S> {
-        let peers = REPLICA_IDS.map(|id| format!("{id}@{}:7101", host_name(id)));
-        let peers: Peers = peers.join(",").parse().expect("valid peers");
+        let entries = REPLICA_IDS.map(|id| format!("{id}@{}:7101", host_name(id)));
+        let peers: Peers = entries.join(",").parse().expect("valid peers");
         let replicas = ServiceCluster::new(new_service, peers, is_traced);
         let history = RunHistory::new(false);
         World {
