@@ -85,10 +85,7 @@ impl SimDisk {
 
     /// Adds a job; returns the thread if a round starts.
     pub fn submit(&mut self, job: DiskJob) -> Option<DiskThread> {
-        let thread = match job.is_background() {
-            true => DiskThread::Background,
-            false => DiskThread::Log,
-        };
+        let thread = if job.is_background() { DiskThread::Background } else { DiskThread::Log };
         self.jobs_of(thread).pending.push_back(job);
         self.start_round(thread).then_some(thread)
     }
@@ -122,8 +119,7 @@ impl SimDisk {
             DiskThread::Log => worker.execute_jobs(jobs),
             DiskThread::Background => {
                 let background = worker.background_worker();
-                let jobs = jobs.into_iter();
-                jobs.filter_map(|job| background.execute_job(job)).collect()
+                jobs.into_iter().filter_map(|job| background.execute_job(job)).collect()
             }
         })
     }

@@ -26,8 +26,7 @@ pub enum CrashKind {
 impl<C: SimulatedCluster> Simulation<C> {
     /// The machines with a replica of the log.
     pub fn replicas(&self) -> Vec<NodeId> {
-        let machines = self.machines.values();
-        let replicas = machines.filter(|machine| machine.role != MachineRole::Client);
+        let replicas = self.machines.values().filter(|machine| machine.role != MachineRole::Client);
         replicas.map(|machine| machine.id).collect()
     }
 

@@ -136,8 +136,10 @@ impl<P: Process> Machine<P> {
         if self.role == MachineRole::Client {
             return Ok(None);
         }
+
         let vfs = Arc::new(self.disk.vfs().clone());
         let (log, recovered) = MetadataLog::open(vfs, Path::new(DIRECTORY), config)?;
+
         let reader = log.reader();
         let mut batches: Vec<BatchView> = Vec::new();
         loop {
@@ -151,6 +153,7 @@ impl<P: Process> Machine<P> {
             }
             batches.extend(more);
         }
+
         let batches = batches.into_iter().map(BatchView::into_bytes).collect();
         let worker = match self.role {
             MachineRole::Controller => DiskWorker::new(log),

@@ -202,6 +202,7 @@ impl SimNetwork {
         let Some(found) = self.connections.get_mut(&connection) else {
             return;
         };
+
         let (from_machine, to_machine) =
             (found.socket(to.other()).machine, found.socket(to).machine);
         let is_blocked = self.blocked.contains(&(from_machine, to_machine));
@@ -210,6 +211,8 @@ impl SimNetwork {
             direction.stalled.push_back(event);
             return;
         }
+
+        // Events of one direction arrive in the order in which they were sent, as with TCP.
         let at = (now + latency).max(direction.last_arrival + Duration::from_micros(1));
         direction.last_arrival = at;
         queue.schedule_at(at, QueuedEvent::Arrive { connection, side: to, event });
@@ -262,8 +265,11 @@ impl SimNetwork {
 
     /// The open sockets of a process.
     pub fn sockets_of(&self, machine: NodeId, pid: u64) -> Vec<Socket> {
-        let sockets = self.sockets.keys();
-        sockets.filter(|socket| socket.machine == machine && socket.pid == pid).copied().collect()
+        self.sockets
+            .keys()
+            .filter(|socket| socket.machine == machine && socket.pid == pid)
+            .copied()
+            .collect()
     }
 
     /// All connections.
@@ -282,6 +288,7 @@ impl SimNetwork {
         let Some(connection) = self.connections.remove(&id) else {
             return;
         };
+
         // The notification uses a new connection, so that earlier events cannot arrive any more.
         self.last_connection += 1;
         let notification = ConnectionId(self.last_connection);
@@ -293,12 +300,14 @@ impl SimNetwork {
                 *known = (notification, side);
             }
         }
+
         let connection = Connection {
             to_initiator: ConnectionDirection::default(),
             to_acceptor: ConnectionDirection::default(),
             ..connection
         };
         self.connections.insert(notification, connection);
+
         for side in [ConnectionSide::Initiator, ConnectionSide::Acceptor] {
             self.send(now, rng, queue, notification, side, NetworkEvent::Closed);
         }
@@ -316,6 +325,7 @@ impl SimNetwork {
             {
                 continue;
             }
+
             if rng.one_in(2) {
                 self.reset(now, rng, queue, id);
                 continue;

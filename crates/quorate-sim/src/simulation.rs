@@ -195,8 +195,7 @@ impl<C: SimulatedCluster> Simulation<C> {
 
     /// The process that is driven next, and when.
     fn next_wake(&self) -> Option<(MonoTime, NodeId)> {
-        let machines = self.machines.values();
-        machines.filter_map(|machine| Some((machine.wake_at?, machine.id))).min()
+        self.machines.values().filter_map(|machine| Some((machine.wake_at?, machine.id))).min()
     }
 
     fn wake(&mut self, id: NodeId) -> CheckResult {
@@ -276,26 +275,28 @@ impl<C: SimulatedCluster> Simulation<C> {
             Some((one, other)) if named == other => one,
             _ => named,
         });
+
         let Some(there) = target.and_then(|target| self.machines.get(&target)) else {
             return Ok(());
         };
+
         let (from, target, pid) = (initiator.machine, there.id, there.pid);
         let silent = there.power == PowerState::Off
             || self.net.is_blocked(from, target)
             || self.net.is_blocked(target, from);
         if silent || there.process.is_none() {
-            let after = match silent {
-                true => self.timing.connect_timeout,
-                false => self.net.latency(&mut self.rng),
-            };
+            let after =
+                if silent { self.timing.connect_timeout } else { self.net.latency(&mut self.rng) };
             let (pid, conn) = (initiator.pid, initiator.conn);
             let event = QueuedEvent::ConnectFailed { from, pid, conn, refused: !silent };
             self.queue.schedule_at(self.now + after, event);
             return Ok(());
         }
+
         if self.machines.get(&from).is_none_or(|m| m.pid != initiator.pid || m.process.is_none()) {
             return Ok(());
         }
+
         let (connection, accepted) = self.net.connect(initiator, target, pid);
         self.send(connection, ConnectionSide::Initiator, NetworkEvent::Connected);
         let address = from.0.to_be_bytes().to_vec();
@@ -388,16 +389,19 @@ impl<C: SimulatedCluster> Simulation<C> {
         let Some(machine) = self.machines.get_mut(&id) else {
             return Ok(());
         };
+
         let pid = machine.pid;
         if machine.process.is_some() && machine.busy_until > self.now {
             machine.wake_by(machine.busy_until);
             return Ok(());
         }
+
         machine.handle_pending_inputs(now, self.timing.costs);
         let busy = machine.drive(now, self.timing.costs);
         let Some(process) = &mut machine.process else {
             return Ok(());
         };
+
         let mut reported = Vec::new();
         while let Some(event) = process.poll_event() {
             reported.push(event);
@@ -410,6 +414,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 break;
             }
         }
+
         for output in &outputs {
             if let NodeOutput::Disk(job) = output {
                 self.invariants.on_disk_job(id, job)?;
@@ -421,11 +426,13 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.cluster.on_commit(committed)?;
             }
         }
+
         let failed = machine.write_failed && machine.pending_inputs.is_empty();
         let mut stopped = false;
         for event in reported {
             C::on_event(self, id, event)?;
         }
+
         self.sends_at = self.now + busy;
         for output in outputs.drain(..) {
             if let Some(output) = C::intercept_output(self, id, output) {
@@ -434,10 +441,12 @@ impl<C: SimulatedCluster> Simulation<C> {
         }
         self.output_buffer = outputs;
         self.sends_at = self.now;
+
         if failed && !stopped {
             let detail = format!("{id} continues after a failed write");
             return Err(InvariantViolation::new("a node stops after a failed write", detail));
         }
+
         C::on_outputs_executed(self, id)?;
         self.schedule_drive(id, pid)
     }
@@ -447,15 +456,18 @@ impl<C: SimulatedCluster> Simulation<C> {
         let Some(machine) = self.machines.get_mut(&id).filter(|m| m.pid == pid) else {
             return Ok(());
         };
+
         let process = machine.process.as_ref();
-        let deadline = match machine.pending_inputs.is_empty() {
-            true => process.and_then(|process| process.deadline()),
-            false => Some(machine.busy_until),
+        let deadline = if machine.pending_inputs.is_empty() {
+            process.and_then(|process| process.deadline())
+        } else {
+            Some(machine.busy_until)
         };
         machine.wake_at = None;
         let Some(deadline) = deadline.map(|deadline| deadline.max(machine.busy_until)) else {
             return Ok(());
         };
+
         if deadline > self.now {
             machine.iterations_without_progress = 0;
         } else {
@@ -466,6 +478,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 return Err(InvariantViolation::new("no node loops without progress", detail));
             }
         }
+
         // Each round takes some time, so an expired deadline is due a moment later.
         machine.wake_by(deadline.max(self.now + Duration::from_micros(5)));
         Ok(())
@@ -568,9 +581,10 @@ impl<C: SimulatedCluster> Simulation<C> {
     /// them; otherwise the machine has lost power.
     pub(crate) fn close_connections(&mut self, id: NodeId, pid: u64, notify_peers: bool) {
         for socket in self.net.sockets_of(id, pid) {
-            match notify_peers {
-                true => self.close(socket),
-                false => self.net.close(socket),
+            if notify_peers {
+                self.close(socket);
+            } else {
+                self.net.close(socket);
             }
         }
     }
@@ -580,6 +594,7 @@ impl<C: SimulatedCluster> Simulation<C> {
         let Some(machine) = self.machines.get_mut(&id) else {
             return Ok(());
         };
+
         machine.process = None;
         let (pid, has_fault) = (machine.pid, machine.disk.has_write_fault());
         machine.disk.close();
@@ -587,6 +602,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             machine.shut_down_pid = Some(pid);
         }
         self.close_connections(id, pid, true);
+
         match fault {
             None => {
                 self.counts.shutdowns += 1;

@@ -43,6 +43,7 @@ pub(crate) fn describe_disk_job(job: &DiskJob) -> Option<String> {
     let DiskJob::Write { seq, op } = job else {
         return None;
     };
+
     let what = match op {
         DiskWrite::SaveElection { state, .. } => {
             let voted = state.voted.map_or_else(|| "nobody".to_owned(), |key| key.id.to_string());

@@ -74,6 +74,7 @@ impl CommittedLog {
         let Some(log) = logs.get(id) else {
             return Ok(());
         };
+
         let known = self.end();
         if high <= known {
             return self.check_equal(id, high, log);
@@ -86,6 +87,7 @@ impl CommittedLog {
                 detail,
             ));
         };
+
         let has_majority =
             |voters: &&[NodeId]| logs.holder_count(voters, high, prefix_hash) > voters.len() / 2;
         if !voters.iter().any(has_majority) {
@@ -98,6 +100,7 @@ impl CommittedLog {
                 detail,
             ));
         }
+
         for entry in log.batches_between(known, high) {
             self.log.push_reference_batch(entry.clone());
         }

@@ -49,16 +49,19 @@ impl MajorityContact {
             self.leading.remove(&id);
             return Ok(());
         }
+
         let (epoch, voters) = (raft.epoch(), raft.voters().len());
         let leading = self.leading.entry(id).or_insert((epoch, voters, now));
         if (leading.0, leading.1) != (epoch, voters) {
             *leading = (epoch, voters, now);
         }
         let since = leading.2;
+
         let limit = self.limit(raft);
         if now.since(since) <= limit {
             return Ok(());
         }
+
         let earliest = now - limit;
         let is_connected = |voter: &NodeId| {
             let last_frame = self.last_frames.get(&(id, *voter));
@@ -68,6 +71,7 @@ impl MajorityContact {
         if connected >= raft.voters().majority() {
             return Ok(());
         }
+
         let detail = format!(
             "{id} leads epoch {epoch} and received frames from {connected} of {voters} voters"
         );

@@ -58,12 +58,14 @@ impl NodeLogs {
                 "the log of {id} starts at {start}, which is no committed offset"
             ));
         };
+
         let mut log = ReferenceLog::starting_at(start, before);
         for batch in &found.batches {
             log.push(batch).map_err(|problem| {
                 InvariantViolation::new("logs are contiguous", format!("{id}: {problem}"))
             })?;
         }
+
         let node = self.nodes.entry(id).or_default();
         let durable = node.durable_end;
         let covered = log.start() > durable
@@ -72,6 +74,7 @@ impl NodeLogs {
             let difference = node.log.describe_first_difference(&log);
             return lost(format!("{id} had synced all records up to {durable}: {difference}"));
         }
+
         *node = NodeLog { durable_end: log.end(), log, pending: VecDeque::new() };
         Ok(())
     }
@@ -89,6 +92,7 @@ impl NodeLogs {
         let Some(node) = self.nodes.get_mut(&id) else {
             return Ok(());
         };
+
         match op {
             DiskWrite::Append { batches } => {
                 for batch in batches {

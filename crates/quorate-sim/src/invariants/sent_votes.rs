@@ -68,10 +68,12 @@ impl SentVotes {
         let Some(pending) = self.pending.remove(&(connection, correlation)) else {
             return Ok(());
         };
+
         let response = Response::from_frame(ApiKey::Vote, pending.api_version, correlation, frame);
         let Ok(Response::Vote(response)) = response else {
             return Ok(());
         };
+
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let granted = partitions.any(|partition| partition.vote_granted);
         let PendingVote { epoch, candidate, .. } = pending;

@@ -33,11 +33,15 @@ impl VoterChanges {
         if known.is_some_and(|(_, known)| voters.ids().eq(known.iter().copied())) {
             return Ok(());
         }
+
         let is_change = known.is_some();
         self.sets.insert(id, (epoch, voters.ids().collect()));
         if !is_change {
             return Ok(());
         }
+
+        // A change of an earlier epoch may be missing from this log and still be committed later.
+        // Two changes would then be in flight, whose majorities need not overlap.
         let high = raft.high_watermark().unwrap_or_default();
         let committed = log.batch_ending_at(high).map(|entry| entry.epoch);
         if committed != Some(epoch) {
@@ -46,6 +50,9 @@ impl VoterChanges {
             let invariant = "leaders commit a record of their epoch before they change voters";
             return Err(InvariantViolation::new(invariant, detail));
         }
+
+        // If two sets differ by more than one voter, their majorities need not overlap (Ongaro's
+        // dissertation, section 4.1).
         let (_, before) = raft.version_and_voters_before(high);
         if voter_difference(before, voters) > 1 {
             let ids = |set: &VoterSet| set.ids().map(|id| id.0).collect::<Vec<_>>();

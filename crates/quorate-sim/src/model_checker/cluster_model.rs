@@ -53,14 +53,16 @@ impl ClusterModel {
             error: ErrorCode::None,
             kraft_versions: Some(VersionRange { min: 0, max: 1 }),
         };
-        let versions = Ok(rpc::PeerResponse::ApiVersions(versions));
-        let versions = transitions.intern_message(ModelMessage::Response(versions));
-        let voter_changes = (1..=scope.node_count()).map(|id| {
-            let id = NodeId(id.into());
-            let requests = [add_voter_request(id), remove_voter_request(id)];
-            requests.map(|request| transitions.intern_message(ModelMessage::Request(request)))
-        });
-        let voter_changes = voter_changes.collect();
+        let response = ModelMessage::Response(Ok(rpc::PeerResponse::ApiVersions(versions)));
+        let api_versions_response = transitions.intern_message(response);
+        let voter_changes = (1..=scope.node_count())
+            .map(|id| {
+                let id = NodeId(id.into());
+                let requests = [add_voter_request(id), remove_voter_request(id)];
+                requests.map(|request| transitions.intern_message(ModelMessage::Request(request)))
+            })
+            .collect();
+
         let mut state = ClusterState::default();
         for (from, setup) in (1..).zip(scope.setups()) {
             let (node, sent) = ModelNode::new(setup)?;
@@ -70,11 +72,12 @@ impl ClusterModel {
                 state.calls.push(OpenCall { from, to, phase: CallPhase::Requested(id) });
             }
         }
+
         let mut cluster = ClusterModel {
             scope,
             transitions,
             coverage: Coverage::default(),
-            api_versions_response: versions,
+            api_versions_response,
             voter_change_requests: voter_changes,
         };
         if cluster.scope.settled {
@@ -116,25 +119,32 @@ impl ClusterModel {
             let mut pairs = renaming.old_ids.windows(2);
             pairs.all(|pair| key(pair[0]) <= key(pair[1]))
         };
-        let renamings = self.transitions.renamings.iter().enumerate();
-        let hashes = renamings.filter(|(_, renaming)| sorts(renaming));
-        let hashes = hashes.map(|(at, _)| hash(at));
+        let hashes = self
+            .transitions
+            .renamings
+            .iter()
+            .enumerate()
+            .filter(|(_, renaming)| sorts(renaming))
+            .map(|(at, _)| hash(at));
         hashes.min().expect("some renaming sorts")
     }
 
     fn hash_state(&self, state: &ClusterState, renaming: usize) -> u64 {
         let names = &self.transitions.renamings[renaming];
         let hash_of = |id: u16| self.transitions.messages[usize::from(id)].1[renaming];
+
         let mut sum = 0u64;
         for node in self.node_ids() {
             let known = &self.transitions.nodes[state.node(node) as usize];
             sum = sum.wrapping_add(known.hashes[renaming]);
         }
+
         for (at, call) in state.calls.iter().enumerate() {
             let same = |other: &&OpenCall| (other.from, other.to) == (call.from, call.to);
-            let older = match call.has_caller() {
-                true => state.calls[..at].iter().filter(same).count() as u64,
-                false => 0,
+            let older = if call.has_caller() {
+                state.calls[..at].iter().filter(same).count() as u64
+            } else {
+                0
             };
             let message = match call.phase {
                 CallPhase::Requested(id) => hash_of(id),
@@ -166,6 +176,7 @@ impl ClusterModel {
                 into.push(Action::Duplicate(at));
             }
         }
+
         for node in self.node_ids() {
             let view = self.view(state.node(node));
             let others = self.node_ids().filter(|other| *other != node);
@@ -184,6 +195,7 @@ impl ClusterModel {
                     into.push(Action::Event(node, event));
                 }
             }
+
             if may(EventBudget::PeerDowns) {
                 into.extend(others.map(|other| Action::Event(node, ModelEvent::PeerDown(other))));
             }
@@ -236,6 +248,7 @@ impl ClusterModel {
         if is_late {
             next.spend(EventBudget::LateMessages);
         }
+
         let request = match phase {
             CallPhase::Requested(request) => request,
             CallPhase::Responded(response) => return self.end_call(next, at, response),
@@ -249,12 +262,14 @@ impl ClusterModel {
             }
             return self.end_call(next, at, self.api_versions_response);
         }
+
         let caller = if from == CRASHED_CALLER { NO_CALLER } else { from };
         let cause = ModelInput::Request { caller, request };
         if caller == NO_CALLER {
             next.calls.remove(at);
             return self.handle_input(next, to, cause);
         }
+
         let before = next.node(to);
         let Some(handled) = self.transitions.get_or_compute(before, cause)? else {
             return Ok(None);
@@ -265,6 +280,7 @@ impl ClusterModel {
         {
             return self.end_call(next, at, response);
         }
+
         let id = handled.received_request_id.expect("a node gives each request an id");
         next.calls[at].phase = CallPhase::Pending(id);
         self.handle_input(next, to, cause)
@@ -297,6 +313,7 @@ impl ClusterModel {
         if !self.run_transition(&mut next, node, cause)? {
             return Ok(None);
         }
+
         let used = next.used[EventBudget::LateMessages as usize];
         let may_be_late = used < self.scope.budget(EventBudget::LateMessages);
         let mut at = 0;
@@ -310,6 +327,7 @@ impl ClusterModel {
                 CallPhase::Responded(response) => Some(response),
                 _ => None,
             };
+
             if next.calls[at].has_caller() {
                 let (caller, call) = (next.node(from), next.calls.index_at_caller(at));
                 if !may_be_late && self.transitions.is_abandoned(caller, call)? {
@@ -344,6 +362,7 @@ impl ClusterModel {
             return Ok(false);
         };
         state.set_node(node, transition.next);
+
         for (request, response) in &transition.responses {
             let waits = |call: &&mut OpenCall| {
                 call.to == node && call.phase == CallPhase::Pending(*request)
@@ -355,6 +374,7 @@ impl ClusterModel {
         for (to, id) in &transition.calls {
             state.calls.push(OpenCall { from: node, to: *to, phase: CallPhase::Requested(*id) });
         }
+
         self.check_node(state, node, before, cause)?;
         Ok(true)
     }

@@ -220,9 +220,10 @@ impl DebugParser<'_> {
         }
         self.skip(b"{ ");
         let hash = self.hash_fields();
-        match is_type::<Rng>(name) || is_type::<Config>(name) {
-            true => 0,
-            false => mix_hash(hash_bytes(name), hash),
+        if is_type::<Rng>(name) || is_type::<Config>(name) {
+            0
+        } else {
+            mix_hash(hash_bytes(name), hash)
         }
     }
 
@@ -251,6 +252,7 @@ impl DebugParser<'_> {
         let end = self.at + self.text[self.at..].iter().position(|byte| *byte == b')')?;
         let number = std::str::from_utf8(&self.text[self.at + 1..end]).ok()?;
         let context = self.context;
+
         let hash = if is_type::<MonoTime>(name) {
             let time = MonoTime(number.parse().ok()?);
             match time.since(context.now) {
@@ -280,6 +282,7 @@ impl DebugParser<'_> {
         } else {
             return None;
         };
+
         self.at = end + 1;
         Some(hash)
     }

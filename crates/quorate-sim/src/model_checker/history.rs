@@ -49,15 +49,18 @@ pub enum ReplayError {
 /// # Errors
 /// See [`ReplayError`]. A violated invariant is not an error.
 pub fn replay(history: &str) -> Result<ActionHistory, ReplayError> {
-    let lines = (1..).zip(history.lines());
-    let lines = lines.map(|(at, line)| (at, line.split('#').next().unwrap_or_default().trim()));
-    let mut lines = lines.filter(|(_, line)| !line.is_empty());
+    let mut lines = (1..)
+        .zip(history.lines())
+        .map(|(at, line)| (at, line.split('#').next().unwrap_or_default().trim()))
+        .filter(|(_, line)| !line.is_empty());
     let scope: SearchScope = lines.next().unwrap_or_default().1.parse()?;
+
     let (mut cluster, mut state) = match ClusterModel::new(scope.clone()) {
         Ok(cluster) => cluster,
         Err(violation) => return Ok(ActionHistory::of_failed_start(&scope, violation)),
     };
     let mut writer = HistoryWriter::new(&scope);
+
     for (line, command) in lines {
         if command == "quiet" {
             writer.write_quiet_steps(&mut cluster, &state);
@@ -143,6 +146,7 @@ impl HistoryWriter {
             Some(message) => self.write_line(format_args!("{command:<16} # {message}")),
             None => self.write_line(format_args!("{command}")),
         }
+
         let next = match cluster.apply(state, action) {
             Ok(next) => next?,
             Err(violation) => {
@@ -150,6 +154,7 @@ impl HistoryWriter {
                 return None;
             }
         };
+
         for node in cluster.node_ids() {
             let before = describe_node(cluster, state.node(node));
             let after = describe_node(cluster, next.node(node));
@@ -186,13 +191,14 @@ fn format_action(state: &ClusterState, action: Action) -> String {
         let at = usize::from(at);
         let OpenCall { from, to, .. } = state.calls[at];
         let older = state.calls[..at].iter().filter(|call| (call.from, call.to) == (from, to));
-        let older = match older.count() {
+        let position = match older.count() {
             0 => String::new(),
             older => format!(" {}", older + 1),
         };
         let from = if from == CRASHED_CALLER { 0 } else { from };
-        format!("{verb} {from} {to}{older}")
+        format!("{verb} {from} {to}{position}")
     };
+
     match action {
         Action::Deliver(at) => match state.calls[usize::from(at)].phase {
             CallPhase::Responded(_) => of_call("response", at),
@@ -295,6 +301,7 @@ fn describe_response(response: &rpc::PeerResponse<Payload>) -> String {
         }
         _ => "done".into(),
     };
+
     match response.leadership() {
         Some(known) => {
             let leader = known.leader.map_or("nobody".into(), |node| node.to_string());

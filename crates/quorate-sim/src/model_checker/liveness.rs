@@ -56,6 +56,7 @@ impl ClusterModel {
         let (mut state, mut quiet) = (*state, QuietNetwork::default());
         state.used[EventBudget::LateMessages as usize] = u8::MAX;
         let (mut passed, coverage) = (Vec::new(), self.coverage);
+
         while !quiet.has_committed(&state) {
             let name = self.fingerprint(&state);
             if recovering.0.contains(&name) {
@@ -69,6 +70,7 @@ impl ClusterModel {
             passed.push(name);
             (_, state) = self.quiet_step(&state, &mut quiet)?;
         }
+
         recovering.0.extend(passed);
         self.coverage = coverage;
         Ok(())
@@ -115,8 +117,7 @@ impl ClusterModel {
         quiet: &mut QuietNetwork,
     ) -> Result<(Action, ClusterState), InvariantViolation> {
         let action = self.quiet_action(state, quiet);
-        let next = self.apply(state, action)?;
-        let next = next.expect("the steps of a quiet network are possible");
+        let next = self.apply(state, action)?.expect("the steps of a quiet network are possible");
         if let Action::Event(node, ModelEvent::Append) = action {
             quiet.expected = Some(self.view(next.node(node)).log);
         }
@@ -126,21 +127,23 @@ impl ClusterModel {
     /// The order is: messages arrive, disks sync, the latest leader appends a record, timers
     /// expire.
     fn quiet_action(&self, state: &ClusterState, quiet: &mut QuietNetwork) -> Action {
-        let mut calls = state.calls.iter();
-        if let Some(call) = calls.position(|call| !call.is_pending()) {
+        if let Some(call) = state.calls.iter().position(|call| !call.is_pending()) {
             return Action::Deliver(call as u8);
         }
-        let views = self.node_ids().map(|node| (node, *self.view(state.node(node))));
-        let views: Vec<(u8, NodeView)> = views.collect();
+
+        let views: Vec<(u8, NodeView)> =
+            self.node_ids().map(|node| (node, *self.view(state.node(node)))).collect();
         if let Some((node, _)) = views.iter().find(|(_, view)| view.has_unsynced_ops) {
             return Action::Event(*node, ModelEvent::Sync);
         }
+
         let leaders = views.iter().filter(|(_, view)| view.leads);
         if let Some((leader, view)) = leaders.max_by_key(|(_, view)| view.epoch)
             && !quiet.expected.is_some_and(|expected| view.log.starts_with(expected))
         {
             return Action::Event(*leader, ModelEvent::Append);
         }
+
         let next = |clocks: &[Duration], wait: &dyn Fn(&NodeView) -> Option<Duration>| {
             let due = views.iter().filter_map(|(node, view)| {
                 let last = clocks[usize::from(*node) - 1];
@@ -148,6 +151,7 @@ impl ClusterModel {
             });
             due.min()
         };
+
         // Short timers can be restarted again and again. If that leads back to an earlier state,
         // the next long timer expires.
         let is_new = quiet.seen.insert(self.fingerprint(state));
@@ -158,6 +162,7 @@ impl ClusterModel {
             return Action::Event(node, ModelEvent::NextTimeout);
         }
         quiet.seen.clear();
+
         // The timeout of a leader without its followers is longer than that of followers without a
         // leader.
         let long = |view: &NodeView| {

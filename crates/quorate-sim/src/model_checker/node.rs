@@ -195,6 +195,7 @@ impl ModelNode {
                 RaftInput::LogStartMoved { log_start: id.offset, earliest: id }
             }
         };
+
         self.handle_input(input).map(Some)
     }
 

@@ -127,16 +127,17 @@ impl SearchScope {
 
     /// The setup of each node.
     pub(super) fn setups(&self) -> Vec<Arc<NodeSetup>> {
-        let voters = (1..=self.voters).map(|id| {
-            let id = NodeId(id.into());
-            let voter = Voter {
-                directory: replica_key(id, self.dynamic).directory,
-                endpoints: voter_endpoints(self.dynamic),
-                kraft_versions: VersionRange { min: 0, max: 1 },
-            };
-            (id, voter)
-        });
-        let voters: VoterSet = voters.collect();
+        let voters: VoterSet = (1..=self.voters)
+            .map(|id| {
+                let id = NodeId(id.into());
+                let voter = Voter {
+                    directory: replica_key(id, self.dynamic).directory,
+                    endpoints: voter_endpoints(self.dynamic),
+                    kraft_versions: VersionRange { min: 0, max: 1 },
+                };
+                (id, voter)
+            })
+            .collect();
         let setup = |id: u8| NodeSetup {
             config: self.config(NodeId(id.into())),
             static_voters: (!self.dynamic).then(|| voters.clone()),
@@ -180,6 +181,7 @@ impl FromStr for SearchScope {
             settled: false,
             budgets: [0; EventBudget::COUNT],
         };
+
         for word in text.split_whitespace() {
             let out_of_range = || ScopeError::OutOfRange { word: word.into() };
             let (name, number) = match word.split_once('=') {
@@ -198,6 +200,7 @@ impl FromStr for SearchScope {
                 ("settled", _) => scope.settled = true,
                 _ => return Err(ScopeError::Unknown { word: word.into() }),
             }
+
             let nodes = usize::from(scope.voters) + usize::from(scope.observers);
             let few = scope.budgets.iter().all(|budget| *budget <= 7);
             if scope.voters == 0 || nodes > MAX_NODES || scope.epochs > 12 || !few {

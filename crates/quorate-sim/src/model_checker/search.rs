@@ -66,11 +66,13 @@ pub fn search(scope: &SearchScope, max_states: usize) -> SearchReport {
             return report;
         }
     };
+
     let mut search = Search::default();
     if let Err((last, violation)) = search.run(&mut cluster, &first, max_states, &mut report) {
         let actions = search.path_to(last);
         report.failure = Some(ActionHistory::of_actions(&mut cluster, &first, &actions, violation));
     }
+
     report.states = search.predecessors.len();
     report.computed_transitions = cluster.transitions.len();
     report.coverage = cluster.coverage;
@@ -99,6 +101,7 @@ impl Search {
         self.predecessors.push((0, None));
         let mut frontier = vec![(0, *first)];
         let mut actions = Vec::new();
+
         while !frontier.is_empty() && self.predecessors.len() < max_states {
             for (name, state) in std::mem::take(&mut frontier) {
                 actions.clear();
@@ -106,16 +109,17 @@ impl Search {
                     state.used[budget as usize] < cluster.scope.budget(budget)
                 };
                 cluster.actions(&state, may, &mut actions);
+
                 for action in &actions {
                     let next_name = self.predecessors.len() as u32;
                     let coverage = cluster.coverage;
-                    let next = cluster.apply(&state, *action);
-                    let next = next.map_err(|violation| {
+                    let next = cluster.apply(&state, *action).map_err(|violation| {
                         self.predecessors.push((name, Some(*action)));
                         (next_name, violation)
                     })?;
                     let Some(next) = next else { continue };
                     report.steps += 1;
+
                     let epochs = cluster.node_ids().map(|node| cluster.view(next.node(node)).epoch);
                     if epochs.max() > Some(cluster.scope.epochs) {
                         cluster.coverage = coverage;
@@ -124,6 +128,7 @@ impl Search {
                     if !self.insert_if_new(cluster, &next) {
                         continue;
                     }
+
                     self.predecessors.push((name, Some(*action)));
                     let recovers = cluster.check_recovery(&next, &mut self.recovering);
                     recovers.map_err(|violation| (next_name, violation))?;
@@ -132,6 +137,7 @@ impl Search {
             }
             report.depth += 1;
         }
+
         report.is_complete = frontier.is_empty();
         Ok(())
     }

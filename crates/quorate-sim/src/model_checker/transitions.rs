@@ -199,6 +199,7 @@ impl Transitions {
         cause: ModelInput,
     ) -> Result<Option<Transition>, InvariantViolation> {
         let mut next = self.nodes[node as usize].node.clone();
+
         let result = catch_unwind(AssertUnwindSafe(|| match cause {
             ModelInput::Event(event) => next.handle_event(event),
             ModelInput::RequestCancelled(id) => next.cancel_request(RequestId(id.into())).map(Some),
@@ -216,6 +217,7 @@ impl Transitions {
             let detail = message.unwrap_or_else(|| "a panic without a message".into());
             Err(InvariantViolation::new("no node panics", detail))
         })?;
+
         let Some(sent) = sent else { return Ok(None) };
         let mut calls = Vec::new();
         for (to, body) in sent.calls {
@@ -225,6 +227,7 @@ impl Transitions {
         for (to, body) in sent.responses {
             responses.push((to.0 as u8, self.intern_message(ModelMessage::Response(body))));
         }
+
         let next = self.intern_node(next);
         let without_calls = |node: NodeStateId| self.nodes[node as usize].without_calls;
         let is_silent = calls.is_empty() && responses.is_empty();

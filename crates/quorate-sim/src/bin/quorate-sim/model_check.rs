@@ -44,10 +44,12 @@ pub fn run_model_checker(args: &ModelCheckArgs) -> Result<ExitCode, Box<dyn Erro
         print!("{history}");
         return Ok(ExitCode::from(u8::from(history.violation.is_some())));
     }
+
     let scope: SearchScope = args.scope.join(" ").parse()?;
     let start = Instant::now();
     let report = model_checker::search(&scope, args.max_states);
     let seconds = start.elapsed().as_secs_f64();
+
     let failure = report.failure.as_ref();
     if args.json {
         let line = SearchJson {
@@ -69,5 +71,6 @@ pub fn run_model_checker(args: &ModelCheckArgs) -> Result<ExitCode, Box<dyn Erro
         }
         println!("{scope}\n  {report} in {seconds:.1} s");
     }
+
     Ok(ExitCode::from(u8::from(failure.is_some())))
 }

@@ -70,18 +70,22 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
         interruption: args.interrupt,
         has_mistakes: args.mistakes,
     };
+
     let start = Instant::now();
     let (end, until) = match args.seconds {
         Some(seconds) => (u64::MAX, Some(start + Duration::from_secs(seconds))),
         None => (args.seed.saturating_add(args.seeds), None),
     };
+
     let seeds = args.seed..end;
-    let runs: Box<dyn Iterator<Item = (u64, RunOptions)> + Send> = match args.interrupt_every_event
+    let planned: Box<dyn Iterator<Item = (u64, RunOptions)> + Send> = if args.interrupt_every_event
     {
-        true => Box::new(seeds.flat_map(move |seed| interrupted_runs(seed, options))),
-        false => Box::new(seeds.map(move |seed| (seed, options))),
+        Box::new(seeds.flat_map(move |seed| interrupted_runs(seed, options)))
+    } else {
+        Box::new(seeds.map(move |seed| (seed, options)))
     };
-    let runs = Mutex::new(runs);
+    let runs = Mutex::new(planned);
+
     let only_failures = args.seconds.is_some() || args.interrupt_every_event;
     let totals = Mutex::new(SeedTotals::default());
     let work = || {
@@ -91,6 +95,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
                 break;
             };
             let report = run_seed(seed, options);
+
             // Locked while a report is printed, so that its lines stay together.
             let mut totals = totals.lock();
             totals.histories += 1;
@@ -99,6 +104,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             if !only_failures || report.violation.is_some() {
                 print_report(&report, options, args.json);
             }
+
             let SeedTotals { histories, violations, .. } = *totals;
             if histories.is_multiple_of(PROGRESS_INTERVAL) {
                 let seconds = start.elapsed().as_secs();
@@ -106,12 +112,14 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             }
         }
     };
+
     let cores = thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
     thread::scope(|scope| {
         for _ in 0..args.threads.unwrap_or(cores).get() {
             scope.spawn(work);
         }
     });
+
     let totals = totals.into_inner();
     let seconds = start.elapsed().as_secs_f64();
     print_summary(&totals, seconds, cpu_seconds(), args.json);
