@@ -46,10 +46,7 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     let seen = CAUGHT_PANIC.replace(outer).unwrap_or_default();
     result.map_err(|payload| {
-        Panic(match seen.is_empty() {
-            true => format!(": {}", panic_message(&*payload)),
-            false => seen,
-        })
+        Panic(if seen.is_empty() { format!(": {}", panic_message(&*payload)) } else { seen })
     })
 }
 
@@ -73,8 +70,7 @@ pub fn silence_caught_panics() {
 
 /// The location and the message, and the backtrace if `RUST_BACKTRACE` is set.
 fn describe_panic(info: &PanicHookInfo<'_>) -> String {
-    let place = info.location().map(|place| format!(" at {place}"));
-    let place = place.unwrap_or_default();
+    let place = info.location().map(|place| format!(" at {place}")).unwrap_or_default();
     let mut text = format!("{place}: {}", panic_message(info.payload()));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {

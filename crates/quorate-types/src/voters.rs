@@ -57,9 +57,10 @@ pub struct Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Endpoint { name, host, port } = self;
-        match host.contains(':') {
-            true => write!(f, "{name}://[{host}]:{port}"),
-            false => write!(f, "{name}://{host}:{port}"),
+        if host.contains(':') {
+            write!(f, "{name}://[{host}]:{port}")
+        } else {
+            write!(f, "{name}://{host}:{port}")
         }
     }
 }
