@@ -79,8 +79,7 @@ pub fn image(partitions: usize) -> Result<MetadataImage, InvalidRecord> {
 
 /// Removes a broker from a partition's ISR, and its leadership.
 pub fn isr_shrink(id: PartitionId, isr: &[NodeId], without: NodeId) -> VersionedRecord {
-    let left = isr.iter().filter(|node| **node != without);
-    let left: Vec<i32> = left.map(|node| node.0).collect();
+    let left: Vec<i32> = isr.iter().filter(|node| **node != without).map(|node| node.0).collect();
     MetadataVersion::LATEST.versioned(PartitionChangeRecord {
         partition_id: id.index,
         topic_id: id.topic.0,

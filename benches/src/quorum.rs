@@ -79,6 +79,7 @@ impl Quorum {
     pub fn connect_to_active(&mut self, from: usize) -> anyhow::Result<Connection> {
         let until = Instant::now() + Duration::from_secs(30);
         let probe = create_topics_request("__probe", 1, 1, true);
+
         while Instant::now() < until {
             for step in 0..self.addresses.len() {
                 let index = (from + step) % self.addresses.len();
@@ -87,6 +88,7 @@ impl Quorum {
                 else {
                     continue;
                 };
+
                 let response: anyhow::Result<CreateTopicsResponse> =
                     connection.call(CREATE_TOPICS_VERSION, &probe);
                 let is_inactive = |response: CreateTopicsResponse| {
@@ -99,8 +101,10 @@ impl Quorum {
                     return Ok(connection);
                 }
             }
+
             thread::sleep(Duration::from_millis(5));
         }
+
         bail!("no controller of {:?} was active for 30 s", self.addresses)
     }
 
@@ -148,6 +152,7 @@ impl Quorum {
             HeartbeatSender { is_stopped: is_stopped.clone(), first_broker_index: first.clone() };
         let (addresses, active) = (self.addresses.clone(), self.active_index.clone());
         let epochs = self.broker_epochs.clone();
+
         thread::spawn(move || {
             let mut connection = None;
             while !is_stopped.load(Ordering::Relaxed) {
@@ -165,10 +170,12 @@ impl Quorum {
                     *connection = Some(open);
                     Ok(())
                 };
+
                 let pause = if send_all(&mut connection).is_ok() { 1000 } else { 100 };
                 thread::sleep(Duration::from_millis(pause));
             }
         });
+
         sender
     }
 }
@@ -219,6 +226,7 @@ fn registration(cluster_id: &str, id: i32, rng: &mut Rng) -> BrokerRegistrationR
         max_supported_version: max,
         ..Default::default()
     });
+
     BrokerRegistrationRequest {
         broker_id: id,
         cluster_id: cluster_id.into(),

@@ -66,13 +66,16 @@ pub fn measure_serial_creates(
         )?)?;
         Ok(start.elapsed())
     };
+
     for warm in 0..200 {
         create(format!("warm-{warm}"))?;
     }
+
     let mut took = Vec::new();
     for number in 0..count {
         took.push(create(format!("serial-{number}"))?);
     }
+
     took.sort_unstable();
     measurements.add_millis("serial_p50_ms", took[took.len() / 2]);
     measurements.add_millis("serial_p99_ms", took[took.len() * 99 / 100]);
@@ -99,11 +102,13 @@ pub fn create_concurrently(
         )?;
         Ok(true)
     };
+
     let start = Instant::now();
     let mut pending = Vec::new();
     for connection in &mut connections {
         pending.push(next(connection)?);
     }
+
     while pending.contains(&true) {
         for (connection, is_pending) in connections.iter_mut().zip(&mut pending) {
             if *is_pending {
@@ -112,6 +117,7 @@ pub fn create_concurrently(
             }
         }
     }
+
     Ok(start.elapsed())
 }
 
@@ -155,8 +161,8 @@ pub fn measure_memory(pids: &[u32], measurements: &mut Measurements) -> anyhow::
         let path = format!("/proc/{pid}/status");
         let status = fs::read_to_string(&path).with_context(|| path.clone())?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = line.and_then(|line| line.split_whitespace().next());
-        let kib: u64 = kib.with_context(|| format!("{path} has no VmRSS"))?.parse()?;
+        let number = line.and_then(|line| line.split_whitespace().next());
+        let kib: u64 = number.with_context(|| format!("{path} has no VmRSS"))?.parse()?;
         largest = largest.max(kib);
     }
     measurements.0.push(("rss_mib", (largest as f64 / 1024.0).round()));
@@ -181,6 +187,7 @@ pub fn measure_fencing(quorum: &mut Quorum, measurements: &mut Measurements) -> 
             Ok(longest)
         }
     });
+
     let request = BrokerHeartbeatRequest { want_fence: true, ..quorum.heartbeat_request(0) };
     let mut lost = 0;
     let mut connection = quorum.connect()?;
@@ -197,12 +204,14 @@ pub fn measure_fencing(quorum: &mut Quorum, measurements: &mut Measurements) -> 
         }
         connection = quorum.connect_to_active(quorum.active_index())?;
     }
+
     measurements.add_millis("fence_ms", start.elapsed());
     done.store(true, Ordering::Relaxed);
     // These heartbeats fail if the active controller has changed.
     if let Ok(Ok(longest)) = other.join() {
         measurements.add_millis("heartbeat_max_ms", longest);
     }
+
     measurements.0.push(("leaders_lost", f64::from(lost)));
     Ok(())
 }

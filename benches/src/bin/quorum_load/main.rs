@@ -63,6 +63,7 @@ fn main() -> anyhow::Result<()> {
     let mut quorum = Quorum::new(options.controllers, options.cluster_id);
     quorum.register_brokers(options.brokers)?;
     let heartbeats = quorum.start_heartbeats();
+
     let mut measurements = Measurements::default();
     if options.serial > 0 {
         loads::measure_serial_creates(&mut quorum, options.serial, &mut measurements)?;
@@ -81,6 +82,7 @@ fn main() -> anyhow::Result<()> {
         let (count, took) = loads::send_heartbeats(&mut quorum, options.heartbeats, span)?;
         measurements.add_rate("heartbeats_per_s", count, took);
     }
+
     if !options.pids.is_empty() {
         loads::measure_memory(&options.pids, &mut measurements)?;
     }
@@ -91,6 +93,7 @@ fn main() -> anyhow::Result<()> {
     if options.kill {
         loads::measure_failover(&mut quorum, &options.pids, &mut measurements)?;
     }
+
     println!("{measurements}");
     Ok(())
 }
