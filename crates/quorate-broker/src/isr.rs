@@ -253,8 +253,7 @@ impl AlterPartitionManager {
         };
 
         // A change may be replaced while the request is pending, so its number identifies it.
-        let sent = pending.iter().map(|(id, pending)| (**id, pending.change_id));
-        let sent = sent.collect();
+        let sent = pending.iter().map(|(id, pending)| (**id, pending.change_id)).collect();
         let id = self.in_flight.start_request(now, REQUEST_TIMEOUT, sent);
         self.outputs.push_back(IsrOutput::Send { id, request });
     }

@@ -28,6 +28,7 @@ impl Info {
         let settings = Settings::load_file(&self.config, &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
+
         let mut problems = Vec::new();
         let mut found = Vec::new();
         let mut first: Option<MetaProperties> = None;
@@ -51,10 +52,12 @@ impl Info {
                 problems.push(format!("{} is not formatted.", dir.display()));
             }
         }
+
         // Certificates, keys and credentials are checked when the controller starts.
         let security = SecuritySettings::new(&settings, &controller);
         problems.extend(security.err().map(|it| it.to_string()));
         problems.extend(metadata_problems(&controller.metadata_log_dir));
+
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
         print_list("Found log directory:", "Found log directories:", &dirs);
         if let Some(meta) = &first {

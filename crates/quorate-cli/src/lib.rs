@@ -95,6 +95,7 @@ fn disable_huge_pages() {
 pub fn run(plugins: Plugins) -> ExitCode {
     #[cfg(target_os = "linux")]
     disable_huge_pages();
+
     // On a usage error this exits with code 2.
     let args = Args::parse();
     let done = match args.command {
@@ -119,6 +120,7 @@ pub fn run(plugins: Plugins) -> ExitCode {
             Ok(true)
         }
     };
+
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

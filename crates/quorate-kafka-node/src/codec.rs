@@ -51,8 +51,8 @@ impl Codec for KafkaCodec {
         id: OffsetAndEpoch,
         chunk: Bytes,
     ) -> Result<Option<LoadedState<MetadataImage>>, CodecError> {
-        let loaded = SnapshotLoader::load_chunk(loading, id, chunk);
-        let loaded = loaded.map_err(|error| CodecError::in_snapshot(id, error))?;
+        let loaded = SnapshotLoader::load_chunk(loading, id, chunk)
+            .map_err(|error| CodecError::in_snapshot(id, error))?;
         Ok(loaded.map(|snapshot| LoadedState {
             warning: snapshot.warning(),
             last_append_time: snapshot.header.last_contained_log_timestamp,

@@ -173,10 +173,10 @@ fn read_snapshot_records(
 ) -> Result<Vec<VersionedRecord>, BootstrapError> {
     let failed =
         |reason: String| BootstrapError::Bootstrap { path: path.display().to_string(), reason };
-    let bytes = vfs.read_all(path, u64::MAX);
-    let bytes = bytes.map_err(|error| failed(error.to_string()))?;
+    let bytes = vfs.read_all(path, u64::MAX).map_err(|error| failed(error.to_string()))?;
     let mut reader = SnapshotReader::new();
     reader.feed(bytes.into());
+
     let mut records = Vec::new();
     while let Some(part) = reader.next_entry().map_err(|error| failed(error.to_string()))? {
         if let SnapshotEntry::Data(view) = part {

@@ -119,12 +119,14 @@ pub fn api_versions_response<'a>(
     if version >= 3 && !is_valid_client_software(request) {
         return ApiVersionsResponse { error_code: ErrorCode::InvalidRequest, ..Default::default() };
     }
+
     // Clients below version 4 reject a minimum version of 0, so those features are omitted.
     let is_listed = |(_, range): &(_, &VersionRange)| version >= 4 || range.min > 0;
     let mut supported: Vec<_> = supported.iter().filter(is_listed).collect();
     Features::sort_supported_like_kafka(&mut supported, |(name, _)| name);
     let mut finalized: Vec<_> = finalized.filter(|(_, level)| *level > 0).collect();
     Features::sort_finalized_like_kafka(&mut finalized, |(name, _)| name);
+
     let supported = supported.into_iter().map(|(name, range)| SupportedFeatureKey {
         name: name.clone(),
         min_version: range.min,
@@ -137,6 +139,7 @@ pub fn api_versions_response<'a>(
         min_version_level: level,
         ..Default::default()
     });
+
     ApiVersionsResponse {
         api_keys: apis.map(api_version_to_wire).collect(),
         supported_features: supported.collect(),

@@ -226,9 +226,10 @@ impl TopicsBuilder<'_> {
                 .partitions()
                 .map(|(index, partition)| self.partition_response(index, &partition))
                 .collect(),
-            topic_authorized_operations: match requested {
-                true => self.client.authorizer.topic_authorized_operations(topic.name()),
-                false => AUTHORIZED_OPERATIONS_OMITTED,
+            topic_authorized_operations: if requested {
+                self.client.authorizer.topic_authorized_operations(topic.name())
+            } else {
+                AUTHORIZED_OPERATIONS_OMITTED
             },
             ..Default::default()
         }

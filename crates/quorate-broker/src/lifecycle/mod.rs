@@ -328,9 +328,11 @@ impl BrokerLifecycleManager {
                 if response.should_shut_down {
                     return self.stop(ShutdownReason::Controlled);
                 }
-                match std::mem::replace(&mut self.is_shutdown_rejected, true) {
-                    false => FIRST_SHUTDOWN_RETRY_DELAY,
-                    true => self.config.heartbeat_interval,
+                if self.is_shutdown_rejected {
+                    self.config.heartbeat_interval
+                } else {
+                    self.is_shutdown_rejected = true;
+                    FIRST_SHUTDOWN_RETRY_DELAY
                 }
             }
             _ => self.config.heartbeat_interval,

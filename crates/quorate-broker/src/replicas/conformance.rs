@@ -191,6 +191,7 @@ impl Model {
             }),
             _ => ReplicaRole::Idle,
         };
+
         AssignedReplica {
             partition: id,
             topic_name: Arc::from("topic"),

@@ -25,6 +25,7 @@ pub(super) fn fetch_request(
         log_start_offset: 0,
         ..Default::default()
     };
+
     FetchRequest {
         replica_state: ReplicaState {
             replica_id: follower.0,
@@ -70,6 +71,7 @@ pub(super) fn fetch_response(
             ..Default::default()
         }
     };
+
     let responses = request.topics.iter().map(|topic| FetchableTopicResponse {
         topic: topic.topic.clone(),
         topic_id: topic.topic_id,

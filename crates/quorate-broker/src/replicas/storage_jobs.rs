@@ -44,9 +44,11 @@ impl StorageJob {
                     let replicas = call(directory, format_args!("recover it"), recover);
 
                     // The storage may be wrong, so replicas that were not asked for are ignored.
-                    let replicas = replicas.into_iter().flatten();
-                    let replicas = replicas.filter(|partition| assigned.contains(partition));
-                    found.extend(replicas.map(|partition| (partition, directory.id())));
+                    let requested = replicas
+                        .into_iter()
+                        .flatten()
+                        .filter(|partition| assigned.contains(partition));
+                    found.extend(requested.map(|partition| (partition, directory.id())));
                 }
             }
             Job::Assign { removed, assigned } => {

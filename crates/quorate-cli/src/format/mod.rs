@@ -73,17 +73,20 @@ impl Format {
         if self.cluster_id.trim().is_empty() {
             bail!("the cluster id is empty; create one with `quorate random-uuid`");
         }
+
         let mut rng = os_seeded_rng();
         let voters = self.initial_voters(&node, &mut rng)?;
         let version = self.metadata_version()?;
         let is_dynamic = node.quorum.static_voters.is_none();
         let features = feature_levels(version, &parse_feature_levels(&self.feature)?, is_dynamic)?;
         let records = scram::scram_records(&self.add_scram, version)?;
+
         let unformatted = self.unformatted_directories(&node)?;
         if unformatted.is_empty() {
             output::print_line(format_args!("All of the log directories are already formatted."));
             return Ok(true);
         }
+
         for dir in unformatted {
             let is_metadata = *dir == node.metadata_log_dir;
             let initial_voters = voters.clone().filter(|_| is_metadata);
@@ -98,6 +101,7 @@ impl Format {
                 "Formatting {kind} {} with metadata.version {version}.",
                 dir.display()
             ));
+
             let spec = FormatSpec {
                 cluster_id: self.cluster_id.clone(),
                 node: node.node,
@@ -127,6 +131,7 @@ impl Format {
             }
             return Ok(None);
         };
+
         if node.quorum.static_voters.is_some() {
             if creates_quorum {
                 bail!(
@@ -136,20 +141,21 @@ impl Format {
             }
             return Ok(None);
         }
+
         let listener = &own.endpoint.name;
         if self.standalone {
             // Like Kafka. The controller replaces localhost by its host name when it becomes the leader.
-            let host = match own.has_configured_host {
-                true => &own.endpoint.host,
-                false => "localhost",
-            };
+            let host =
+                if own.has_configured_host { own.endpoint.host.as_str() } else { "localhost" };
             let address = Address::new(host, own.endpoint.port);
             let own_voter = voter_at(address, listener, Some(DirectoryId(rng.uuid())));
             return Ok(Some(VoterSet::default().with_voter(node.node, own_voter)));
         }
+
         if let Some(list) = &self.initial_controllers {
             return parse_initial_voters(list, listener).map(Some);
         }
+
         if !self.no_initial_controllers {
             bail!(
                 "controller.quorum.voters is not set, so one of these options is required: \
@@ -263,6 +269,7 @@ fn feature_levels(
         .into_iter()
         .map(|(name, level)| (name.to_owned(), level))
         .collect();
+
     for (name, level) in given {
         let Some(known) = SUPPORTED_FEATURES.iter().find(|it| it.name == name) else {
             let names: Vec<&str> = SUPPORTED_FEATURES.iter().map(|it| it.name).collect();
@@ -273,6 +280,7 @@ fn feature_levels(
         }
         levels.insert(name.clone(), *level);
     }
+
     match (given.get(KRAFT_FEATURE), is_dynamic) {
         (Some(0), true) => bail!(
             "Cannot set kraft.version to 0 if controller.quorum.voters is empty: a dynamic quorum \
@@ -284,6 +292,7 @@ fn feature_levels(
         ),
         _ => {}
     }
+
     if levels.get(ELR_FEATURE).is_some_and(|level| *level > 0) && !version.has_elr() {
         bail!(
             "{ELR_FEATURE} could not be set to 1 because it depends on metadata.version={} ({})",
@@ -291,6 +300,7 @@ fn feature_levels(
             MetadataVersion::V4_0_IV1
         );
     }
+
     Ok(levels.into_iter().collect())
 }
 

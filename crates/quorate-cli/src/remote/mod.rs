@@ -156,6 +156,7 @@ impl ClientArgs {
         if let Some(client) = self.connected.get() {
             return Ok(client);
         }
+
         let config = match &self.command_config {
             Some(file) => settings::load_connection_config(file)
                 .map_err(|error| RemoteError::Permanent(error.into()))?,
@@ -166,9 +167,11 @@ impl ClientArgs {
             request_timeout: self.timeout(),
             ..config
         };
-        let servers = match self.uses_controllers() {
-            true => self.bootstrap_controller.join(","),
-            false => self.bootstrap_server.join(","),
+
+        let servers = if self.uses_controllers() {
+            self.bootstrap_controller.join(",")
+        } else {
+            self.bootstrap_server.join(",")
         };
         let client = Client::connect_with(&servers, config)?;
         match (self.uses_controllers(), client.uses_controllers()?) {
@@ -184,6 +187,7 @@ impl ClientArgs {
             }
             _ => {}
         }
+
         Ok(self.connected.get_or_init(|| client))
     }
 }
@@ -203,10 +207,10 @@ fn error_text(code: ErrorCode, message: &Option<String>) -> String {
 
 /// Returns an error if the request has to be repeated.
 fn reject_retriable_error(code: ErrorCode) -> Result<(), RemoteError> {
-    match is_retriable(code) {
-        true => Err(RemoteError::Retriable(anyhow!("the server returned {code}"))),
-        false => Ok(()),
+    if is_retriable(code) {
+        return Err(RemoteError::Retriable(anyhow!("the server returned {code}")));
     }
+    Ok(())
 }
 
 /// Whether the request has to be repeated, possibly at another controller.

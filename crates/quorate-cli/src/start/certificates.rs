@@ -43,6 +43,8 @@ impl ReloadableCertificates {
             &controller,
             &SecuritySettings::new(&settings, &controller)?,
         );
+
+        // Every check precedes the first reload, so that an error leaves all certificates unchanged.
         let mut replacements = Vec::new();
         let is_new = |name: &String| !self.listeners.iter().any(|(it, _)| it == name);
         if let Some((name, _)) = new.listeners.iter().find(|(name, _)| is_new(name)) {
@@ -55,6 +57,7 @@ impl ReloadableCertificates {
             })?;
             replacements.push((tls, new_tls));
         }
+
         match (&self.client, &new.client) {
             (Some(tls), Some(new_tls)) => tls.reload(new_tls),
             (None, None) => {}

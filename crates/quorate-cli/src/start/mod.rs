@@ -81,6 +81,7 @@ impl Start {
         for warning in settings.warnings() {
             warn!("{warning}");
         }
+
         let mut controller = ControllerSettings::new(&settings)?;
         let cluster_id = controller.check_log_directories()?;
         let security = SecuritySettings::new(&settings, &controller)?;
@@ -88,11 +89,13 @@ impl Start {
             warn!("{warning}");
         }
         let certificates = ReloadableCertificates::new(&controller, &security);
+
         let names = controller.listener_names();
         let limits = Limits {
             max_accepted_connections: file_descriptors::raise_descriptor_limit(),
             ..connection_limits(&settings, &names)?
         };
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -103,13 +106,16 @@ impl Start {
             let _entered = runtime.enter();
             signal(SignalKind::hangup())?
         };
+
         let listeners = open_listeners(&mut controller.listeners, &settings)?;
         let exporter =
             controller.metrics_address.as_ref().map(MetricsExporter::open).transpose()?;
+
         let mut spec = controller_spec(&settings, controller, security, &cluster_id);
         spec.settings.loggers = Some(log.loggers.clone());
         spec.settings.plugins = plugins;
         let quotas = DynamicQuotas::new(settings, spec.node, names);
+
         info!(
             "quorate {} starts as controller {} of cluster {cluster_id} at {}",
             env!("CARGO_PKG_VERSION"),
@@ -119,6 +125,7 @@ impl Start {
         for listener in &spec.listeners[1..] {
             info!("additional listener: {}", listener.endpoint);
         }
+
         let runtime_config = RuntimeConfig { tokio: runtime.handle(), clock: Clock::new(), limits };
         let seed = os_seeded_rng().next_u64();
         let (on_event, writer) = event_log::start_event_log(runtime_config.clock)?;
@@ -126,7 +133,9 @@ impl Start {
         if let Some(exporter) = exporter {
             runtime.spawn(exporter.serve(node.metrics().clone()));
         }
+
         let result = self.run_until_shutdown(node, hangup, &certificates, quotas, &runtime);
+
         // Logs the remaining events. A panic was logged already.
         let _ = writer.join();
         runtime.shutdown_timeout(Duration::from_millis(50));
@@ -167,6 +176,7 @@ impl Start {
                 }
             }
         })?;
+
         if let Some(signal_name) = stop_signal {
             info!("{signal_name}: stopping");
             runtime.spawn(exit_on_signal());

@@ -169,6 +169,7 @@ impl RequestForwarder {
             pool.tick(now);
         }
         let mut finished = self.process_responses(now);
+
         for (id, pending) in &mut self.requests {
             if pending.due.is_none_or(|due| due > now) {
                 continue;
@@ -177,6 +178,7 @@ impl RequestForwarder {
                 pending.due = Some(now + RETRY_BACKOFF);
                 continue;
             };
+
             pending.due = None;
             let timeout = pending
                 .expires
@@ -185,6 +187,7 @@ impl RequestForwarder {
                 pool.send_request(now, &address, *id, pending.request.clone(), timeout);
             }
         }
+
         finished.extend(self.process_responses(now));
         finished.extend(self.expire_requests(now));
         finished

@@ -104,16 +104,19 @@ impl BrokerNode {
         lifecycle.features.insert("kraft.version".to_owned(), KRAFT_VERSIONS);
         let listener = lifecycle.listeners.first().map(|listener| listener.name.clone());
         let node = lifecycle.node_id;
+
         let conn_ids = ConnIdAllocator::default();
         let forwarder = RequestForwarder::new(node, &conn_ids);
         let observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
+
         let mut broker = match storage {
             Some(storage) => Broker::with_storage(lifecycle, config.cache, storage),
             None => Broker::new(lifecycle, config.cache),
         };
         broker.handle(now.mono, BrokerInput::Start);
         let clients = BrokerClients::new(&broker, config.static_configs);
+
         Ok(BrokerNode {
             listener: listener.unwrap_or_default(),
             rng: rng.fork(),
@@ -219,6 +222,7 @@ impl BrokerNode {
                     };
                     self.outputs.push_back(NodeOutput::Disk(job));
                 }
+
                 if !self.is_stopping {
                     let text = format!("the broker shuts down on its own: {reason:?}");
                     self.push_event(NodeEvent::Warning(text));
@@ -226,6 +230,7 @@ impl BrokerNode {
                     let text = "the controller did not grant the shutdown in time";
                     self.push_event(NodeEvent::Warning(text.to_owned()));
                 }
+
                 self.observer.handle(now, NodeInput::Shutdown);
             }
             _ => {}

@@ -177,22 +177,25 @@ impl SimulatedCluster for KafkaCluster {
             let client = new_client(id, spec, rng.fork());
             return Ok(KafkaProcess::Client(Box::new(client)));
         };
+
         let dir = Path::new(DIRECTORY);
         let properties = MetaProperties::read(vfs, dir)?;
         properties.check_owner(dir, &spec.cluster_id, id)?;
         self.invariants.on_start(id);
+
         let static_voters = (!spec.dynamic).then(|| spec.initial_voters());
-        let mut controllers = spec.controllers.iter();
-        let is_controller = controllers.any(|(controller, _)| *controller == id);
+        let is_controller = spec.controllers.iter().any(|(controller, _)| *controller == id);
         let state = initial_raft_state(recovered, static_voters, is_controller)?;
         let local = ReplicaKey::new(id, properties.directory);
         let mut quorum = quorum_config(spec, local, is_controller);
         quorum.raft.auto_join = properties.directory != Some(spec.directory(id));
+
         if is_controller {
             let config = controller_config(id, spec, vfs, quorum, rng)?;
             let node = ControllerNode::new(config, state, rng.fork(), now)?;
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
+
         let mut config = broker_config(spec, local, quorum, rng);
         config.lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, dir)?;
         self.incarnations.insert(id, config.lifecycle.incarnation);
@@ -220,11 +223,15 @@ impl SimulatedCluster for KafkaCluster {
     }
 
     fn on_outputs_executed(simulation: &mut Simulation<Self>, id: NodeId) -> CheckResult {
-        let machine = simulation.machines.get_mut(&id);
-        let process = machine.and_then(|machine| machine.process.as_mut());
-        let events = process.map_or_else(Vec::new, KafkaProcess::take_client_events);
-        let mut events = events.iter();
-        events.try_for_each(|event| simulation.on_client_event(id, event))
+        let events = simulation
+            .machines
+            .get_mut(&id)
+            .and_then(|machine| machine.process.as_mut())
+            .map_or_else(Vec::new, KafkaProcess::take_client_events);
+        for event in &events {
+            simulation.on_client_event(id, event)?;
+        }
+        Ok(())
     }
 }
 
@@ -242,6 +249,7 @@ fn controller_config(
     if let Some(records) = bootstrap {
         settings.bootstrap_records = records;
     }
+
     let endpoint = ClusterSpec::controller_endpoint(id);
     Ok(ControllerNodeConfig {
         quorum,

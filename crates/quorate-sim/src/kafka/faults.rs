@@ -17,6 +17,7 @@ impl Simulation<KafkaCluster> {
         let nodes = self.replicas();
         let id = nodes[self.rng.index(nodes.len())];
         let other = nodes[self.rng.index(nodes.len())];
+
         match self.rng.below(24) {
             0..=3 => self.crash(id, CrashKind::Killed),
             4 | 5 => self.crash(id, CrashKind::PowerLoss),
@@ -43,6 +44,7 @@ impl Simulation<KafkaCluster> {
             22 => self.isolate_leader(),
             _ => {}
         }
+
         if self.net.has_blocked_directions() && self.rng.one_in(4) {
             self.heal_network();
         }

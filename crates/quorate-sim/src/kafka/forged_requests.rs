@@ -121,6 +121,7 @@ impl Simulation<KafkaCluster> {
             return Ok(());
         };
         let pid = machine.pid;
+
         self.cluster.requests.forged += 1;
         let initiator = Socket {
             machine: ATTACKER,
@@ -130,11 +131,13 @@ impl Simulation<KafkaCluster> {
         let (connection, conn) = self.net.connect(initiator, to, pid);
         let peer = AcceptedPeer::with_address(ATTACKER.0.to_be_bytes().to_vec());
         self.send_input(to, pid, NodeInput::Accepted { conn, peer })?;
+
         for correlation in 0..1 + self.rng.below(3) as i32 {
             let frame = self.forged_frame((to, directory), correlation, only_votes)?;
             self.invariants.on_frame_sent(ATTACKER, connection, true, &frame)?;
             self.send(connection, ConnectionSide::Acceptor, NetworkEvent::Frame(frame));
         }
+
         if self.rng.one_in(2) {
             self.send(connection, ConnectionSide::Acceptor, NetworkEvent::Closed);
         }
@@ -159,11 +162,13 @@ impl Simulation<KafkaCluster> {
             epoch: [near, near, near, 1 << 20, i32::MAX][self.rng.index(5)],
         };
         self.invariants.on_forged_request(Epoch(forged.epoch));
+
         let request = match self.rng.below(2) {
             _ if only_votes => forged.vote_request(self.rng.one_in(3)),
             0 => forged.begin_quorum_epoch_request(),
             _ => forged.end_quorum_epoch_request(),
         };
+
         let header = RequestHeader {
             api_key: request.key().code(),
             api_version: match &request {
@@ -226,6 +231,7 @@ impl ForgedRequest {
             port: PORT,
             ..Default::default()
         };
+
         Request::BeginQuorumEpoch(BeginQuorumEpochRequest {
             cluster_id: self.cluster_id,
             voter_id: self.to.0.0,

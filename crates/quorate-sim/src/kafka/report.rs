@@ -99,6 +99,7 @@ impl fmt::Display for RunReport {
             None => f.write_str("ok")?,
             Some(violation) => write!(f, "FAILED {violation}")?,
         }
+
         write!(
             f,
             "; {:.1} s, {} records, {} epochs, {} acknowledged, {} unknown, {} crashes, {} network partitions, \
@@ -114,6 +115,7 @@ impl fmt::Display for RunReport {
             counts.snapshots,
             counts.fetched_snapshots,
         )?;
+
         match self.recovered_after {
             Some(time) => write!(f, ", recovered after {:.1} s", time.as_secs_f64()),
             None => Ok(()),

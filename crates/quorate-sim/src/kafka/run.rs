@@ -96,6 +96,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
     spec.has_mistakes = options.has_mistakes;
     let mut simulation = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     simulation.interruption = options.interruption;
+
     let mut recovered_after = None;
     let result =
         catch_panic(|| inject_faults_and_recover(&mut simulation, options, &mut recovered_after));
@@ -103,6 +104,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
         Ok(verdict) => verdict.err(),
         Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
     };
+
     RunReport {
         seed,
         violation,
@@ -254,10 +256,10 @@ fn wait_until_recovered(
 /// restarted.
 fn restart_stopped(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
     let is_stopped = |id: &NodeId| simulation.machines[id].process.is_none();
-    match simulation.replicas().iter().any(is_stopped) {
-        true => simulation.heal_all(),
-        false => Ok(()),
+    if simulation.replicas().iter().any(is_stopped) {
+        simulation.heal_all()?;
     }
+    Ok(())
 }
 
 /// Why the cluster has not recovered yet. `target` is the end of the log when everything else had
@@ -273,21 +275,25 @@ fn why_not_recovered(
     if let Some(down) = nodes().find(|machine| machine.process.is_none()) {
         return Some(NotRecovered::Down(down.id));
     }
+
     if simulation.active_controller().is_none() {
         return Some(NotRecovered::NoActive);
     }
     if simulation.cluster.invariants.acknowledged_create_count() == creates {
         return Some(NotRecovered::NoCreate);
     }
-    let brokers = nodes().filter(|machine| matches!(machine.role, MachineRole::Observer));
+
     let incarnations = &simulation.cluster.incarnations;
-    let brokers = brokers.map(|machine| (machine.id, incarnations.get(&machine.id).copied()));
+    let brokers = nodes()
+        .filter(|machine| matches!(machine.role, MachineRole::Observer))
+        .map(|machine| (machine.id, incarnations.get(&machine.id).copied()));
     if let Some(fenced) = simulation.cluster.invariants.find_fenced_broker(brokers) {
         return Some(fenced);
     }
     if let Some(unserved) = simulation.cluster.invariants.find_unserved_partition() {
         return Some(unserved);
     }
+
     let target = *target.get_or_insert(simulation.invariants.committed_log().end());
     simulation.cluster.invariants.find_lagging_node(ids(), target)
 }

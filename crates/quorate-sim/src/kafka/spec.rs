@@ -84,6 +84,7 @@ impl ClusterSpec {
     pub fn random(rng: &mut Rng, brokers: Option<usize>) -> ClusterSpec {
         let ms = Duration::from_millis;
         let us = Duration::from_micros;
+
         let brokers = brokers.unwrap_or_else(|| [1, 1, 1, 2, 2, 3][rng.index(6)]);
         let voters_count = [1, 2, 3, 3, 3, 3][rng.index(6)];
         let clients = 1 + rng.index(2);
@@ -94,6 +95,7 @@ impl ClusterSpec {
         let dynamic = rng.one_in(2);
         let standby_controllers = usize::from(dynamic && !rng.one_in(3));
         let slower = if rng.one_in(8) { 4 } else { 1 };
+
         ClusterSpec {
             cluster_id: rng.uuid().to_string(),
             controllers: members(FIRST_CONTROLLER_ID, voters_count + standby_controllers, rng),

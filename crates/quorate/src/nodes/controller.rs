@@ -160,10 +160,12 @@ impl ControllerSpec {
         let path = &self.metadata_log_dir;
         let files = LogDirectory::open(self.vfs, path, &self.cluster_id, self.node, self.log)?;
         let mut rng = Rng::new(seed);
+
         let listeners = self.listeners;
         let Some(first) = listeners.first() else {
             return Err(StartError::other("a controller needs a listener"));
         };
+
         let mut settings = self.settings;
         settings.node_id = self.node;
         settings.cluster_id.clone_from(&self.cluster_id);
@@ -181,6 +183,7 @@ impl ControllerSpec {
             ),
             None => {}
         }
+
         let local = ReplicaKey::new(self.node, Some(files.id));
         if let Some(known) = conflicting_directory_id(&files.recovered_state, local) {
             tracing::warn!(
@@ -190,6 +193,7 @@ impl ControllerSpec {
                 files.id
             );
         }
+
         let raft = Config {
             local,
             endpoints: listeners.iter().map(|it| it.endpoint.clone()).collect(),
@@ -217,6 +221,7 @@ impl ControllerSpec {
                 nonce_key: os_random_bytes(),
             },
         };
+
         let listeners = sockets.into_iter().zip(listeners).map(|(socket, spec)| ListenerSocket {
             name: spec.endpoint.name,
             socket,
@@ -225,6 +230,7 @@ impl ControllerSpec {
         });
         let sockets =
             Sockets { listeners: listeners.collect(), outbound_tls: self.client_security.tls };
+
         let boot = initial_raft_state(&files.recovered_state, self.static_voters, true)?;
         let node = ControllerNode::new(config, boot, rng, runtime.clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;

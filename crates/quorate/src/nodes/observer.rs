@@ -144,6 +144,7 @@ impl ObserverSpec {
             None => open_memory_log()?,
         };
         let path = self.log_dir.unwrap_or_default();
+
         let raft = Config {
             is_controller: false,
             ..Config::new(ReplicaKey::new(ANONYMOUS_REPLICA_ID, None))
@@ -156,12 +157,14 @@ impl ObserverSpec {
             batch_cache_bytes: BATCH_CACHE_BYTES,
             snapshots,
         };
+
         let recovered = initial_raft_state(&recovered, None, false).map_err(StartError::from)?;
         let mut node = ObserverNode::new(config, recovered, os_seeded_rng(), clock.now())
             .map_err(|error| StartError::from_raft_error(&path, error))?;
         if let Some(credentials) = self.security.credentials {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));
         }
+
         let (sender, updates) = mpsc::channel(PENDING_UPDATES_MAX);
         let mut sent = MetadataImage::default();
         let on_event = move |event| match event {
@@ -179,6 +182,7 @@ impl ObserverSpec {
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
             _ => {}
         };
+
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.security.tls };
         let config = RuntimeConfig { tokio, clock, limits: Limits::default() };
         let worker = DiskWorker::for_observer(log);

@@ -96,11 +96,14 @@ pub fn parse_initial_controller(
 /// The host may be empty. Brackets are optional, even for IPv6 addresses.
 fn split_host_and_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
-    let host = host.strip_prefix('[').unwrap_or(host);
-    let host = host.strip_suffix(']').unwrap_or(host);
+    let rest = host.strip_prefix('[').unwrap_or(host);
+    let host = rest.strip_suffix(']').unwrap_or(rest);
+
     let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._:".contains(letter);
     let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
-    (host.chars().all(is_valid) && is_number).then_some(())?;
+    if !host.chars().all(is_valid) || !is_number {
+        return None;
+    }
     Some((host.to_owned(), port.parse().ok()?))
 }
 

@@ -69,6 +69,7 @@ impl ConfigProviders {
             let Some(class) = settings.raw_value(&class_key) else {
                 continue;
             };
+
             let parameter = |parameter| {
                 let key = format!("{PROVIDERS}.{name}.param.{parameter}");
                 (settings.raw_value(&key), key)
@@ -79,6 +80,7 @@ impl ConfigProviders {
                 AllowedPaths::parse(paths)
                     .map_err(|problem| settings.setting_error(&paths_key, problem))
             };
+
             let provider = match class.strip_prefix("org.apache.kafka.common.config.provider.") {
                 Some("FileConfigProvider") => ConfigProvider::File(allowed_paths()?),
                 Some("DirectoryConfigProvider") => ConfigProvider::Directory(allowed_paths()?),
@@ -189,8 +191,8 @@ fn value_in_directory(directory: &Path, key: &str) -> Result<Option<String>, Pro
 /// Compiles a pattern that must match the whole name.
 fn compile_name_pattern(pattern: &str) -> Result<Regex, String> {
     Regex::new(&format!(r"\A(?:{pattern})\z")).map_err(|error| {
-        let reason = error.to_string();
-        let reason = reason.lines().last().unwrap_or_default();
+        let message = error.to_string();
+        let reason = message.lines().last().unwrap_or_default();
         format!("the pattern is invalid or not supported: {}", reason.trim_start_matches("error: "))
     })
 }

@@ -119,6 +119,7 @@ pub(super) fn read_quorum(
 ) -> Result<QuorumServers, SettingsError> {
     const VOTERS: &str = "controller.quorum.voters";
     const BOOTSTRAP: &str = "controller.quorum.bootstrap.servers";
+
     let voters = settings.parse_list(VOTERS, addresses::parse_voter)?;
     if voters.iter().any(|(_, address)| address.host == "0.0.0.0") {
         return Err(settings.setting_error(
@@ -126,6 +127,7 @@ pub(super) fn read_quorum(
             "other controllers cannot connect to 0.0.0.0; use a host name or an IP address",
         ));
     }
+
     let mut bootstrap = settings.parse_list(BOOTSTRAP, addresses::parse_controller)?;
     if voters.is_empty() && bootstrap.is_empty() {
         return Err(settings.setting_error(
@@ -139,6 +141,7 @@ pub(super) fn read_quorum(
     if voters.is_empty() {
         return Ok(QuorumServers { static_voters: None, bootstrap_servers: bootstrap });
     }
+
     let is_voter = voters.iter().any(|(id, _)| *id == node);
     if is_voter && roles == ProcessRoles::Broker {
         // The leader would count the broker's fetches as that controller's acknowledgements.
@@ -151,10 +154,12 @@ pub(super) fn read_quorum(
             settings.setting_error(VOTERS, format!("must contain this controller, node.id={node}"))
         );
     }
+
     if bootstrap.is_empty() {
         let others = voters.iter().filter(|(id, _)| *id != node);
         bootstrap = others.map(|(_, address)| address.clone()).collect();
     }
+
     // Like Kafka, this uses the last address if an id is listed twice.
     let mut set = VoterSet::default();
     for (id, address) in voters {

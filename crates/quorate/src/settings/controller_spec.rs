@@ -44,24 +44,29 @@ pub fn controller_spec(
 fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     apply_quorum_settings(&mut spec.raft, settings);
     apply_log_settings(&mut spec.log, &mut spec.snapshots, settings);
+
     let controller = &mut spec.settings;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
     let factor = settings.integer_value("default.replication.factor");
     set_if_some(&mut controller.default_replication_factor, factor);
     controller.delete_topic_enable = settings.boolean_value("delete.topic.enable");
+
     controller.broker_session_timeout = timeout_value(settings, "broker.session.timeout.ms");
     controller.broker_heartbeat_interval = timeout_value(settings, "broker.heartbeat.interval.ms");
     controller.max_idle_interval = Some(settings.duration_value("metadata.max.idle.interval.ms"))
         .filter(|interval| !interval.is_zero());
+
     let seconds = settings.integer_value("leader.imbalance.check.interval.seconds");
     controller.leader_imbalance_check_interval = seconds
         .filter(|_| settings.boolean_value("auto.leader.rebalance.enable"))
         .map(Duration::from_secs);
     controller.unclean_election_interval =
         settings.duration_value("unclean.leader.election.interval.ms");
+
     controller.static_configs = settings.static_configs();
     controller.described_settings = settings.described_settings();
     controller.delegation_tokens = delegation_tokens(settings);
+
     let windows = settings.integer_value("controller.quota.window.num").unwrap_or(1);
     let size = settings.integer_value("controller.quota.window.size.seconds").unwrap_or(1);
     controller.mutation_quota_window = Duration::from_secs(size).saturating_mul(windows);
@@ -125,12 +130,14 @@ pub(super) fn apply_log_settings(
     snapshots: &mut SnapshotConfig,
     settings: &Settings,
 ) {
-    let internal = settings.integer_value("internal.metadata.log.segment.bytes");
-    let segment = internal.filter(|bytes| *bytes > 0);
-    let segment = segment.or_else(|| settings.integer_value("metadata.log.segment.bytes"));
+    let segment = settings
+        .integer_value("internal.metadata.log.segment.bytes")
+        .filter(|bytes| *bytes > 0)
+        .or_else(|| settings.integer_value("metadata.log.segment.bytes"));
     set_if_some(&mut log.segment_bytes, segment);
     let span = settings.integer_value("metadata.log.segment.ms");
     set_if_some(&mut log.segment_ms, span.map(|span: i64| span.max(1)));
+
     let bytes = settings.integer_value("metadata.log.max.record.bytes.between.snapshots");
     set_if_some(&mut snapshots.max_bytes_between_snapshots, bytes);
     snapshots.max_interval = settings.duration_value("metadata.log.max.snapshot.interval.ms");

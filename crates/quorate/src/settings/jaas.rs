@@ -52,11 +52,13 @@ pub fn parse_jaas(text: &str) -> Result<LoginModule, JaasError> {
     let Some(JaasToken::Word(class)) = tokens.next() else {
         return Err(JaasError::NoModule);
     };
+
     const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
         Some(JaasToken::Word(flag)) if FLAGS.contains(&&*flag.to_lowercase()) => {}
         _ => return Err(JaasError::NoFlag),
     }
+
     let mut options = BTreeMap::new();
     loop {
         match tokens.next() {
@@ -71,6 +73,7 @@ pub fn parse_jaas(text: &str) -> Result<LoginModule, JaasError> {
             None => return Err(JaasError::NoSemicolon),
         }
     }
+
     match tokens.peek() {
         None => Ok(LoginModule { class, options }),
         Some(_) => Err(JaasError::SeveralModules),

@@ -48,6 +48,7 @@ pub fn parse_pem_key_store(
 ) -> Result<KeyStore, SettingsError> {
     let invalid =
         |error: String| SettingsError::new(format!("the private key cannot be read: {error}"));
+
     let encrypted = compile_pattern("-----BEGIN ENCRYPTED PRIVATE KEY-----([^-]*)").captures(key);
     let key = if let Some(encrypted) = encrypted {
         let password = password.ok_or_else(|| {
@@ -66,6 +67,7 @@ pub fn parse_pem_key_store(
             error => invalid(error.to_string()),
         })?
     };
+
     let chain = parse_certificates(chain)?;
     Ok(KeyStore { chain, key })
 }
@@ -90,6 +92,7 @@ pub fn parse_trust_store(
     if certificates.is_empty() {
         return Err(SettingsError::new(NO_CERTIFICATE));
     }
+
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate).map_err(invalid_certificate)?;
@@ -122,9 +125,9 @@ fn certificate_der(certificate: &Certificate) -> CertificateDer<'static> {
 
 fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, SettingsError> {
     let text = split_pem_lines(text);
-    let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
-    let certificates: Vec<_> =
-        certificates.collect::<Result<_, _>>().map_err(invalid_certificate)?;
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(invalid_certificate)?;
     if certificates.is_empty() {
         return Err(SettingsError::new(NO_CERTIFICATE));
     }

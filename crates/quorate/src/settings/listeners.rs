@@ -198,6 +198,7 @@ fn read_inter_broker_listener(
     const NAME: &str = "inter.broker.listener.name";
     const PROTOCOL: &str = "security.inter.broker.protocol";
     const MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
+
     let (name, protocol) = if settings.is_set(NAME) {
         if settings.is_set(PROTOCOL) {
             return Err(settings.setting_error(NAME, format!("{PROTOCOL} must not be set as well")));
@@ -213,6 +214,7 @@ fn read_inter_broker_listener(
         let protocol = SecurityProtocol::from_name(&name).unwrap_or(SecurityProtocol::PLAINTEXT);
         (name, protocol)
     };
+
     let of_listener = settings.for_listener(&name);
     let enabled = of_listener.list_value("sasl.enabled.mechanisms");
     let mechanism = settings.text_value(MECHANISM).unwrap_or_default();
@@ -222,6 +224,7 @@ fn read_inter_broker_listener(
             format!("must be in sasl.enabled.mechanisms of the listener {name}"),
         ));
     }
+
     Ok(name)
 }
 
@@ -253,6 +256,7 @@ impl ListenerProtocols {
             })?;
             protocols.insert(name, known);
         }
+
         if !settings.is_set(SECURITY_PROTOCOL_MAP) {
             let is_secure = |name: &str| ["SSL", "SASL_SSL", "SASL_PLAINTEXT"].contains(&name);
             let listeners = settings.list_value(LISTENERS).into_iter();
@@ -265,6 +269,7 @@ impl ListenerProtocols {
                 protocols.extend(plain);
             }
         }
+
         Ok(ListenerProtocols(protocols))
     }
 

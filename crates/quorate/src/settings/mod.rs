@@ -117,11 +117,13 @@ impl Settings {
             prefix: String::new(),
             warnings: Vec::new(),
         };
+
         let assignments = properties::parse_properties(bytes)
             .map_err(|bad| SettingsError::new(format!("{}:{}: {bad}", file.display(), bad.line)))?;
         for it in assignments {
             settings.insert_entry(it.key, it.value, Some(it.line));
         }
+
         for assignment in overrides {
             let Some((key, value)) = assignment.split_once('=') else {
                 return Err(SettingsError::new(format!(
@@ -130,6 +132,7 @@ impl Settings {
             };
             settings.insert_entry(key.to_owned(), value.to_owned(), None);
         }
+
         Ok(settings)
     }
 
@@ -293,8 +296,9 @@ impl Settings {
             return Ok(());
         }
         let resolve = |(name, entry): (&String, &SettingEntry)| {
-            let resolved = providers.replace_references(&entry.value);
-            let resolved = resolved.map_err(|problem| self.setting_error(name, problem))?;
+            let resolved = providers
+                .replace_references(&entry.value)
+                .map_err(|problem| self.setting_error(name, problem))?;
             Ok((name.clone(), resolved))
         };
         let resolved: Vec<_> =
@@ -331,6 +335,7 @@ impl Settings {
                 }
             }
         }
+
         if !errors.is_empty() {
             return Err(SettingsError::new(errors.join("\n")));
         }

@@ -45,6 +45,7 @@ pub fn read_quotas(
     let number = |name: &str| current.integer_value::<u32>(name);
     let count = |name: &str| number(name).map(|count| count as usize);
     let unlimited = ConnectionQuotaConfig::default();
+
     let of_listener = |listener: &String| {
         let own = |key| format!("listener.name.{}.{key}", listener.to_lowercase());
         let unlimited = ListenerQuotas::default();
@@ -55,6 +56,7 @@ pub fn read_quotas(
         };
         (listener.clone(), quotas)
     };
+
     let overrides = |settings: &Settings| {
         parse_connections_per_ip(
             settings.text_value(MAX_CONNECTIONS_PER_IP_OVERRIDES).unwrap_or_default(),
@@ -63,6 +65,7 @@ pub fn read_quotas(
     let overrides = overrides(&current)
         .or_else(|_| overrides(settings))
         .map_err(|problem| settings.setting_error(MAX_CONNECTIONS_PER_IP_OVERRIDES, problem))?;
+
     let max_per_ip = count(MAX_CONNECTIONS_PER_IP).unwrap_or(unlimited.max_per_ip);
     if max_per_ip == 0 && overrides.is_empty() {
         return Err(settings.setting_error(
@@ -70,6 +73,7 @@ pub fn read_quotas(
             format!("0 requires {MAX_CONNECTIONS_PER_IP_OVERRIDES}, which is not set"),
         ));
     }
+
     Ok(ConnectionQuotaConfig {
         max_connections: count(MAX_CONNECTIONS).unwrap_or(unlimited.max_connections),
         max_creation_rate: number(MAX_CONNECTION_CREATION_RATE)
@@ -109,8 +113,9 @@ fn parse_connections_per_ip(text: &str) -> Result<BTreeMap<IpAddr, usize>, Strin
         if host.starts_with('[') {
             return Err(format!("{host}: write the address without brackets"));
         }
-        let found = (host, 0).to_socket_addrs();
-        let found = found.map_err(|error| format!("{host} has no address: {error}"))?;
+        let found = (host, 0)
+            .to_socket_addrs()
+            .map_err(|error| format!("{host} has no address: {error}"))?;
         overrides.extend(found.map(|it| (it.ip().to_canonical(), count.max(0) as usize)));
     }
     Ok(overrides)

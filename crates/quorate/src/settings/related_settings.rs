@@ -36,6 +36,7 @@ pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> 
     for (low, high) in ORDERED_KEYS {
         check_at_most(settings, low, high)?;
     }
+
     for group in GROUP_KEY_PREFIXES {
         let key = |end: &str| format!("{group}.{end}");
         for end in ["assignment.interval.ms", "heartbeat.interval.ms", "session.timeout.ms"] {
@@ -48,6 +49,7 @@ pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> 
         }
         check_at_most(settings, &heartbeat, &session)?;
     }
+
     if !settings.list_value("group.coordinator.rebalance.protocols").contains(&"classic") {
         return Err(
             settings.setting_error("group.coordinator.rebalance.protocols", "must contain classic")
@@ -56,16 +58,19 @@ pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> 
     if settings.list_value("group.share.assignors").len() != 1 {
         return Err(settings.setting_error("group.share.assignors", "must contain exactly one"));
     }
+
     let tags = "group.streams.rack.aware.assignment.tags";
     let listed = java::split_list(settings.text_value(tags).unwrap_or_default());
     if listed.len() != settings.list_value(tags).len() {
         return Err(settings.setting_error(tags, "must not contain a tag twice"));
     }
+
     let retention = ["log.retention.ms", "log.retention.minutes", "log.retention.hours"];
     let in_force = retention.into_iter().find(|key| number(key).is_some());
     if let Some(key) = in_force.filter(|key| number(key) == Some(0)) {
         return Err(settings.setting_error(key, "must be at least 1, or -1 for no limit"));
     }
+
     let number = |key| number(key).unwrap_or_default();
     let (buffer, threads) = ("log.cleaner.dedupe.buffer.size", "log.cleaner.threads");
     let of_thread = number(buffer).checked_div(number(threads));
@@ -73,10 +78,12 @@ pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> 
         return Err(settings
             .setting_error(buffer, format!("each thread of {threads} needs more than 1 MiB")));
     }
+
     let (queued, request) = ("queued.max.request.bytes", "socket.request.max.bytes");
     if number(queued) > 0 {
         check_at_most(settings, request, queued)?;
     }
+
     Ok(())
 }
 

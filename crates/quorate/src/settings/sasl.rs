@@ -21,11 +21,13 @@ const UNSUPPORTED_MECHANISM: &str = "the supported mechanisms are PLAIN, SCRAM-S
 /// Invalid or unsupported settings, with file and line.
 pub fn read_server_sasl(settings: &Settings) -> Result<SaslConfig, SettingsError> {
     reject_java_classes(settings)?;
+
     let mut mechanisms = BTreeMap::new();
     for name in settings.list_value(ENABLED_MECHANISMS) {
         let Some(mechanism) = Mechanism::from_name(name) else {
             return Err(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
         };
+
         // SCRAM credentials are in the metadata, but Kafka requires a login module as well.
         let Some((key, module)) = read_login_module(settings, mechanism)? else {
             let (requirement, options) = match mechanism {
@@ -41,6 +43,7 @@ pub fn read_server_sasl(settings: &Settings) -> Result<SaslConfig, SettingsError
                 ),
             ));
         };
+
         let users = match mechanism {
             Mechanism::Plain => parse_plain_users(&module).ok_or_else(|| {
                 settings
@@ -54,6 +57,7 @@ pub fn read_server_sasl(settings: &Settings) -> Result<SaslConfig, SettingsError
     if mechanisms.is_empty() {
         return Err(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
     }
+
     Ok(SaslConfig {
         mechanisms,
         failure_delay: settings.duration_value("connection.failed.authentication.delay.ms"),

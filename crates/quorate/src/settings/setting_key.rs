@@ -103,11 +103,8 @@ pub fn find_listener_setting(name: &str) -> Option<&'static ConfigKey> {
 
 /// The value for messages. Secrets are hidden.
 pub fn redact_secret<'a>(name: &str, value: &'a str) -> &'a str {
-    let is_secret = ["password", "sasl.jaas.config", "ssl.keystore.key", "secret.key"];
-    match is_secret.iter().any(|end| name.ends_with(end)) {
-        true => "[hidden]",
-        false => value,
-    }
+    let secret_suffixes = ["password", "sasl.jaas.config", "ssl.keystore.key", "secret.key"];
+    if secret_suffixes.iter().any(|end| name.ends_with(end)) { "[hidden]" } else { value }
 }
 
 /// Whether the key is a default of a topic config.

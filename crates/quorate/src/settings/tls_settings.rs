@@ -27,16 +27,19 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
              as User:CN=alice,O=example"
         ));
     }
+
     // With SASL, client certificates are optional unless this listener has its own `ssl.client.auth`.
-    let client_auth = match has_sasl {
-        true => settings.text_value(&settings.listener_key(CLIENT_AUTH)),
-        false => settings.text_value(CLIENT_AUTH),
+    let configured = if has_sasl {
+        settings.text_value(&settings.listener_key(CLIENT_AUTH))
+    } else {
+        settings.text_value(CLIENT_AUTH)
     };
-    let client_auth = match client_auth {
+    let client_auth = match configured {
         Some("required") => ClientAuth::Required,
         Some("requested") => ClientAuth::Requested,
         _ => ClientAuth::None,
     };
+
     let Some(key) = read_key_store(settings)? else {
         return Err(settings.setting_error(
             KEYSTORE_LOCATION,
@@ -44,6 +47,7 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
              ssl.keystore.certificate.chain and ssl.keystore.key"
         ));
     };
+
     let trust = read_trust_store(settings)?;
     if client_auth != ClientAuth::None && trust.is_none() {
         return Err(settings.setting_error(
@@ -51,6 +55,7 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
             format!("{CLIENT_AUTH} needs the trusted certificates"),
         ));
     }
+
     ServerTls::new(&key, trust.as_ref(), client_auth, &tls_options(settings))
         .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
 }
@@ -108,12 +113,14 @@ fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError
         }
         (None, None) => {}
     }
+
     let Some(path) = settings.text_value(KEYSTORE_LOCATION) else {
         return Ok(None);
     };
     let kind = read_store_kind(settings, "keystore")?;
     let bytes = read_file(settings, KEYSTORE_LOCATION, path)?;
     check_key_password(settings, kind, &bytes)?;
+
     let password = match kind {
         KeyStoreKind::Pem => key_password,
         KeyStoreKind::Pkcs12 => settings.text_value(KEYSTORE_PASSWORD),

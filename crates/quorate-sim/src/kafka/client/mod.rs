@@ -178,10 +178,8 @@ impl Client {
 
     /// Plans the next request.
     fn schedule_next_request(&mut self, now: Now) {
-        let (from, to) = match self.must_create || self.pending.is_some() {
-            true => self.retry_pause,
-            false => self.pause,
-        };
+        let is_retry = self.must_create || self.pending.is_some();
+        let (from, to) = if is_retry { self.retry_pause } else { self.pause };
         self.next_at = now.mono + self.rng.duration(from, to);
     }
 
@@ -291,6 +289,7 @@ impl Client {
         if let Some(side_request) = self.side_request.take() {
             return self.on_side_response(now, side_request, &result);
         }
+
         let Some(PendingChange { op, attempts }) = &self.pending else {
             return;
         };
@@ -300,15 +299,18 @@ impl Client {
             Err(error) => ChangeOutcome::Unknown(format!("{error:?}")),
         };
         self.events.push(ClientEvent::ChangeCompleted(op.clone(), outcome.clone()));
+
         let created =
             matches!(op, TopicChange::Create { .. }) && matches!(outcome, ChangeOutcome::Done(_));
         self.must_create &= !created;
+
         let is_unknown = matches!(outcome, ChangeOutcome::Unknown(_));
         if is_unknown {
             self.active_controller = self.rng.index(self.cluster.controllers.len());
         } else if !self.through_broker {
             self.active_controller = self.contacted_controller;
         }
+
         if !is_unknown || attempts >= ATTEMPTS_MAX || self.rng.one_in(4) {
             self.pending = None;
             self.update_topics(&op, Some(&outcome).filter(|_| !is_unknown));

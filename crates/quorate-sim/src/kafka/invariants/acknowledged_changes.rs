@@ -192,16 +192,19 @@ impl ExpectedTopic {
         if self.id.is_some_and(|id| id != topic.id()) {
             return Err(format!("topic {name} has another id"));
         }
+
         let count = topic.partition_count();
         if !self.partitions.contains(&count) {
             let expected = &self.partitions;
             return Err(format!("{name} has {count} partitions and not one of {expected:?}"));
         }
+
         let config = image.configs().topic_config(name, CONFIG).map(str::to_owned);
         if !self.config.contains(&config) {
             let expected = &self.config;
             return Err(format!("{CONFIG} of {name} is {config:?} and not one of {expected:?}"));
         }
+
         Ok(())
     }
 }

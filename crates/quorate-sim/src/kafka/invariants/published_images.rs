@@ -39,6 +39,7 @@ impl PublishedImages {
             let detail = format!("{id} published {} and then {end}", before.end);
             return Err(InvariantViolation::new("published offsets never decrease", detail));
         }
+
         let Some(expected) = committed.image_at(end) else {
             let detail = format!(
                 "{id} publishes {end}, which is no stable offset; the committed end is {}",
@@ -54,6 +55,7 @@ impl PublishedImages {
             let detail = format!("{id} at {end}: {difference}");
             return Err(InvariantViolation::new("equal offsets have equal images", detail));
         }
+
         let has_new_topics = self
             .newest
             .get(&id)
@@ -65,6 +67,7 @@ impl PublishedImages {
             let detail = format!("{index} at {end} on {id}");
             return Err(InvariantViolation::new("derived indexes equal rebuilt ones", detail));
         }
+
         self.newest.insert(id, published);
         Ok(())
     }

@@ -137,9 +137,10 @@ impl BrokerHandle {
     pub async fn connect_to_broker(&self, broker: NodeId) -> Result<Connection, ClientError> {
         let listener = self.0.listeners.specs.first().map_or("", |spec| &spec.endpoint.name);
         let image = self.metadata().image;
-        let endpoint =
-            image.broker(broker).and_then(|registration| registration.endpoint(listener));
-        let endpoint = endpoint.ok_or(ClientError::UnknownBroker(broker))?;
+        let endpoint = image
+            .broker(broker)
+            .and_then(|registration| registration.endpoint(listener))
+            .ok_or(ClientError::UnknownBroker(broker))?;
         let address = Address::new(endpoint.host.clone(), endpoint.port).to_string();
 
         let config = ConnectionConfig {

@@ -57,9 +57,10 @@ impl Session {
 
     /// The size of the largest frame to accept next. It is small until the client has logged in.
     pub fn frame_bytes_max(&self) -> usize {
-        match self.client.is_authenticated() {
-            true => self.broker.limits.max_frame_bytes,
-            false => self.broker.limits.max_login_frame_bytes,
+        if self.client.is_authenticated() {
+            self.broker.limits.max_frame_bytes
+        } else {
+            self.broker.limits.max_login_frame_bytes
         }
     }
 

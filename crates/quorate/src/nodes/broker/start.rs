@@ -72,8 +72,8 @@ impl BrokerSpec {
                 Ok(true) => return Ok(broker),
                 Ok(false) => break,
                 Err(_) if broker.epoch().is_none() => {
-                    let servers: Vec<String> = bootstrap.iter().map(Address::to_string).collect();
-                    let servers = servers.join(", ");
+                    let servers =
+                        bootstrap.iter().map(Address::to_string).collect::<Vec<_>>().join(", ");
                     tracing::warn!("broker {node} waits to register at the controllers {servers}");
                 }
                 Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
@@ -253,8 +253,11 @@ impl BrokerSpec {
         // The log in memory starts without voters, so static ones become bootstrap servers.
         let voters = self.static_voters.take().unwrap_or_default();
         let of_voters = voters.ids().filter_map(|id| voters.get(id)?.endpoints.first());
-        let own = spec.listeners.iter().map(|listener| &listener.endpoint);
-        let own = own.filter(|endpoint| endpoint.name == self.controller_listener);
+        let own = spec
+            .listeners
+            .iter()
+            .map(|listener| &listener.endpoint)
+            .filter(|endpoint| endpoint.name == self.controller_listener);
         for endpoint in own.chain(of_voters) {
             let address = Address::new(endpoint.host.clone(), endpoint.port);
             if !self.bootstrap_servers.contains(&address) {
@@ -305,6 +308,7 @@ impl BrokerSpec {
             controlled_shutdown_timeout: self.shutdown_timeout,
             ..LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()))
         };
+
         BrokerNodeConfig {
             quorum: QuorumConfig {
                 raft: Config { local, is_controller: false, ..self.raft.clone() },
