@@ -2,7 +2,7 @@
 //! directories and a network that breaks, while producers write with `acks=all`.
 //!
 //! ```text
-//! cargo run --release -p quorate-examples --example broker_simulation -- --seeds 1000
+//! cargo run --release -p quorate-sim --example broker_simulation -- --seeds 1000
 //! ```
 //!
 //! To test your own replication, implement [`Replication`] for it as below.
