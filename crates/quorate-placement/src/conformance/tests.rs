@@ -304,7 +304,7 @@ fn a_violation_message_names_the_broker_and_the_input() {
     assert!(first.starts_with("ReplicaBalance is violated: broker 3 has 7"), "{message}");
     assert!(first.ends_with(" of 1600 partitions; its share is 400"), "{message}");
     assert!(rest.contains("partitions: 1600"), "{message}");
-    assert!(rest.ends_with("broker 3 in rack rack-0\n"), "{message}");
+    assert!(rest.ends_with("broker 3 in rack rack-0"), "{message}");
 }
 
 #[test]

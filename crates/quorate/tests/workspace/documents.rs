@@ -102,7 +102,8 @@ fn missing_cargo_targets(command: &str) -> Vec<String> {
     // A value in capitals is a placeholder.
     let options = words.windows(2).filter(|pair| !pair[1].starts_with(char::is_uppercase));
 
-    let mut packages = tree::packages();
+    let all_packages = tree::packages();
+    let mut selected = Vec::new();
     let mut missing = Vec::new();
     for pair in options {
         let (option, name) = (pair[0], pair[1]);
@@ -111,20 +112,20 @@ fn missing_cargo_targets(command: &str) -> Vec<String> {
             "--bench" => "benches",
             "--example" => "examples",
             "cargo" => {
-                packages = tree::packages();
+                selected.clear();
                 continue;
             }
             "-p" => {
-                packages = tree::packages();
-                packages.retain(|(package, _)| package == name);
-                if packages.is_empty() {
-                    missing.push(pair.join(" "));
+                match all_packages.iter().find(|(package, _)| package == name) {
+                    Some(package) => selected.push(package.clone()),
+                    None => missing.push(pair.join(" ")),
                 }
                 continue;
             }
             _ => continue,
         };
 
+        let packages = if selected.is_empty() { &all_packages } else { &selected };
         let has_target = |(_, path): &(String, PathBuf)| {
             let discovered = path.join(directory).join(name);
             let declared = format!("[[{}]]\nname = \"{name}\"", option.trim_start_matches('-'));
@@ -351,6 +352,10 @@ fn missing_cargo_targets_are_reported() {
     let command = "cargo test -p quorate --test workspace --test vectors --example NAME";
     assert_eq!(missing_cargo_targets(command), ["--test vectors"]);
     assert_eq!(missing_cargo_targets("cargo build -p quorate-gone"), ["-p quorate-gone"]);
+    assert!(
+        missing_cargo_targets("cargo test -p quorate-protocol -p quorate --test vectors")
+            .is_empty()
+    );
 }
 
 #[test]
