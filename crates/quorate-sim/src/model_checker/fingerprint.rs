@@ -209,6 +209,13 @@ impl DebugParser<'_> {
         }
         let name = &self.text[start..self.at];
         assert!(!name.is_empty(), "Debug output that is not derived");
+
+        let hash = self.hash_contents(name);
+        if is_type::<Rng>(name) || is_type::<Config>(name) { 0 } else { hash }
+    }
+
+    /// Reads what follows a name: nothing, a tuple or fields.
+    fn hash_contents(&mut self, name: &[u8]) -> u64 {
         if self.peek() == b'(' {
             return match self.hash_number(name) {
                 Some(hash) => hash,
@@ -219,12 +226,7 @@ impl DebugParser<'_> {
             return hash_bytes(name);
         }
         self.skip(b"{ ");
-        let hash = self.hash_fields();
-        if is_type::<Rng>(name) || is_type::<Config>(name) {
-            0
-        } else {
-            mix_hash(hash_bytes(name), hash)
-        }
+        mix_hash(hash_bytes(name), self.hash_fields())
     }
 
     fn hash_fields(&mut self) -> u64 {
