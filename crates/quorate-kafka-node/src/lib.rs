@@ -30,7 +30,7 @@
 //! use quorate_engine::EngineConfig;
 //! use quorate_raft::Config;
 //! use quorate_node::disk::DiskWorker;
-//! use quorate_node::io::{Input, Node, Now, Output};
+//! use quorate_node::io::{NodeInput, Node, Now, NodeOutput};
 //! use quorate_node::quorum::QuorumConfig;
 //! use quorate_node::snapshots::SnapshotConfig;
 //! use quorate_node::startup::initial_raft_state;
@@ -82,11 +82,11 @@
 //!     let mut jobs = Vec::new();
 //!     while let Some(output) = node.poll() {
 //!         // A quorum of one needs no connections and frames.
-//!         if let Output::Disk(job) = output {
+//!         if let NodeOutput::Disk(job) = output {
 //!             jobs.push(job);
 //!         }
 //!     }
-//!     inputs.extend(worker.execute_jobs(jobs).into_iter().map(Input::Disk));
+//!     inputs.extend(worker.execute_jobs(jobs).into_iter().map(NodeInput::Disk));
 //!     // No input: advance the time.
 //!     if inputs.is_empty() {
 //!         now.mono = node.deadline().unwrap_or(now.mono).max(now.mono);

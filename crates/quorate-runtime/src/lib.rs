@@ -35,27 +35,27 @@
 //! use quorate_runtime::{Clock, Limits, ListenerSocket, NodeHandle, RuntimeConfig};
 //! use quorate_node::disk::DiskWorker;
 //! use quorate_node::events::NodeEvent;
-//! use quorate_node::io::{Input, Node, Now, Output};
+//! use quorate_node::io::{NodeInput, Node, Now, NodeOutput};
 //! use quorate_node::metrics::NodeMetrics;
 //! use quorate_storage::{LogConfig, MetadataLog, vfs::MemVfs};
 //! use quorate_types::MonoTime;
 //!
 //! #[derive(Default)]
-//! struct Echo(VecDeque<Output>);
+//! struct Echo(VecDeque<NodeOutput>);
 //!
 //! impl Node for Echo {
 //!     type Event = NodeEvent;
 //!     type Metrics = NodeMetrics;
 //!
-//!     fn handle(&mut self, _: Now, input: Input) {
+//!     fn handle(&mut self, _: Now, input: NodeInput) {
 //!         match input {
-//!             Input::Frame { conn, frame } => self.0.push_back(Output::Send { conn, frame }),
-//!             Input::Shutdown => self.0.push_back(Output::Stopped { fault: None }),
+//!             NodeInput::Frame { conn, frame } => self.0.push_back(NodeOutput::Send { conn, frame }),
+//!             NodeInput::Shutdown => self.0.push_back(NodeOutput::Stopped { fault: None }),
 //!             _ => {}
 //!         }
 //!     }
 //!     fn drive(&mut self, _: Now) {}
-//!     fn poll(&mut self) -> Option<Output> {
+//!     fn poll(&mut self) -> Option<NodeOutput> {
 //!         self.0.pop_front()
 //!     }
 //!     fn deadline(&self) -> Option<MonoTime> {

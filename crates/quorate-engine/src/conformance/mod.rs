@@ -32,9 +32,9 @@
 //!     }
 //! }
 //!
-//! let suite = state_machine::Suite::<Counter>::new(|rng| vec![(); rng.index(10)]);
+//! let suite = state_machine::StateSuite::<Counter>::new(|rng| vec![(); rng.index(10)]);
 //! let violation = suite.check().unwrap_err();
-//! assert_eq!(violation.property, state_machine::Property::Deterministic);
+//! assert_eq!(violation.property, state_machine::StateProperty::Deterministic);
 //! ```
 
 pub mod controller;
