@@ -183,7 +183,7 @@ impl PartitionReplica {
         Ok(AppendedBatch { base_offset, end: self.log.end(), isr })
     }
 
-    /// Handles one partition of a Fetch. [`PartitionLog::read`] explains the limits.
+    /// Handles one partition of a Fetch. `PartitionLog::read` explains the limits.
     pub fn fetch(
         &self,
         sender: FetchSender,

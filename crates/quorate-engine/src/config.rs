@@ -13,7 +13,7 @@ pub struct EngineConfig {
     pub round_commands_max: usize,
     /// Records after which a round starts no further command.
     pub round_records_max: usize,
-    /// Total [size](crate::Controller::command_size) of commands after which a round starts no further one.
+    /// Total [size](crate::CommandHandler::command_size) of commands after which a round starts no further one.
     pub round_bytes_max: usize,
     /// Records, or units of other work, after which a long command [pauses](crate::Proposal::pause).
     pub step_records_max: usize,

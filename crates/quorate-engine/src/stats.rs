@@ -9,7 +9,7 @@ use crate::command_queue::Priority;
 pub struct EngineStats {
     /// Commands and tasks that were started.
     pub operations_started: u64,
-    /// Started commands whose [receive time](crate::Controller::received_at) is known.
+    /// Started commands whose [receive time](crate::CommandHandler::received_at) is known.
     pub queue_time_count: u64,
     /// Total time between the receipt of those commands and their start.
     pub queue_time: Duration,
