@@ -8,6 +8,7 @@ from harness.steps import check, one_line, step
 
 SURVIVOR = 1
 OTHERS = (2, 3)
+REGISTERED = "Our registration has been persisted to the metadata log"
 
 
 class SurvivorAndOthers(Controllers):
@@ -37,6 +38,12 @@ class SurvivorAndOthers(Controllers):
 
     def set_retention(self, milliseconds):
         """Changes a configuration of all brokers, and waits until that is acknowledged."""
+        # A stock controller lists only registered controllers. If the leader is not among them, the tool asks nobody
+        # again and times out.
+        for node in self.nodes.values():
+            if node.kind == "jvm":
+                node.server.wait_for(REGISTERED, 90)
+
         self.context.kafka.tool(
             "kafka-configs", *self.controller_args(), "--alter", "--entity-type", "brokers", "--entity-default",
             "--add-config", f"log.retention.ms={milliseconds}", seconds=90,
