@@ -98,7 +98,12 @@ def reads(config, topic, group):
         elif not message.error().retriable() and message.error().name() != "UNKNOWN_TOPIC_OR_PART":
             return {"error": message.error().name()}
     if values:
-        consumer.commit(asynchronous=False)
+        try:
+            consumer.commit(asynchronous=False)
+        except KafkaException as error:
+            # Nothing is left to commit if the periodic commit came after the last record.
+            if name_of(error) != "_NO_OFFSET":
+                raise
     consumer.close()
     return {"count": len(values), "distinct": len(set(values)), "values": sorted(values)[:10]}
 
