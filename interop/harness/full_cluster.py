@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from .clusters import ExampleBroker, StockBroker
 from .controllers import Controllers, in_parallel
-from .procs import wait_until
+from .procs import wait_for_value, wait_until
 from .steps import Failed, check
 
 BROKERS = (4, 5, 6)
@@ -146,9 +146,14 @@ class FullCluster(Controllers):
 
     def check_created_topics(self, made):
         """Fails if an acknowledged topic is not listed; returns a summary."""
-        listed = set(self.topics("--list").split())
-        lost = [topic for topic in made["acknowledged"] if topic not in listed]
-        check(not lost, f"{len(lost)} lost of {len(made['acknowledged'])}: {lost[:5]}")
+
+        def missing():
+            listed = set(self.topics("--list").split())
+            return [topic for topic in made["acknowledged"] if topic not in listed]
+
+        # A broker creates the logs of new topics before it applies more metadata, so it can lag by many topics.
+        what = f"empty list of missing topics (of {len(made['acknowledged'])} acknowledged)"
+        wait_for_value(missing, lambda topics: not topics, 60, what)
         check(len(made["acknowledged"]) > 5, made)
         return f"{len(made['acknowledged'])} acknowledged, none lost, longest wait {made['longest']:.2f} s, others {made['others']}"
 

@@ -35,6 +35,18 @@ def wait_until(condition, seconds, what, every=0.1):
         time.sleep(every)
 
 
+def wait_for_value(read, fits, seconds, what):
+    """Calls `read` until its value fits, and returns that value; fails with the last one after the timeout."""
+    end = time.monotonic() + seconds
+    while True:
+        value = read()
+        if fits(value):
+            return value
+        if time.monotonic() > end:
+            raise Failed(f"no {what} within {seconds} s; last seen {value}")
+        time.sleep(0.1)
+
+
 def free_ports(count):
     """The first of `count` consecutive free ports, below the kernel's ephemeral range. No port is returned twice."""
     for _ in range(200):

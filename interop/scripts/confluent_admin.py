@@ -49,8 +49,14 @@ def topics(admin):
 
 
 def describe(admin, topic):
+    """The topic, or null if the broker does not know it."""
     future = admin.describe_topics(TopicCollection([topic]))[topic]
-    found = future.result(SECONDS)
+    try:
+        found = future.result(SECONDS)
+    except KafkaException as error:
+        if error.args[0].name() == "UNKNOWN_TOPIC_OR_PART":
+            return None
+        raise
     return {
         "name": found.name,
         "id": str(found.topic_id),

@@ -6,7 +6,7 @@ import time
 from harness.clusters import StockBroker, wait_for_leaders
 from harness.controllers import Controllers
 from harness.logs import check_same_batches
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.steps import Failed, check, step
 
 RECORDS = 2000
@@ -33,6 +33,10 @@ class BrokerSuite:
 
     def create(self, topic, partitions=1, replicas=1):
         return self.topics("--create", "--topic", topic, "--partitions", partitions, "--replication-factor", replicas)
+
+    def wait_until_listed(self, topic):
+        """Waits until the broker has the topic in its metadata; returns the list of topics."""
+        return wait_for_value(lambda: self.topics("--list"), lambda out: topic in out.split(), 30, f"{topic} in the list")
 
     def produce(self, topic, count, *properties):
         return self.kafka.tool(
@@ -84,9 +88,7 @@ class BrokerSuite:
 
     @step("kafka-topics --list shows orders", needs=["create_topic"])
     def list_topics(self):
-        out = self.topics("--list")
-        check("orders" in out.split(), out)
-        return out
+        return self.wait_until_listed("orders")
 
     @step("broker 4 leads the three partitions of orders", needs=["create_topic"])
     def describe_topic(self):
@@ -139,9 +141,12 @@ class BrokerSuite:
     def topic_config(self):
         words = ["--bootstrap-server", self.first.address, "--entity-type", "topics", "--entity-name", "orders"]
         self.kafka.tool("kafka-configs", *words, "--alter", "--add-config", "retention.ms=3600000")
-        out = self.kafka.tool("kafka-configs", *words, "--describe")
-        check("retention.ms=3600000" in out, out)
-        return out
+        return wait_for_value(
+            lambda: self.kafka.tool("kafka-configs", *words, "--describe"),
+            lambda out: "retention.ms=3600000" in out,
+            30,
+            "retention.ms=3600000",
+        )
 
     @step("broker 4 is an observer of the quorum", needs=["broker_start"])
     def quorum_replication(self):
@@ -181,9 +186,13 @@ class BrokerSuite:
 
     @step("both log directories contain partitions", needs=["replicated_topic"])
     def both_directories(self):
-        held = {path.name: len(list(path.glob("payments-*"))) for path in self.second.log_dirs}
-        check(all(held.values()), held)
-        return held
+        # A new partition has a full ISR before its replicas have created their logs.
+        return wait_for_value(
+            lambda: {path.name: len(list(path.glob("payments-*"))) for path in self.second.log_dirs},
+            lambda counts: all(counts.values()),
+            30,
+            "partitions in both log directories",
+        )
 
     @step("acks=all is acknowledged by both replicas", needs=["replicated_topic"])
     def produce_replicated(self):
@@ -243,6 +252,8 @@ class BrokerSuite:
     @step("kafka-topics --delete removes a topic", needs=["create_topic"])
     def delete_topic(self):
         self.create("short-lived")
+        # The tool refuses to delete a topic that the broker does not list.
+        self.wait_until_listed("short-lived")
         self.topics("--delete", "--topic", "short-lived")
         wait_until(lambda: "short-lived" not in self.topics("--list").split(), 20, "end of short-lived", every=0.3)
         return "short-lived is no longer listed"

@@ -4,7 +4,7 @@ import json
 import re
 
 from harness.clusters import wait_for_leaders
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.steps import Failed, check, step
 
 BROKERS = 3
@@ -34,6 +34,10 @@ class ClientsSuite:
     def configs(self, topic, *args):
         words = ["--bootstrap-server", self.bootstrap, "--entity-type", "topics", "--entity-name", topic]
         return self.kafka.tool("kafka-configs", *words, *args)
+
+    def wait_for_configs(self, topic, fits, what):
+        """Waits until the description of the topic's configurations fits; returns it."""
+        return wait_for_value(lambda: self.configs(topic, "--describe"), fits, 20, what)
 
     def quorum(self, *args):
         """The tool's output through a controller, then through a broker."""
@@ -77,9 +81,7 @@ class ClientsSuite:
 
     @step("kafka-topics --list shows orders", needs=["topics_create"])
     def topics_list(self):
-        out = self.topics("--list")
-        check("orders" in out.split(), out)
-        return out
+        return wait_for_value(lambda: self.topics("--list"), lambda out: "orders" in out.split(), 20, "orders in the list")
 
     @step("six partitions with three in-sync replicas each, and leaders on all three brokers", needs=["topics_create"])
     def topics_describe(self):
@@ -126,19 +128,24 @@ class ClientsSuite:
     @step("kafka-topics --alter increases 6 partitions to 8", needs=["topics_describe"])
     def topics_alter(self):
         self.topics("--alter", "--topic", "orders", "--partitions", 8)
-        out = wait_for_leaders(self.context, self.bootstrap, "orders")
-        check("PartitionCount: 8" in out, out)
+        out = wait_for_value(
+            lambda: wait_for_leaders(self.context, self.bootstrap, "orders"),
+            lambda out: "PartitionCount: 8" in out,
+            20,
+            "8 partitions",
+        )
         return out.splitlines()[0]
 
     @step("kafka-configs sets, shows and deletes configurations of a topic", needs=["topics_create"])
     def configs_of_topic(self):
         self.configs("orders", "--alter", "--add-config", "retention.ms=60000,cleanup.policy=compact")
-        out = self.configs("orders", "--describe")
-        check("retention.ms=60000" in out and "cleanup.policy=compact" in out, out)
+        self.wait_for_configs(
+            "orders", lambda out: "retention.ms=60000" in out and "cleanup.policy=compact" in out, "new configurations"
+        )
         self.configs("orders", "--alter", "--delete-config", "cleanup.policy")
-        after = self.configs("orders", "--describe")
-        check("retention.ms=60000" in after and "cleanup.policy" not in after, after)
-        return after
+        return self.wait_for_configs(
+            "orders", lambda out: "retention.ms=60000" in out and "cleanup.policy" not in out, "deletion of cleanup.policy"
+        )
 
     @step("kafka-configs --describe --all shows the defaults", needs=["topics_create"])
     def configs_all(self):
@@ -224,8 +231,12 @@ class ClientsSuite:
     def librdkafka_configs(self):
         result = self.librdkafka("alter", "rd-topic", "retention.ms", "123456")
         check(list(result.values()) == [None], result)
-        found = self.librdkafka("configs", "rd-topic")
-        check(found.get("retention.ms") == "123456", found.get("retention.ms"))
+        found = wait_for_value(
+            lambda: self.librdkafka("configs", "rd-topic"),
+            lambda found: found.get("retention.ms") == "123456",
+            20,
+            "retention.ms=123456",
+        )
         check(found.get("cleanup.policy") == "delete", found.get("cleanup.policy"))
         return f"retention.ms {found['retention.ms']} among {len(found)} configs"
 
@@ -246,8 +257,12 @@ class ClientsSuite:
     def kafka_python_create(self):
         self._no_error(self.kafka_python("create", "py-topic", 2, 2))
         wait_until(lambda: "py-topic" in self.kafka_python("topics"), 20, "py-topic in the list")
-        result = self.kafka_python("describe", "py-topic")
-        check(len(result[0]["partitions"]) == 2, result)
+        result = wait_for_value(
+            lambda: self._no_error(self.kafka_python("describe", "py-topic")),
+            lambda topics: len(topics[0]["partitions"]) == 2,
+            20,
+            "2 partitions",
+        )
         return result[0]
 
     @step("kafka-python: TopicAlreadyExistsError for the same name", needs=["kafka_python_create"])
@@ -260,8 +275,9 @@ class ClientsSuite:
     def kafka_python_alter(self):
         self._no_error(self.kafka_python("alter", "py-topic", "retention.ms", "654321"))
         self._no_error(self.kafka_python("grow", "py-topic", 3))
-        found = json.dumps(self.kafka_python("configs", "py-topic"))
-        check("654321" in found, found)
+        wait_for_value(
+            lambda: json.dumps(self.kafka_python("configs", "py-topic")), lambda found: "654321" in found, 20, "retention.ms=654321"
+        )
         wait_until(lambda: len(self.kafka_python("describe", "py-topic")[0]["partitions"]) == 3, 20, "3 partitions")
         return "retention.ms 654321, 3 partitions"
 

@@ -8,7 +8,7 @@ from harness.clusters import ExampleBroker, QuorateCluster
 from harness.controllers import StandaloneController
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.logs import batches
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.schema import Schemas
 from harness.steps import check, step
 from harness.topic_admin import TopicAdmin
@@ -48,9 +48,9 @@ class RecordsSuite(FullClusterSuite):
     def kcat(self, *args, **kwargs):
         return self.context.clients.kcat("-b", self.cluster.bootstrap, *args, seconds=90, **kwargs)
 
-    def read(self, topic, *args):
+    def read(self, topic, *args, **kwargs):
         """The records of a topic, one in each line, without the log lines of kcat."""
-        out = self.kcat("-C", "-t", topic, "-e", "-q", *args)
+        out = self.kcat("-C", "-t", topic, "-e", "-q", *args, **kwargs)
         return as_input(line for line in out.splitlines() if not line.startswith("%"))
 
     def console(self, tool, topic, *args, **kwargs):
@@ -77,7 +77,10 @@ class RecordsSuite(FullClusterSuite):
     def kcat_acks_and_offsets(self):
         def write(acks, lines, expected):
             self.kcat("-P", "-t", "acks", "-X", f"acks={acks}", stdin=as_input(lines))
-            wait_until(lambda: self.read("acks").split() == expected, 60, f"records with acks={acks}")
+            # The write does not wait for the followers, and kcat fails on a broker that does not know the topic yet.
+            wait_for_value(
+                lambda: self.read("acks", ok=False).split(), lambda read: read == expected, 60, f"records with acks={acks}"
+            )
 
         write(1, LINES[:100], LINES[:100])
         between_ms = int(time.time() * 1000) + 1

@@ -5,9 +5,23 @@ import re
 
 from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
+from harness.procs import wait_for_value
 from harness.steps import Skipped, check, one_line, step, without_traces
+from harness.topic_admin import TopicAdmin
 
 RECORDS = 1000
+
+
+def wait_for_output(describe, present=(), absent=()):
+    """Calls `describe` until its output has all texts of `present` and none of `absent`; returns that output.
+
+    A change is acknowledged when the controllers have committed it. The brokers apply it later.
+    """
+
+    def fits(out):
+        return all(text in out for text in present) and not any(text in out for text in absent)
+
+    return wait_for_value(describe, fits, 30, f"output with {list(present)} and without {list(absent)}")
 
 
 class ToolsSuite(FullClusterSuite):
@@ -24,9 +38,8 @@ class ToolsSuite(FullClusterSuite):
         """Sets and describes configurations of an entity; returns the output of both commands."""
         output = self.config(kind, name, "--alter", "--add-config", entries)
         check("Completed updating" in output, output)
-        out = self.config(kind, name, "--describe")
-        for entry in shown or re.sub(r"\[.*?\]", "", entries).split(","):
-            check(entry in out, f"no {entry} in: {out}")
+        expected = shown or re.sub(r"\[.*?\]", "", entries).split(",")
+        out = wait_for_output(lambda: self.config(kind, name, "--describe"), expected)
         return f"{output.splitlines()[-1]} {out.splitlines()[-1].strip()}"
 
     def rejected(self, tool, cases):
@@ -129,6 +142,12 @@ class ToolsSuite(FullClusterSuite):
             lambda: self.cluster.create("placed", "--replica-assignment", "4:5,5:6,6:4"),
         )
         check("Created topic orders." in created[0], created)
+
+        # The tool looks a topic up on any broker before it alters, deletes or describes it.
+        admin = TopicAdmin(self.kafka, self.cluster.brokers)
+        for topic in ("orders", "payments", "short-lived", "placed"):
+            admin.wait_for(topic, lambda state: state.replicas, f"{topic} on all brokers")
+
         self.cluster.topics("--alter", "--topic", "orders", "--partitions", 5)
         _, listed, described = in_parallel(
             lambda: self.cluster.topics("--delete", "--topic", "short-lived"),
@@ -137,8 +156,9 @@ class ToolsSuite(FullClusterSuite):
         )
         check({"orders", "payments", "placed"} <= set(listed.split()), listed)
         check("retention.ms=60000" in described and "ReplicationFactor: 2" in described, described)
-        orders = self.cluster.wait_until_in_sync("orders")
-        check(len(orders) == 5, orders)
+        orders = wait_for_value(
+            lambda: self.cluster.wait_until_in_sync("orders"), lambda partitions: len(partitions) == 5, 30, "5 partitions"
+        )
         racks = [sorted(replicas) for _, replicas, _ in orders.values()]
         check(racks == [[4, 5, 6]] * 5, racks)
         placed = self.cluster.wait_until_in_sync("placed")
@@ -177,8 +197,7 @@ class ToolsSuite(FullClusterSuite):
             lambda: self.alter_and_describe("groups", "readers", "consumer.session.timeout.ms=50000"),
         )
         self.config("topics", "orders", "--alter", "--delete-config", "cleanup.policy")
-        out = self.config("topics", "orders", "--describe")
-        check("retention.ms=3600000" in out and "cleanup.policy" not in out, out)
+        wait_for_output(lambda: self.config("topics", "orders", "--describe"), ["retention.ms=3600000"], absent=["cleanup.policy"])
         return " | ".join(output)
 
     @step("kafka-configs sets configurations of one broker, of all brokers, and of broker loggers", needs=["start"])
@@ -191,8 +210,9 @@ class ToolsSuite(FullClusterSuite):
                 "kafka-configs", "--entity-type", "brokers", "--entity-default", "--alter", "--add-config", "log.retention.ms=7200000"
             ),
         )
-        everything = self.config("brokers", "4", "--describe", "--all")
-        check("log.cleaner.threads=2" in everything and "log.retention.ms=7200000" in everything, everything[:600])
+        wait_for_output(
+            lambda: self.config("brokers", "4", "--describe", "--all"), ["log.cleaner.threads=2", "log.retention.ms=7200000"]
+        )
         return " | ".join(output)
 
     @step("kafka-configs sets SCRAM credentials, quotas and client metrics", needs=["start"])
@@ -212,8 +232,10 @@ class ToolsSuite(FullClusterSuite):
             lambda: self.config("users", "alice", "--alter", "--delete-config", "SCRAM-SHA-256"),
             lambda: self.config("users", "bob", "--alter", "--delete-config", "producer_byte_rate"),
         )
-        out = self.cluster.broker_tool("kafka-configs", "--entity-type", "users", "--describe")
-        check("SCRAM-SHA-256" not in out and "producer_byte_rate" not in out, out)
+        wait_for_output(
+            lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", "users", "--describe"),
+            absent=["SCRAM-SHA-256", "producer_byte_rate"],
+        )
         return " | ".join(output)
 
     @step("invalid configurations are rejected with Kafka's errors", needs=["topics"])
@@ -306,8 +328,10 @@ class ToolsSuite(FullClusterSuite):
         for name, protocol in (("readers", "consumer"), ("newer", "consumer")):
             check(re.search(rf"^{name}\s+\S+\s+{protocol}", groups, re.MULTILINE | re.IGNORECASE), groups)
         check("Altered client metrics config for far." in altered, altered)
-        described = self.cluster.broker_tool("kafka-client-metrics", "--describe", "--name", "far")
-        check("interval.ms=20000" in described and "org.apache." in described, described)
+        described = wait_for_output(
+            lambda: self.cluster.broker_tool("kafka-client-metrics", "--describe", "--name", "far"),
+            ["interval.ms=20000", "org.apache."],
+        )
         check(len(re.findall(r"^127\.0\.0\.1:\d+ \(id: [456] ", versions, re.MULTILINE)) == 3, versions[:400])
         return f"{deleted.splitlines()[-1]} | {altered} | {described}"
 
