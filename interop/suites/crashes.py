@@ -5,7 +5,7 @@ import time
 
 from harness.controllers import in_parallel
 from harness.logs import last_offset
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.steps import check, step
 
@@ -81,7 +81,8 @@ class CrashesSuite(FullClusterSuite):
         broker = self.cluster.brokers[6]
         broker.server.terminate(60)
         metadata = broker.log_dirs[0] / "__cluster_metadata-0"
-        end = last_offset(max(metadata.glob("*.log")))
+        # The offset that the broker fetches next. A log that starts exactly there could serve it without a snapshot.
+        end = last_offset(max(metadata.glob("*.log"))) + 1
         leader = self.cluster.nodes[self.cluster.leader()]
 
         def log_start():
@@ -96,15 +97,26 @@ class CrashesSuite(FullClusterSuite):
         got = [offset for offset in _offsets(metadata, "*.checkpoint") if offset >= first]
         check(got, f"{sorted(path.name for path in metadata.iterdir())}, first offset {first}")
         check(min(_offsets(metadata, "*.log")) >= first, f"{sorted(path.name for path in metadata.iterdir())}")
-        out = self.cluster.topics("--describe", "--topic", "bulk-2")
-        check("PartitionCount: 200" in out, out[:300])
+        wait_for_value(
+            lambda: self.cluster.topics("--describe", "--topic", "bulk-2", ok=False),
+            lambda out: "PartitionCount: 200" in out,
+            60,
+            "200 partitions of bulk-2",
+        )
         return f"the broker ended at {end}, the log starts at {first}; it loaded the snapshot at {got}"
 
     @step("a log directory fails: its replicas go offline, and other brokers lead", needs=["start"])
     def log_dir_fails(self):
         self.cluster.create("spread", "--replica-assignment", ",".join(["5:4"] * 6))
-        self.cluster.wait_until_in_sync("spread")
         broker = self.cluster.brokers[5]
+        # A new partition has a full ISR before its brokers have created the logs.
+        wait_for_value(
+            lambda: [path.name for log_dir in broker.log_dirs for path in log_dir.glob("spread-*")],
+            lambda logs: len(logs) == 6,
+            90,
+            "six logs of spread on broker 5",
+        )
+        self.cluster.wait_until_in_sync("spread")
         failing = broker.log_dirs[1]
         hit = {int(path.name.rsplit("-", 1)[1]) for path in failing.glob("spread-*")}
         check(hit and len(hit) < 6, f"{hit} of six partitions in {failing}")

@@ -10,7 +10,7 @@ import time
 from harness import wire
 from harness.stall_monitor import StallMonitor
 from harness.clusters import StockCluster
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.steps import check, step
 from harness.wire import Connection, api_versions, framed, header
 
@@ -175,8 +175,10 @@ class FloodSuite:
 
     def rate_limited_lines(self, words, began, most, least=1):
         """The same for rate-limited lines. Fails if there are fewer than `least`, or more than `most` in ten seconds."""
-        found, seconds = self.lines(words), time.monotonic() - began
-        check(least <= len(found) <= most * max(1.0, seconds / 10), f"{len(found)} lines in {seconds:.0f} s")
+        # A controller writes its log in a separate thread, so a line appears after the connection is closed.
+        found = wait_for_value(lambda: self.lines(words), lambda found: len(found) >= least, TIMEOUT_S, f"{least} lines with {words!r}")
+        seconds = time.monotonic() - began
+        check(len(found) <= most * max(1.0, seconds / 10), f"{len(found)} lines in {seconds:.0f} s")
         return found
 
     # -- start --------------------------------------------------------------------------------
@@ -360,6 +362,16 @@ class FloodSuite:
             "kafka-configs", *self.cluster.controller_args(), "--alter", "--entity-type", "brokers", "--entity-default", *words
         )
 
+    def wait_for_limits(self, words):
+        """Waits until the leader's last change of the connection limits has this text. A follower may log it first."""
+        server = next(node.server for node in self.cluster.nodes.values() if node.address == self.leader)
+        wait_for_value(
+            lambda: [line for line in server.text().splitlines() if "connection limits changed: " in line],
+            lambda changes: changes and words in changes[-1],
+            TIMEOUT_S,
+            f"{words!r} in the leader's log",
+        )
+
     def allowed(self, count):
         """Whether the attacker's address can have `count` connections at a time, and no more."""
         connections = [self.connect() for _ in range(count + 1)]
@@ -391,7 +403,7 @@ class FloodSuite:
     @step("a limit on the connection rate delays the attacker and nobody else", needs=["start"])
     def limit_of_rate(self):
         self.configure("--add-config", "max.connection.creation.rate=20")
-        wait_until(lambda: self.lines("max.connection.creation.rate=20"), TIMEOUT_S, "new limit")
+        self.wait_for_limits("max.connection.creation.rate=20")
         began, connections = time.monotonic(), []
         for _ in range(260):
             client = self.connect()
@@ -403,7 +415,7 @@ class FloodSuite:
         took = time.monotonic() - began
         check(2 < took < TIMEOUT_S, f"260 connections within {took:.1f} s")
         self.unset("max.connection.creation.rate")
-        wait_until(lambda: self.lines("the values of the configuration file apply"), TIMEOUT_S, "end of the limit")
+        self.wait_for_limits("the values of the configuration file apply")
         return f"260 connections within {took:.1f} s; {self.check_unaffected()}"
 
     # -- afterwards ---------------------------------------------------------------------------

@@ -7,7 +7,7 @@ import shutil
 import time
 
 from harness.controllers import in_parallel
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.steps import Skipped, check, one_line, step
 
@@ -32,6 +32,10 @@ class OperatorsSuite(FullClusterSuite):
         path = self.context.directory("plans") / f"{time.monotonic_ns()}.json"
         path.write_text(json.dumps({"version": 1, "partitions": entries}))
         return self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", path, *args, **kwargs)
+
+    def wait_until_verified(self, plan, line):
+        """Waits until `--verify` prints this line; returns its output. The tool may ask a broker that is behind."""
+        return wait_for_value(lambda: self.reassign(plan, "--verify"), lambda out: line in out, 30, repr(line))
 
     def voters(self, **kwargs):
         return self.cluster.wait_for_roles(dict.fromkeys((1, 2, 3), VOTER), **kwargs)
@@ -95,10 +99,13 @@ class OperatorsSuite(FullClusterSuite):
         plan = {("moving", n): ([6, 5], None) for n in (0, 1)}
         self.reassign(plan, "--execute", "--throttle", 50_000_000)
         self.cluster.wait_for_partitions("moving", lambda leader, replicas, isr: sorted(isr) == [5, 6] == sorted(replicas), "5 and 6")
-        verified = self.reassign(plan, "--verify")
-        check("Reassignment of partition moving-1 is completed." in verified, verified)
-        configs = self.cluster.broker_tool("kafka-configs", "--entity-type", "brokers", "--entity-name", 5, "--describe")
-        check("throttled.rate" not in configs, configs)
+        verified = self.wait_until_verified(plan, "Reassignment of partition moving-1 is completed.")
+        wait_for_value(
+            lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", "brokers", "--entity-name", 5, "--describe"),
+            lambda configs: "throttled.rate" not in configs,
+            30,
+            "removal of the throttles",
+        )
         return verified
 
     @step("a replica moves from one log directory to the other", needs=["reassign_execute"])
@@ -110,8 +117,7 @@ class OperatorsSuite(FullClusterSuite):
         output = self.reassign(plan, "--execute")
         check(re.search(r"Successfully started (moving )?log directory", output), output)
         wait_until(lambda: (other / "moving-0").is_dir() and not (held / "moving-0").exists(), 30, f"moving-0 in {other}")
-        verified = self.reassign(plan, "--verify")
-        check("Reassignment of replica moving-0-5 completed successfully" in verified, verified)
+        verified = self.wait_until_verified(plan, "Reassignment of replica moving-0-5 completed successfully")
         return f"{held.name} to {other.name}; {verified}"
 
     @step("invalid reassignments are rejected", needs=["reassign_execute"])
@@ -172,8 +178,12 @@ class OperatorsSuite(FullClusterSuite):
         )
         check("Broker 6 is no longer registered." in gone, gone)
         check("BrokerIdNotRegistered" in rejected or "not found" in rejected.lower(), rejected)
-        fenced = self.cluster.broker_tool("kafka-cluster", "list-endpoints", "--include-fenced-brokers")
-        check(not re.search(r"^6\s", fenced, re.MULTILINE), fenced)
+        wait_for_value(
+            lambda: self.cluster.broker_tool("kafka-cluster", "list-endpoints", "--include-fenced-brokers"),
+            lambda out: not re.search(r"^6\s", out, re.MULTILINE),
+            30,
+            "list without broker 6",
+        )
         self.cluster.start_brokers(6)
         self.cluster.wait_until_in_sync("steady")
         return f"{gone} | {one_line(rejected, 120)}; broker 6 is back in every ISR"
@@ -238,7 +248,14 @@ class OperatorsSuite(FullClusterSuite):
         shutil.rmtree(node.log_dir)
         node.format("--no-initial-controllers", *self.cluster.format_args)
         node.start()
-        self.cluster.wait_for_roles({chosen: ("Observer",)})
+        # The old directory is still listed as an observer with little lag. The leader adds only a replica that has
+        # caught up, and the tool does not retry.
+        wait_for_value(
+            lambda: self.cluster.wait_for_roles({chosen: ("Observer",)})[chosen],
+            lambda replica: replica.directory == node.written_directory_id(),
+            45,
+            "observer with the new directory",
+        )
         added = self.cluster.controller_tool("kafka-metadata-quorum", "--command-config", node.properties, "add-controller")
         check(f"Added controller {chosen}" in added, added)
         replicas = self.voters()
@@ -252,11 +269,13 @@ class OperatorsSuite(FullClusterSuite):
         old, new = self.cluster.move(chosen)
         port = new.rsplit(":", 1)[1]
 
-        def updated():
-            out = self.cluster.broker_tool("kafka-metadata-quorum", "describe", "--status")
-            return out if f"CONTROLLER://127.0.0.1:{port}" in out else None
-
-        wait_until(updated, 30, f"port {port} among the voters' endpoints")
+        # The tool fails during an election.
+        wait_for_value(
+            lambda: self.cluster.broker_tool("kafka-metadata-quorum", "describe", "--status", ok=False),
+            lambda out: f"CONTROLLER://127.0.0.1:{port}" in out,
+            30,
+            f"port {port} among the voters' endpoints",
+        )
         self.voters()
         output = self.cluster.create("after-the-move")
         return f"controller {chosen} from {old} to {new}; {output}"

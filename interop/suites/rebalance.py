@@ -7,7 +7,7 @@ import shlex
 from harness.clusters import StockBroker
 from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
-from harness.procs import Server, run, wait_until
+from harness.procs import Server, run, wait_for_value, wait_until
 from harness.steps import check, step
 from harness.stock import write_properties
 
@@ -171,6 +171,10 @@ class RebalanceSuite(FullClusterSuite):
         config = write_properties(self.context.directory("plans") / "alice.properties", login)
         self.cluster.broker_tool("kafka-acls", "--add", "--deny-principal", "User:alice", "--topic", "hidden")
         self.cluster.assign("hidden", str(NEW_BROKER))
+        # The command finds a hidden topic only in the log directories, and the broker creates the log later.
+        log_dirs = self.cluster.brokers[NEW_BROKER].log_dirs
+        wait_until(lambda: any((path / "hidden-0").is_dir() for path in log_dirs), 60, "log of hidden-0")
+        self.cluster.wait_until_in_sync("hidden")
 
         words = ["--remove-brokers", NEW_BROKER, "--add-brokers", "4,5,6", "--execute"]
         servers = self.cluster.brokers[NEW_BROKER].sasl_address
@@ -190,7 +194,8 @@ class RebalanceSuite(FullClusterSuite):
             "partitioner.adaptive.partitioning.enable=false",
         )  # fmt: skip
         self.reassign_slowly({1: 5, 2: NEW_BROKER})
-        before = self.throttles()
+        # The topic and the brokers 4, 5 and 7 each have a setting for leaders and one for followers.
+        before = wait_for_value(self.throttles, lambda found: len(found) >= 8, 30, "limits on all brokers of the moves")
 
         words = ["--remove-brokers", NEW_BROKER, "--execute", "--add-brokers"]
         typo = self.rebalance(*words, 99, expected_code=1)
@@ -219,9 +224,14 @@ class RebalanceSuite(FullClusterSuite):
         refused = self.rebalance(*words, "--throttle", "50MiB", expected_code=1)
         commands = [shlex.split(line) for line in refused.splitlines() if line.startswith("  kafka-configs")]
         in_parallel(*[lambda command=command: self.kafka.tool(*command) for command in commands])
+        wait_for_value(self.throttles, lambda found: not any("throttled.rate" in setting for _, setting in found), 30, "removal of the rates")
         self.rebalance(*words, "--throttle", "50MiB")
-        replicas = {index: on for index, (_, on, _) in self.cluster.partitions("slow").items()}
-        check(replicas == {0: [5], 1: [4], 2: [4]}, replicas)
+        wait_for_value(
+            lambda: {index: on for index, (_, on, _) in self.cluster.partitions("slow").items()},
+            lambda replicas: replicas == {0: [5], 1: [4], 2: [4]},
+            30,
+            "replicas of slow on the brokers 5, 4 and 4",
+        )
         return " ".join(commands[0])
 
     @step(
@@ -238,9 +248,12 @@ class RebalanceSuite(FullClusterSuite):
             limit(["topics", "--entity-name", "orders"], "replicas=*"),
             limit(["brokers", "--entity-default"], "rate=900000000"),
         )
-        before = self.throttles()
-        names = " ".join(entity for entity, _ in before)
-        check(all(name in names for name in ("orders", "slow", "Default")), before)
+        before = wait_for_value(
+            self.throttles,
+            lambda found: all(any(name in entity for entity, _ in found) for name in ("orders", "slow", "Default")),
+            30,
+            "limits of orders, of slow and of all brokers",
+        )
 
         first = self.start_rebalance("--topics", "slow", "--by", "bytes", "--add-brokers", NEW_BROKER, "--execute", "--throttle", "1kB")
         wait_until(self.reassignments, 60, "reassignment")
@@ -253,6 +266,5 @@ class RebalanceSuite(FullClusterSuite):
         check("\ncancelled the reassignment of slow-" in output, output)
         # Broker 7 is stopped and has no replicas now, but it is no typo.
         self.rebalance(*words)
-        after = self.throttles()
-        check(after == before, after ^ before)
-        return sorted(setting for _, setting in after)
+        wait_for_value(lambda: self.throttles() ^ before, lambda changed: not changed, 30, "return to the earlier limits")
+        return sorted(setting for _, setting in before)

@@ -4,7 +4,7 @@ import re
 
 from harness.certs import Authority
 from harness.controllers import in_parallel
-from harness.procs import wait_until
+from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.steps import Skipped, check, one_line, step, without_traces
 from harness.stock import write_properties
@@ -201,9 +201,12 @@ class SecuritySuite(FullClusterSuite):
             lambda: self.acls(*allow, "User:bob", "--operation", "Create", "--topic", "bob-", "--resource-pattern-type", "prefixed"),
             lambda: self.cluster.controller_tool("kafka-acls", *allow, "User:carol", "--operation", "Alter", "--cluster"),
         )
-        broker, controller = in_parallel(lambda: self.acls("--list"), lambda: self.cluster.controller_tool("kafka-acls", "--list"))
-        listed = [sorted(re.findall(r"\(principal=.*?\)", out)) for out in (broker, controller)]
-        check(listed[0] == listed[1] and len(listed[0]) >= 10, f"{broker} {controller}")
+
+        def list_acls():
+            outs = in_parallel(lambda: self.acls("--list"), lambda: self.cluster.controller_tool("kafka-acls", "--list"))
+            return [sorted(re.findall(r"\(principal=.*?\)", out)) for out in outs]
+
+        listed = wait_for_value(list_acls, lambda both: both[0] == both[1] and len(both[0]) >= 10, 30, "equal lists of at least 10 ACLs")
         return f"{len(listed[0])} ACLs; {listed[0][0]}"
 
     @step("allowed operations succeed, denied ones fail, and a denial takes precedence", needs=["add_acls"])
@@ -294,8 +297,12 @@ class SecuritySuite(FullClusterSuite):
         found = re.search(r"^(\S{22})\s+(\S{88})\s", created, re.MULTILINE)
         check(found, created)
         self.token = found[1], found[2]
-        listed = self.as_user("kafka-delegation-tokens", "alice", "--describe", "--owner-principal", "User:alice")
-        check(self.token[0] in listed, f"no {self.token[0]} in: {listed}")
+        listed = wait_for_value(
+            lambda: self.as_user("kafka-delegation-tokens", "alice", "--describe", "--owner-principal", "User:alice"),
+            lambda out: self.token[0] in out,
+            30,
+            f"token {self.token[0]}",
+        )
         dave = self.as_user("kafka-delegation-tokens", "dave", "--describe", "--owner-principal", "User:alice", mechanism="PLAIN")
         check(self.token[0] not in dave, dave)
         return one_line(listed, 200)

@@ -5,6 +5,7 @@ import re
 
 from harness.clusters import StockBroker
 from harness.controllers import in_parallel
+from harness.procs import wait_for_value
 from harness.schema import Schemas
 from harness.steps import check, step
 from verdicts.controller import AUTHORIZER, SUPER_USERS, SingleController
@@ -42,7 +43,8 @@ class VerdictsSuite:
             controller.register_brokers(features)
             controller.lift_quotas()
         stock.log_warnings_only()
-        check(stock.feature_levels() == ours.feature_levels(), f"{stock.feature_levels()} {ours.feature_levels()}")
+        # A stock controller is active before it has loaded the metadata from which it reports the features.
+        wait_for_value(lambda: (stock.feature_levels(), ours.feature_levels()), lambda both: both[0] == both[1], 30, "equal feature levels")
         self.pair = Pair(stock, ours, error_names(self.context.kafka), self.context.kafka)
         return f"features {stock.feature_levels()}"
 
