@@ -56,6 +56,24 @@ class RebalanceSuite(FullClusterSuite):
         """The names of the partitions that are being reassigned."""
         return sorted(re.findall(r"^(\S+): replicas", self.cluster.broker_tool("kafka-reassign-partitions", "--list"), re.MULTILINE))
 
+    def wait_until_verified(self, path):
+        """Waits until Kafka's tool reports each partition and each move between directories of a plan as completed;
+        returns the number of partitions.
+
+        The tool combines the reassignments of the controller with the replicas that a broker knows. So it reports a
+        wrong replica set, and not a move in progress, while that broker is behind.
+        """
+        planned = json.loads(path.read_text())["partitions"]
+        expected = len(planned) + sum(directory != "any" for entry in planned for directory in entry.get("log_dirs", []))
+
+        def verify():
+            lines = self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", path, "--verify").splitlines()
+            others = [line for line in lines if not line.endswith((" is completed.", " completed successfully."))]
+            return len(lines) - len(others), others
+
+        wait_for_value(verify, lambda seen: seen[0] == expected, 120, f"{expected} completed moves")
+        return len(planned)
+
     def throttles(self):
         """The settings of all topics and running brokers that limit replication."""
         describe = lambda kind: lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--describe")
@@ -122,14 +140,11 @@ class RebalanceSuite(FullClusterSuite):
         output = self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", self.path, "--execute")
         check("Successfully started partition reassignments" in output, output)
 
-        def verified():
-            shown = self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", self.path, "--verify")
-            return shown if "in progress" not in shown else None
+        completed = self.wait_until_verified(self.path)
+        check(completed >= 67, completed)
 
-        shown = wait_until(verified, 120, "complete reassignments")
-        check(shown.count("is completed") >= 67 and "not" not in shown.lower().replace("not found", ""), shown)
-        again = self.summary()
-        check(again["plan"]["partitions"] == [], again["plan"])
+        # The command may ask another broker than the tool did, which has not learned of the last moves yet.
+        wait_for_value(self.summary, lambda again: again["plan"]["partitions"] == [], 30, "empty plan")
         return self.amounts()
 
     @step(
