@@ -22,7 +22,7 @@ use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
 use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId};
 
-use common::{TIMEOUT, connect, program, send_create_topic};
+use common::{TIMEOUT, connect, free_base_port, program, send_create_topic};
 
 const CLUSTER_ID: &str = "mTGiFOYvQA-l7MVmesF4UQ";
 
@@ -106,7 +106,7 @@ fn wait_for_metadata(
 #[test]
 fn the_placer_and_the_policy_decide_about_new_topics() {
     let data = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_base_port();
     let _controller = start_controller(data.path(), port);
     let tokio =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

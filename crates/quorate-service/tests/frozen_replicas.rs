@@ -110,9 +110,7 @@ impl ProxiedService {
         let (mut replicas, mut proxies) = (Vec::new(), Vec::new());
         for id in 1..=3 {
             let replica = start_replica(&directory, id, &peers).await;
-            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let address = socket.local_addr().unwrap().to_string();
-            drop(socket);
+            let address = format!("127.0.0.1:{}", free_port());
             replica.listen(&address).unwrap();
             replicas.push(replica);
             proxies.push(Proxy::start(address).await);
