@@ -37,6 +37,7 @@ mod remote;
 mod show_settings;
 mod snapshot;
 mod start;
+mod table_entry;
 
 use std::path::Path;
 use std::process::ExitCode;

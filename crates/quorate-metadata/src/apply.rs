@@ -2,7 +2,7 @@
 
 use quorate_engine::{ReplicatedState, TransactionMarker};
 use quorate_protocol::records::{
-    ClearElrRecord, FeatureLevelRecord, MetadataRecord, VersionedRecord,
+    ClearElrRecord, FeatureLevelRecord, MetadataRecord, TableEntryRecord, VersionedRecord,
 };
 use quorate_types::{Offset, TopicId};
 
@@ -90,6 +90,7 @@ impl MetadataImage {
             }
             MetadataRecord::PartitionChange(record) => self.topics.change_partition(record),
             MetadataRecord::ClearElr(record) => self.clear_elr(record),
+            MetadataRecord::TableEntry(record) => self.set_table_entry(record),
             other => {
                 self.apply_infallible(other);
                 Ok(())
@@ -126,10 +127,29 @@ impl MetadataImage {
         Ok(())
     }
 
-    /// The configuration of the topic is removed too.
+    /// The configuration and the table entries of the topic are removed too.
     fn remove_topic(&mut self, id: TopicId) -> Result<(), InvalidRecordKind> {
         let name = self.topics.remove_topic(id)?;
         self.configs.remove_topic(name);
+        self.tables.remove_topic(id);
+        Ok(())
+    }
+
+    fn set_table_entry(&mut self, record: &TableEntryRecord) -> Result<(), InvalidRecordKind> {
+        // Only the feature keeps out the nodes that cannot read this record.
+        if !self.features.has_tables() {
+            return Err(InvalidRecordKind::TablesNotFinalized);
+        }
+
+        // No deletion of a topic would ever remove the entry.
+        if let Some(topic) = record.topic_id.non_zero().map(TopicId)
+            && record.value.is_some()
+            && self.topics.by_id(topic).is_none()
+        {
+            return Err(InvalidRecordKind::UnknownTopic(topic));
+        }
+
+        self.tables.set(record);
         Ok(())
     }
 

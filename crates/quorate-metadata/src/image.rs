@@ -4,7 +4,7 @@ use quorate_types::NodeId;
 
 use crate::{
     Acls, BrokerRegistration, ClientQuotas, Cluster, Configs, ControllerRegistration,
-    DelegationTokens, Features, ProducerIds, ScramCredentials, Topics,
+    DelegationTokens, Features, ProducerIds, ScramCredentials, Tables, Topics,
 };
 
 /// The cluster metadata at one offset of the metadata log.
@@ -22,6 +22,7 @@ pub struct MetadataImage {
     pub(crate) acls: Acls,
     pub(crate) scram: ScramCredentials,
     pub(crate) delegation_tokens: DelegationTokens,
+    pub(crate) tables: Tables,
 }
 
 impl MetadataImage {
@@ -88,5 +89,17 @@ impl MetadataImage {
     /// Delegation tokens.
     pub fn delegation_tokens(&self) -> &DelegationTokens {
         &self.delegation_tokens
+    }
+
+    /// The entries of users' tables.
+    pub fn tables(&self) -> &Tables {
+        &self.tables
+    }
+
+    /// Whether the cluster has a user's manager: a registered controller supports the feature for
+    /// tables, or that feature is finalized.
+    pub fn has_manager(&self) -> bool {
+        self.features.has_tables()
+            || self.controllers().any(|it| it.features.contains_key(Features::TABLES))
     }
 }

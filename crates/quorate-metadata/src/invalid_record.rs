@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_types::{BrokerEpoch, NodeId, Offset, TopicId};
 
-use crate::PartitionId;
+use crate::{Features, PartitionId};
 
 /// A record that cannot be applied. It does not change the image.
 ///
@@ -105,4 +105,10 @@ pub enum InvalidRecordKind {
     /// It removes a credential that does not exist.
     #[error("user {0:?} has no such credential")]
     UnknownCredential(String),
+    /// It changes a user's table before the feature for tables is finalized.
+    #[error("the feature {} is not finalized", Features::TABLES)]
+    TablesNotFinalized,
+    /// It turns the feature for tables off.
+    #[error("the feature {} cannot be lowered", Features::TABLES)]
+    TablesLowered,
 }

@@ -1,8 +1,8 @@
 //! Kafka's metadata as immutable images.
 //!
 //! A [`MetadataImage`] contains the whole metadata at one offset of the log: features, brokers,
-//! controllers, topics, configurations, quotas, producer ids, access rules, credentials and tokens.
-//! A clone copies a few pointers and shares the rest.
+//! controllers, topics, configurations, quotas, producer ids, access rules, credentials, tokens,
+//! and the [`Tables`] of users. A clone copies a few pointers and shares the rest.
 //!
 //! - [`MetadataStateMachine`] applies records to an image. It is a state machine for `quorate-engine`.
 //! - A [`Delta`] contains the differences between two images, and [`LocalChanges`] their effects on
@@ -11,6 +11,7 @@
 //! - A [`SnapshotBatches`] writes an image, and a [`SnapshotLoader`] loads it.
 //! - The [`authorizer`] checks the permissions of a client by the access rules of an image.
 //! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log directory.
+//! - With the feature `serde`, `Table` gives types to the keys and values of a user's table.
 //!
 //! The crate does no other I/O and decides no changes. It applies the changes that the controller has
 //! decided.
@@ -62,8 +63,11 @@ mod loader;
 mod metadata_version;
 mod record_decoder;
 mod snapshot;
+mod table_error;
 mod topic_name;
 mod topics;
+#[cfg(feature = "serde")]
+mod typed_table;
 
 pub use apply::MetadataStateMachine;
 pub use change::Change;
@@ -73,7 +77,7 @@ pub use image_sections::{
     Acl, AclId, AclOperation, AclPermission, Acls, BrokerRegistration, ClientQuotas, Cluster,
     ConfigChange, ConfigKind, ConfigResource, Configs, ControllerRegistration, DelegationToken,
     DelegationTokens, Features, PatternType, ProducerIds, QuotaChange, QuotaEntity, QuotaValue,
-    RegisteredListener, ResourceType, ScramCredentials,
+    RegisteredListener, ResourceType, ScramCredentials, TableKey, TableValue, Tables,
 };
 pub use invalid_record::{InvalidRecord, InvalidRecordKind};
 pub use loader::{InvalidRecords, Loader};
@@ -84,11 +88,14 @@ pub use snapshot::{
     LoadedSnapshot, SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
     SnapshotWriteError, UnsupportedMetadata, UnwritableMetadataError,
 };
+pub use table_error::TableError;
 pub use topic_name::{InvalidTopicName, check_topic_name};
 pub use topics::{
     BrokerCounts, DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId,
     PartitionLeaderChange, Selection, SelectionChunk, SelectionPosition, Topic, Topics,
 };
+#[cfg(feature = "serde")]
+pub use typed_table::Table;
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

@@ -5,8 +5,8 @@ mod common;
 use common::*;
 use quorate_engine::{DecodedBatch, ReplicatedState};
 use quorate_metadata::{
-    LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotBatches,
-    SnapshotLoadError, SnapshotLoader, SnapshotRecords,
+    Features, LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion,
+    SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
 };
 use quorate_protocol::records::*;
 use quorate_protocol::snapshot::{SnapshotHeader, SnapshotWriter};
@@ -223,10 +223,11 @@ fn large_image() -> MetadataImage {
         let credential =
             UserScramCredentialRecord { name: format!("u{n}"), mechanism: 1, ..Default::default() };
         let token = DelegationTokenRecord { token_id: format!("t{n}"), ..Default::default() };
-        [acl.into(), quota.into(), credential.into(), MetadataRecord::from(token)]
+        let entry = table_entry("table", 0, &format!("k{n}"), Some("v"));
+        [acl.into(), quota.into(), credential.into(), token.into(), entry]
     });
-    let version = feature(MetadataVersion::FEATURE, 29);
-    image(std::iter::once(version).chain(topics).chain(others))
+    let features = [feature(MetadataVersion::FEATURE, 29), feature(Features::TABLES, 1)];
+    image(features.into_iter().chain(topics).chain(others))
 }
 
 #[test]

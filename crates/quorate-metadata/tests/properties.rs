@@ -9,15 +9,20 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use quorate_metadata::{
     Change, Delta, ImageSection, LocalChanges, MetadataImage, Partition, PartitionId,
-    PartitionLeaderChange, Topics,
+    PartitionLeaderChange, TableKey, TableValue, Topics,
 };
-use quorate_types::NodeId;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{NodeId, TopicId};
 
 fn partitions(topics: &Topics) -> BTreeMap<PartitionId, Partition> {
     let all = topics.iter().flat_map(|topic| {
         topic.partitions().map(move |(index, p)| (PartitionId::new(topic.id(), index), p))
     });
     all.collect()
+}
+
+fn table_entries(image: &MetadataImage) -> BTreeMap<TableKey, TableValue> {
+    image.tables().iter().map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Applies changes, and asserts that `before` of each is the old value.
@@ -113,6 +118,16 @@ fn check_delta(delta: &Delta) {
     });
     assert_eq!(apply_changes(acls(before), changes), acls(after));
     assert_eq!(delta.has_changed(ImageSection::Acls), acls(before) != acls(after));
+
+    let (old, new) = (table_entries(before), table_entries(after));
+    let changes = delta.tables().map(|change| Change {
+        key: change.key.clone(),
+        before: change.before.cloned(),
+        after: change.after.cloned(),
+    });
+    assert_eq!(delta.has_changed(ImageSection::Tables), old != new);
+    assert_eq!(apply_changes(old, changes), new);
+
     assert_eq!(delta.is_empty(), before == after);
 }
 
@@ -203,6 +218,39 @@ proptest! {
     }
 
     #[test]
+    fn tables_equal_a_plain_map_after_every_record(history in histories(150)) {
+        let mut expected = BTreeMap::new();
+        for (record, image) in history.records.iter().zip(&history.images[1..]) {
+            match &record.data {
+                MetadataRecord::TableEntry(entry) => {
+                    let key = TableKey { table: entry.table.as_str().into(), key: entry.key.clone() };
+                    let topic = entry.topic_id.non_zero().map(TopicId);
+                    match entry.value.clone() {
+                        Some(bytes) => expected.insert(key, TableValue { topic, bytes }),
+                        None => expected.remove(&key),
+                    };
+                }
+                MetadataRecord::RemoveTopic(removed) => {
+                    expected.retain(|_, value| value.topic != Some(TopicId(removed.topic_id)));
+                }
+                _ => {}
+            }
+            prop_assert_eq!(&table_entries(image), &expected);
+
+            let tables = image.tables();
+            for (key, value) in &expected {
+                prop_assert_eq!(tables.get(&key.table, &key.key), Some(value));
+                let scan = expected.iter().filter(|(other, _)| other.table == key.table);
+                prop_assert!(tables.entries(&key.table).eq(scan));
+            }
+            for topic in image.topics().iter() {
+                let scan = expected.iter().filter(|(_, value)| value.topic == Some(topic.id()));
+                prop_assert!(tables.of_topic(topic.id()).eq(scan));
+            }
+        }
+    }
+
+    #[test]
     fn queries_return_the_results_of_a_scan(history in histories(150)) {
         let topics = history.last().topics();
         let all = partitions(topics);
@@ -276,5 +324,5 @@ fn random_histories_contain_every_type_of_record() {
     }
     // All types except those of transactions and unused keys.
     let expected = (0..=28).filter(|key| ![6, 13, 16, 23, 24, 25].contains(key));
-    assert_eq!(keys, expected.collect::<BTreeSet<i16>>());
+    assert_eq!(keys, expected.chain([10000]).collect::<BTreeSet<i16>>());
 }

@@ -6,8 +6,9 @@
 //!
 //! - [`codec`]: encoding and decoding, and the derive macros, which can also be used for other
 //!   records;
-//! - [`messages`]: the requests and responses of 53 APIs, their headers and frames;
-//! - [`records`]: the 27 metadata records and their frame;
+//! - [`messages`]: the requests and responses of 53 of Kafka's APIs and of one for users' managers,
+//!   their headers and frames;
+//! - [`records`]: Kafka's 27 metadata records, one for users' tables, and their frame;
 //! - [`control`]: Raft's control records;
 //! - [`batch`]: record batches, version 2;
 //! - [`snapshot`]: snapshot files;

@@ -10,10 +10,12 @@ use quorate::protocol::control::{
     VotersRecord,
 };
 use quorate::protocol::json::Versioned;
-use quorate::protocol::records::VersionedRecord;
+use quorate::protocol::records::{MetadataRecord, VersionedRecord};
+use quorate::types::TopicId;
 use serde::{Serialize, Serializer};
 
 use crate::json;
+use crate::table_entry::TableEntryJson;
 
 /// A decoded record. As JSON it is the payload that Kafka's tool prints.
 #[derive(Serialize)]
@@ -41,6 +43,17 @@ enum RecordBody {
 impl Serialize for RecordBody {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
+            RecordBody::Metadata(VersionedRecord {
+                data: MetadataRecord::TableEntry(it), ..
+            }) => {
+                let entry = TableEntryJson {
+                    table: &it.table,
+                    topic: it.topic_id.non_zero().map(TopicId),
+                    key: &it.key,
+                    value: it.value.as_deref(),
+                };
+                entry.serialize(serializer)
+            }
             RecordBody::Metadata(it) => Versioned(&it.data, it.version).serialize(serializer),
             RecordBody::LeaderChange(it) => Versioned(it, 0).serialize(serializer),
             RecordBody::SnapshotHeader(it) => Versioned(it, 0).serialize(serializer),
@@ -197,7 +210,6 @@ fn record_type_name(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate::protocol::records::MetadataRecord;
     use serde_json::Value;
 
     use super::*;

@@ -233,8 +233,12 @@ pub fn format_table(rows: &[Vec<String>]) -> String {
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
     for row in &rows {
-        let cells = row.iter().zip(&widths);
-        let line: String = cells.map(|(cell, width)| format!("{cell:<width$}  ")).collect();
+        // The padding of `format!` panics beyond 65,535 characters.
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&widths) {
+            line.push_str(cell);
+            line.push_str(&" ".repeat(width - cell.chars().count() + 2));
+        }
         text.push_str(line.trim_end());
         text.push('\n');
     }
@@ -250,5 +254,8 @@ mod tests {
         let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
         let text = format_table(&[row(["ID", "NAME"]), row(["1000", "a\nb"])]);
         assert_eq!(text, "ID    NAME\n1000  a\\nb\n");
+
+        let wide = "x".repeat(70_000);
+        assert_eq!(format_table(&[row(["1", &wide])]), format!("1  {wide}\n"));
     }
 }

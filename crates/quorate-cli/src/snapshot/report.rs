@@ -9,6 +9,7 @@ use quorate::types::{Endpoint, NodeId};
 use serde::Serialize;
 
 use crate::remote::format_table;
+use crate::table_entry::{TableEntryJson, column_text};
 
 /// The whole report as text.
 pub fn snapshot_text(found: &StoredMetadata) -> String {
@@ -37,6 +38,7 @@ pub fn snapshot_text(found: &StoredMetadata) -> String {
 
     text.push_str(&nodes_text(image));
     text.push_str(&topics_text(image));
+    text.push_str(&tables_text(image));
     let _ = writeln!(text, "\nOther metadata: {}", other_section_counts(image).join(", "));
     text
 }
@@ -89,6 +91,25 @@ fn topics_text(image: &MetadataImage) -> String {
     )
 }
 
+/// The entries of users' tables; nothing in a cluster without that feature.
+fn tables_text(image: &MetadataImage) -> String {
+    if !image.features().has_tables() {
+        return String::new();
+    }
+
+    let mut rows = vec![["  Table", "Topic", "Key", "Value"].map(str::to_owned).to_vec()];
+    rows.extend(image.tables().iter().map(|(key, value)| {
+        let topic = value.topic.and_then(|id| image.topics().by_id(id));
+        vec![
+            format!("  {}", column_text(key.table.as_bytes())),
+            topic.map_or("–".to_owned(), |topic| topic.name().to_string()),
+            column_text(&key.key),
+            column_text(&value.bytes),
+        ]
+    }));
+    format!("\nTable entries: {}\n{}", image.tables().len(), format_table(&rows))
+}
+
 /// The number of entries in the sections that are not shown in detail.
 fn other_section_counts(image: &MetadataImage) -> Vec<String> {
     let next = match image.producer_ids().next {
@@ -121,6 +142,9 @@ pub struct SnapshotJson<'a> {
     features: BTreeMap<&'a str, i16>,
     next_producer_id: Option<i64>,
     snapshot: Option<SnapshotIdJson>,
+    /// Only in a cluster with the feature for users' tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    table_entries: Option<Vec<TableEntryJson<'a>>>,
     topics: Vec<TopicJson<'a>>,
     voters: Option<Vec<i32>>,
 }
@@ -191,6 +215,12 @@ pub fn snapshot_json(found: &StoredMetadata) -> SnapshotJson<'_> {
         id: controller.id.0,
         endpoints: endpoint_texts(&controller.endpoints),
     });
+    let table_entries = image.tables().iter().map(|(key, value)| TableEntryJson {
+        table: &key.table,
+        topic: value.topic,
+        key: &key.key,
+        value: Some(&value.bytes),
+    });
 
     SnapshotJson {
         end: found.end.offset.0,
@@ -203,6 +233,7 @@ pub fn snapshot_json(found: &StoredMetadata) -> SnapshotJson<'_> {
         controllers: controllers.collect(),
         brokers: image.brokers().map(|broker| broker_json(image, broker)).collect(),
         topics: image.topics().iter().map(|topic| topic_json(image, topic)).collect(),
+        table_entries: image.features().has_tables().then(|| table_entries.collect()),
         counts: CountsJson {
             configs: image.configs().iter().count(),
             acls: image.acls().len(),

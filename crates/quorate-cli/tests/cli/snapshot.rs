@@ -3,6 +3,13 @@
 use std::fs;
 use std::path::Path;
 
+use quorate::engine::ReplicatedState;
+use quorate::metadata::{Features, MetadataImage, MetadataStateMachine, SnapshotBatches};
+use quorate::protocol::records::{
+    FeatureLevelRecord, TableEntryRecord, TopicRecord, VersionedRecord,
+};
+use quorate::protocol::snapshot::SnapshotHeader;
+use quorate::types::{Epoch, Offset, Uuid, WallTime};
 use serde_json::Value;
 
 use crate::{crate_directory, run_quorate};
@@ -100,4 +107,56 @@ fn a_directory_without_a_log_is_an_error() {
     let output = run_quorate(&crate_directory(), &["snapshot", "show", "src"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8(output.stderr).unwrap().contains("contains no metadata log"));
+}
+
+/// Writes a snapshot with one topic, and an entry of it whose value would clear a terminal.
+fn write_snapshot_with_a_table(file: &Path) {
+    let topic_id = Uuid::from_bytes([7; 16]);
+    let feature = FeatureLevelRecord {
+        name: Features::TABLES.into(),
+        feature_level: 1,
+        ..Default::default()
+    };
+    let topic = TopicRecord { name: "books".into(), topic_id, ..Default::default() };
+    let entry = TableEntryRecord {
+        table: "schemas".into(),
+        topic_id,
+        key: r#"["books",1]"#.into(),
+        value: Some("\x1b[2J".into()),
+        ..Default::default()
+    };
+
+    let mut image = MetadataImage::default();
+    for data in [feature.into(), topic.into(), entry.into()] {
+        let record = VersionedRecord { version: 0, data };
+        MetadataStateMachine::apply(&mut image, &record, Offset(0)).unwrap();
+    }
+
+    let header = SnapshotHeader::default();
+    let mut batches = SnapshotBatches::new(image, &header, Epoch(1), WallTime(0)).unwrap();
+    let batches: Vec<_> = std::iter::from_fn(|| batches.next_batch().unwrap()).collect();
+    fs::write(file, batches.concat()).unwrap();
+}
+
+#[test]
+fn entries_of_tables_are_shown_and_escaped() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = "00000000000000000003-0000000001.checkpoint";
+    write_snapshot_with_a_table(&directory.path().join(file));
+    let printed = |arguments: &[&str]| {
+        let output = run_quorate(directory.path(), arguments);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let entry = r#"{"table":"schemas","topicId":"BwcHBwcHBwcHBwcHBwcHBw","key":["books",1],"valueText":"\u001B[2J"}"#;
+    for dump in [printed(&["dump", file]), printed(&["dump", "--json", file])] {
+        assert!(dump.contains("TABLE_ENTRY_RECORD") && dump.contains(entry), "{dump}");
+    }
+
+    let shown = show_snapshot(directory.path(), &[]);
+    assert_eq!(shown["tableEntries"][0], serde_json::from_str::<Value>(entry).unwrap());
+    let text = printed(&["snapshot", "show", "."]);
+    assert!(text.contains(r#"  schemas  books  ["books",1]  \u001B[2J"#), "{text}");
+    assert!(show_snapshot(&stock_directory(), &[]).get("tableEntries").is_none());
 }

@@ -23,11 +23,13 @@ pub enum ImageSection {
     Scram,
     /// Delegation tokens.
     DelegationTokens,
+    /// Users' tables.
+    Tables,
 }
 
 impl ImageSection {
     /// All sections, in the order of a snapshot.
-    pub const ALL: [ImageSection; 9] = [
+    pub const ALL: [ImageSection; 10] = [
         ImageSection::Features,
         ImageSection::Cluster,
         ImageSection::Topics,
@@ -37,6 +39,7 @@ impl ImageSection {
         ImageSection::Acls,
         ImageSection::Scram,
         ImageSection::DelegationTokens,
+        ImageSection::Tables,
     ];
 
     pub(super) fn differs_between(self, one: &MetadataImage, other: &MetadataImage) -> bool {
@@ -50,6 +53,7 @@ impl ImageSection {
             ImageSection::Acls => one.acls != other.acls,
             ImageSection::Scram => one.scram != other.scram,
             ImageSection::DelegationTokens => one.delegation_tokens != other.delegation_tokens,
+            ImageSection::Tables => one.tables != other.tables,
         }
     }
 }

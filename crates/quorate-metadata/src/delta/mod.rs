@@ -10,7 +10,7 @@ pub use self::local_changes::{LocalChanges, LocalDelete, LocalReplica};
 use crate::{
     Acl, AclId, BrokerRegistration, Change, ConfigChange, ControllerRegistration, DelegationToken,
     MetadataImage, MetadataVersion, Partition, PartitionId, PartitionLeaderChange, QuotaChange,
-    Topic,
+    TableKey, TableValue, Topic,
 };
 
 /// Two images and their differences.
@@ -127,5 +127,10 @@ impl Delta {
     /// The added, changed and removed delegation tokens.
     pub fn delegation_tokens(&self) -> impl Iterator<Item = Change<&str, &DelegationToken>> {
         self.before.delegation_tokens.changes(&self.after.delegation_tokens)
+    }
+
+    /// The added, changed and removed entries of users' tables, including those of deleted topics.
+    pub fn tables(&self) -> impl Iterator<Item = Change<&TableKey, &TableValue>> {
+        self.before.tables.changes(&self.after.tables)
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use im::OrdMap;
 
 use quorate_protocol::records::FeatureLevelRecord;
+use quorate_types::VersionRange;
 
 use crate::change::{Change, diff_maps};
 use crate::{InvalidRecordKind, MetadataVersion};
@@ -29,6 +30,11 @@ impl Features {
     pub const ELR: &'static str = "eligible.leader.replicas.version";
     /// The feature of the quorum's protocol.
     pub const KRAFT: &'static str = "kraft.version";
+    /// The feature for users' [`Tables`](crate::Tables). Kafka does not have it and cannot read a log
+    /// with it. It cannot be lowered.
+    pub const TABLES: &'static str = "quorate.tables.version";
+    /// The supported levels of [`TABLES`](Features::TABLES).
+    pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
 
     /// The finalized `metadata.version`, or [`MetadataVersion::MINIMUM`] if there is none.
     pub fn metadata_version(&self) -> MetadataVersion {
@@ -51,6 +57,11 @@ impl Features {
     /// Whether partitions have eligible leader replicas.
     pub fn is_elr_enabled(&self) -> bool {
         self.level(Features::ELR) >= 1
+    }
+
+    /// Whether the log may contain entries of users' tables.
+    pub fn has_tables(&self) -> bool {
+        self.level(Features::TABLES) >= 1
     }
 
     /// All finalized features and their levels by name, including `metadata.version`.
@@ -94,6 +105,11 @@ impl Features {
         if name == MetadataVersion::FEATURE && MetadataVersion::from_level(level).is_none() {
             return Err(InvalidRecordKind::UnknownMetadataVersion(level));
         }
+        // The entries would remain, and a snapshot with them could not be loaded.
+        if name == Features::TABLES && level < self.level(name) {
+            return Err(InvalidRecordKind::TablesLowered);
+        }
+
         if level == 0 {
             self.levels.remove(name);
         } else {

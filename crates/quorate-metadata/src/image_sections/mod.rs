@@ -10,6 +10,7 @@ mod features;
 mod producer_ids;
 mod quotas;
 mod scram;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,6 +26,7 @@ pub use features::Features;
 pub use producer_ids::ProducerIds;
 pub use quotas::{ClientQuotas, QuotaChange, QuotaEntity, QuotaValue};
 pub use scram::ScramCredentials;
+pub use tables::{TableKey, TableValue, Tables};
 
 pub(crate) use scram::ScramCredentialId;
 

@@ -7,7 +7,8 @@ use quorate_protocol::records::{MetadataRecord, TopicRecord, VersionedRecord};
 use super::UnwritableMetadataError;
 use crate::image_sections::ScramCredentialId;
 use crate::{
-    AclId, ConfigResource, MetadataImage, MetadataVersion, PartitionId, QuotaEntity, Topic,
+    AclId, ConfigResource, MetadataImage, MetadataVersion, PartitionId, QuotaEntity, TableKey,
+    Topic,
 };
 
 /// The approximate number of records in one call.
@@ -37,6 +38,8 @@ enum SnapshotStage {
     Acls(Option<AclId>),
     Scram(Option<ScramCredentialId>),
     Tokens(Option<Arc<str>>),
+    /// After the features and the topics, without which an entry cannot be applied.
+    Tables(Option<TableKey>),
     Done,
 }
 
@@ -107,8 +110,15 @@ impl SnapshotRecords {
             }
             SnapshotStage::Tokens(after) => {
                 let tokens = self.image.delegation_tokens.to_records(after).map(single_record);
-                self.write_records_by_key(out, tokens, room)
-                    .map_or(SnapshotStage::Done, |last| SnapshotStage::Tokens(Some(last)))
+                match self.write_records_by_key(out, tokens, room) {
+                    Some(last) => SnapshotStage::Tokens(Some(last)),
+                    None => SnapshotStage::Tables(None),
+                }
+            }
+            SnapshotStage::Tables(after) => {
+                let entries = self.image.tables.to_records(after).map(single_record);
+                self.write_records_by_key(out, entries, room)
+                    .map_or(SnapshotStage::Done, |last| SnapshotStage::Tables(Some(last)))
             }
             SnapshotStage::Done => SnapshotStage::Done,
         };

@@ -27,7 +27,7 @@ impl History {
 
 /// Histories of up to `length` records. They start with a random `metadata.version`, which may increase.
 pub fn histories(length: usize) -> impl Strategy<Value = History> {
-    let steps = prop::collection::vec((0..22u8, any::<u64>()), 0..length);
+    let steps = prop::collection::vec((0..25u8, any::<u64>()), 0..length);
     let versions = prop::sample::select(vec![7, 10, 12, 14, 16, 18, 22, 23, 29, 29]);
     (versions, any::<bool>(), steps).prop_map(|(version, elr, steps)| {
         let mut image = MetadataImage::default();
@@ -145,6 +145,7 @@ impl RecordGenerator {
             18 => self.security_record(image)?,
             19 => self.quota_or_producer_ids(image),
             20 => self.feature(version, image),
+            21..=23 => self.table_entry(image),
             _ => self.rare_record(image),
         })
     }
@@ -436,6 +437,22 @@ impl RecordGenerator {
             2 => feature(Features::KRAFT, 1),
             _ => feature("group.version", self.random_below(2) as i16),
         }
+    }
+
+    fn table_entry(&mut self, image: &MetadataImage) -> MetadataRecord {
+        if !image.features().has_tables() {
+            return feature(Features::TABLES, 1);
+        }
+
+        let topics = image.topics().iter().map(|topic| topic.id().0);
+        TableEntryRecord {
+            table: self.choose(vec!["", "a", "ab"]).unwrap().into(),
+            topic_id: self.choose(topics.chain([Uuid::ZERO]).collect()).unwrap(),
+            key: vec![0xff; self.random_below(3)].into(),
+            value: (self.random_below(4) > 0).then(|| vec![0; self.random_below(3)].into()),
+            ..Default::default()
+        }
+        .into()
     }
 
     fn rare_record(&mut self, image: &MetadataImage) -> MetadataRecord {

@@ -46,6 +46,18 @@ pub fn feature(name: &str, feature_level: i16) -> MetadataRecord {
     FeatureLevelRecord { name: name.into(), feature_level, ..Default::default() }.into()
 }
 
+/// Sets or removes an entry that belongs to topic `n`, or to none if that is 0.
+pub fn table_entry(table: &str, n: u8, key: &str, value: Option<&str>) -> MetadataRecord {
+    TableEntryRecord {
+        table: table.into(),
+        topic_id: id(n).0,
+        key: key.to_owned().into(),
+        value: value.map(|value| value.to_owned().into()),
+        ..Default::default()
+    }
+    .into()
+}
+
 pub fn begin_transaction() -> MetadataRecord {
     BeginTransactionRecord::default().into()
 }

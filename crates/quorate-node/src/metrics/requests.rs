@@ -29,20 +29,20 @@ struct ApiCount {
 /// Counts completed requests without allocations.
 #[derive(Debug)]
 pub(crate) struct RequestCounts {
-    /// By the key of the API.
+    /// In the order of [`ApiKey::ALL`].
     by_api: Vec<ApiCount>,
 }
 
 impl Default for RequestCounts {
     fn default() -> RequestCounts {
-        let len = ApiKey::ALL.iter().map(|api| api_index(*api) + 1).max().unwrap_or(0);
-        RequestCounts { by_api: vec![ApiCount::default(); len] }
+        RequestCounts { by_api: vec![ApiCount::default(); ApiKey::ALL.len()] }
     }
 }
 
 impl RequestCounts {
     pub(crate) fn record_request(&mut self, api: ApiKey, version: i16, duration: Duration) {
-        if let Some(count) = self.by_api.get_mut(api_index(api)) {
+        if let Ok(index) = ApiKey::ALL.binary_search_by_key(&api.code(), |known| known.code()) {
+            let count = &mut self.by_api[index];
             let version = usize::try_from(version).unwrap_or(0).min(VERSIONS_MAX - 1);
             count.by_version[version] += 1;
             count.total_time += duration;
@@ -52,11 +52,7 @@ impl RequestCounts {
     /// The APIs with completed requests, by key.
     pub(crate) fn to_metrics(&self) -> Vec<RequestMetrics> {
         let mut metrics = Vec::new();
-        for api in ApiKey::ALL.iter().copied() {
-            let Some(counts) = self.by_api.get(api_index(api)) else {
-                continue;
-            };
-
+        for (&api, counts) in ApiKey::ALL.iter().zip(&self.by_api) {
             let by_version: Vec<(i16, u64)> =
                 (0..).zip(counts.by_version).filter(|(_, count)| *count > 0).collect();
             let count = by_version.iter().map(|(_, count)| count).sum();
@@ -71,10 +67,6 @@ impl RequestCounts {
         }
         metrics
     }
-}
-
-fn api_index(api: ApiKey) -> usize {
-    usize::try_from(api.code()).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -97,5 +89,15 @@ mod tests {
             total_time: ms(7),
         };
         assert_eq!(counts.to_metrics(), [create]);
+    }
+
+    #[test]
+    fn every_known_api_is_counted() {
+        let mut counts = RequestCounts::default();
+        for api in ApiKey::ALL {
+            counts.record_request(*api, 0, Duration::ZERO);
+        }
+        let counted: Vec<ApiKey> = counts.to_metrics().iter().map(|it| it.api).collect();
+        assert_eq!(counted, ApiKey::ALL);
     }
 }

@@ -41,7 +41,7 @@ macro_rules! apis {
                 }
             }
 
-            /// Kafka's name of the API; `UNKNOWN` if Kafka 4.4 does not have it.
+            /// The name of the API, as in Kafka; `UNKNOWN` if neither Kafka 4.4 nor this crate has it.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(ApiKey::$name => stringify!($name),)*
@@ -267,6 +267,7 @@ apis! {
     RemoveRaftVoter(RemoveRaftVoterRequest, RemoveRaftVoterResponse) = 81,
     UpdateRaftVoter(UpdateRaftVoterRequest, UpdateRaftVoterResponse) = 82,
     UnregisterController(UnregisterControllerRequest, UnregisterControllerResponse) = 94,
+    CallManager(CallManagerRequest, CallManagerResponse) = 10000,
 }
 
 /// A request of one API, or a [`Request`] of any.

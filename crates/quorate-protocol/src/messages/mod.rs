@@ -36,6 +36,7 @@ pub mod assign_replicas_to_dirs;
 pub mod begin_quorum_epoch;
 pub mod broker_heartbeat;
 pub mod broker_registration;
+pub mod call_manager;
 pub mod controller_registration;
 pub mod create_acls;
 pub mod create_delegation_token;
@@ -98,6 +99,7 @@ pub use assign_replicas_to_dirs::{AssignReplicasToDirsRequest, AssignReplicasToD
 pub use begin_quorum_epoch::{BeginQuorumEpochRequest, BeginQuorumEpochResponse};
 pub use broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 pub use broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+pub use call_manager::{CallManagerRequest, CallManagerResponse};
 pub use controller_registration::{ControllerRegistrationRequest, ControllerRegistrationResponse};
 pub use create_acls::{CreateAclsRequest, CreateAclsResponse};
 pub use create_delegation_token::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};

@@ -86,7 +86,7 @@ impl VersionedRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::{NoOpRecord, TopicRecord};
+    use crate::records::{NoOpRecord, TableEntryRecord, TopicRecord};
 
     #[test]
     fn frames_in_a_shared_buffer_equal_single_frames() {
@@ -99,6 +99,24 @@ mod tests {
         let single: Result<Vec<Bytes>, _> = records.iter().map(|r| r.encode_frame()).collect();
         assert_eq!(VersionedRecord::encode_frames(&records), single);
         assert_eq!(VersionedRecord::encode_frames([]), Ok(Vec::new()));
+    }
+
+    /// Logs contain these bytes, and Kafka has no vector for them.
+    #[test]
+    fn a_table_entry_has_a_fixed_format() {
+        for (value, encoded) in [(None, &b"\0"[..]), (Some(""), b"\x01"), (Some("v"), b"\x02v")] {
+            let entry = TableEntryRecord {
+                table: "t".into(),
+                topic_id: quorate_types::Uuid::from_bytes([7; 16]),
+                key: "k".into(),
+                value: value.map(Bytes::from),
+                ..Default::default()
+            };
+            let record = VersionedRecord::new(0, entry);
+            let frame = [&b"\x01\x90\x4e\0\x02t"[..], &[7; 16], b"\x02k", encoded, b"\0"].concat();
+            assert_eq!(record.encode_frame().unwrap(), frame);
+            assert_eq!(VersionedRecord::decode_frame(&frame.into()), Ok(record));
+        }
     }
 
     fn error_kind(frame: &'static [u8]) -> DecodeErrorKind {

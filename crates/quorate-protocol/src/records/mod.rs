@@ -23,6 +23,7 @@ mod cluster;
 mod config;
 mod frame;
 mod security;
+mod tables;
 mod topics;
 mod transaction;
 
@@ -40,6 +41,7 @@ pub use security::{
     AccessControlEntryRecord, DelegationTokenRecord, RemoveAccessControlEntryRecord,
     RemoveDelegationTokenRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
 };
+pub use tables::TableEntryRecord;
 pub use topics::{
     ClearElrRecord, PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord,
 };
@@ -67,7 +69,7 @@ macro_rules! metadata_records {
                 }
             }
 
-            /// Kafka's name of the record type.
+            /// The name of the record type, as in Kafka.
             pub const fn name(&self) -> &'static str {
                 match self {
                     $(MetadataRecord::$variant(_) => <$body>::NAME,)*
@@ -207,4 +209,6 @@ metadata_records! {
     ClearElr(ClearElrRecord) = 28,
     /// A controller is unregistered.
     UnregisterController(UnregisterControllerRecord) = 29,
+    /// An entry of a user's table is set or removed (not in Kafka).
+    TableEntry(TableEntryRecord) = 10000,
 }

@@ -104,6 +104,9 @@ fn describe_first_difference(log: &MetadataImage, published: &MetadataImage) -> 
         .or_else(|| {
             first_unequal_item("configuration", log.configs().iter(), published.configs().iter())
         })
+        .or_else(|| {
+            first_unequal_item("table entry", log.tables().iter(), published.tables().iter())
+        })
         .unwrap_or_else(|| "another part".to_owned())
 }
 
