@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_metadata::{Delta, ImageSection, MetadataImage};
+use quorate_metadata::{Delta, Features, ImageSection, MetadataImage};
 use quorate_protocol::messages::{FetchRequest, FetchResponse, Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, NodeId, Offset};
 
@@ -224,6 +224,9 @@ impl Broker {
             dataless.on_unfenced();
         }
 
+        if delta.after().has_manager() {
+            self.lifecycle.handle(now, LifecycleInput::ManagerFound);
+        }
         if self.registration_needs_refresh(&delta) {
             self.lifecycle.handle(now, LifecycleInput::RegisterAgain);
         }
@@ -311,22 +314,30 @@ impl Broker {
         self.lifecycle.state() == BrokerState::ShuttingDown
     }
 
-    /// Whether to register again because the registration has no directories although
-    /// `metadata.version` allows them (KIP-858). Checked after a change of `metadata.version` or of
-    /// the registration.
+    /// Whether to register again because the registration is incomplete. Checked after a change of
+    /// `metadata.version` or of the registration.
     fn registration_needs_refresh(&self, delta: &Delta) -> bool {
         let config = self.lifecycle.config();
         let has_changed = delta.metadata_version().is_some()
             || (delta.has_changed(ImageSection::Cluster)
                 && delta.brokers().any(|change| change.key == config.node_id));
-        let lacks_directories = delta.after().broker(config.node_id).is_some_and(|broker| {
-            Some(broker.epoch) == self.lifecycle.epoch() && broker.directories.is_empty()
-        });
-        let version = delta.after().features().metadata_version();
-        has_changed
-            && lacks_directories
-            && version.has_directories()
-            && !config.directories.is_empty()
+        let image = delta.after();
+        let own =
+            image.broker(config.node_id).filter(|it| Some(it.epoch) == self.lifecycle.epoch());
+        let Some(own) = own.filter(|_| has_changed) else {
+            return false;
+        };
+
+        // An older `metadata.version` has no directories (KIP-858).
+        let lacks_directories = own.directories.is_empty()
+            && image.features().metadata_version().has_directories()
+            && !config.directories.is_empty();
+
+        // A delayed request without the feature can replace the registration that had it.
+        let has_lost_tables = !own.features.contains_key(Features::TABLES)
+            && delta.before().has_manager()
+            && image.has_manager();
+        lacks_directories || has_lost_tables
     }
 
     fn on_response(&mut self, now: MonoTime, id: BrokerRequestId, response: Option<Response>) {

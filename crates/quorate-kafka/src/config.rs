@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_controller::heartbeat::BrokerSessionConfig;
-use quorate_metadata::MetadataVersion;
+use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{NodeId, Secret, VersionRange};
 
@@ -21,7 +21,8 @@ pub struct ControllerConfig {
     pub node_id: NodeId,
     /// The id of the cluster. Registrations for another cluster are rejected.
     pub cluster_id: String,
-    /// The feature ranges of this controller.
+    /// The ranges of Kafka's features that this controller supports. See also
+    /// [`feature_ranges`](ControllerConfig::feature_ranges).
     pub supported_features: BTreeMap<String, VersionRange>,
     /// The records of `bootstrap.checkpoint`: feature levels and SCRAM credentials, or a whole
     /// snapshot of another cluster. They are written, in their versions, if the log has no
@@ -89,6 +90,20 @@ impl ControllerConfig {
             loggers: None,
             plugins: Plugins::default(),
         }
+    }
+
+    /// Whether this controller supports the feature for users' tables.
+    pub fn supports_tables(&self) -> bool {
+        self.supported_features.contains_key(Features::TABLES)
+    }
+
+    /// The ranges of all features that this controller supports and announces.
+    pub fn feature_ranges(&self) -> BTreeMap<String, VersionRange> {
+        let mut ranges = self.supported_features.clone();
+        if self.supports_tables() {
+            ranges.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+        }
+        ranges
     }
 
     pub(crate) fn session_config(&self) -> BrokerSessionConfig {

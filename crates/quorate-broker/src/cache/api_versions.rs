@@ -94,11 +94,15 @@ impl MetadataCache {
             return (0, unsupported_version_response());
         };
         let finalized = self.image().features().iter().chain([(Features::KRAFT, kraft_version.0)]);
+        let mut supported = apis.features.clone();
+        if self.image().has_manager() {
+            supported.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+        }
         let response = api_versions_response(
             request,
             version,
             apis.offered_apis(),
-            &apis.features,
+            &supported,
             finalized,
             self.end().0 - 1,
         );

@@ -19,7 +19,8 @@ pub struct LifecycleConfig {
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
     pub listeners: Vec<RegisteredListener>,
-    /// The supported features. They must include the finalized levels.
+    /// The supported features. They must include the finalized levels, except that of users' tables,
+    /// which the broker adds when the cluster has a manager.
     pub features: BTreeMap<String, VersionRange>,
     /// `broker.rack`
     pub rack: Option<String>,
@@ -57,12 +58,16 @@ impl LifecycleConfig {
         }
     }
 
-    /// The registration request. It is always the same: directories ascend, and features have
-    /// Kafka's order.
-    pub(super) fn registration_request(&self) -> BrokerRegistrationRequest {
+    /// The registration request. Directories ascend, and features have Kafka's order.
+    pub(super) fn registration_request(&self, lists_tables: bool) -> BrokerRegistrationRequest {
         let mut directories = self.directories.clone();
         directories.sort_unstable();
-        let mut features: Vec<_> = self.features.iter().collect();
+
+        let mut features = self.features.clone();
+        if lists_tables {
+            features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+        }
+        let mut features: Vec<_> = features.iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
         BrokerRegistrationRequest {

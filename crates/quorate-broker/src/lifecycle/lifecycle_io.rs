@@ -64,8 +64,12 @@ pub enum LifecycleInput {
         registered_epoch: Option<BrokerEpoch>,
     },
     /// The registration in the log is incomplete: it has no directories, because `metadata.version`
-    /// did not support them. Register again; the epoch stays the same.
+    /// did not support them, or it lacks the feature for users' tables. Register again; the epoch stays
+    /// the same.
     RegisterAgain,
+    /// The log shows that the cluster has a manager. From now on the registration lists the feature for
+    /// users' tables; an earlier one is repeated. Further inputs of this kind have no effect.
+    ManagerFound,
     /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats until
     /// [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.
     RecoveryStarted,

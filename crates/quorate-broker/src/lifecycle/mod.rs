@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! - One request is pending at a time. If another one is urgent, it is sent as soon as the pending
-//!   one succeeds. After a failure the broker always waits for the heartbeat interval.
+//!   one succeeds. After a failure the broker waits for the heartbeat interval before it repeats it.
 //! - Lost, repeated and late responses only delay the broker. It repeats its registration with the
 //!   same incarnation id, so it gets the same epoch.
 //! - The state never goes back. A fenced broker keeps its state. Its heartbeats still
@@ -35,6 +35,12 @@
 //! the id, the controller responds with `DUPLICATE_BROKER_REGISTRATION` while that process is
 //! alive, and this broker keeps trying. A broker that loses its registration during a controlled
 //! shutdown has no leaderships to hand over, so it stops.
+//!
+//! ## Users' tables
+//! In a cluster without a manager, the registration has the same bytes as a stock broker's. So it lists
+//! the feature for tables only after [`LifecycleInput::ManagerFound`]. A broker usually registers before it
+//! has read the log. If that registration is accepted or rejected without the feature, the broker
+//! repeats it with the feature at once.
 //!
 //! Kafka: `BrokerLifecycleManager`; KIP-631, KIP-841, KIP-858, KIP-966.
 
@@ -63,7 +69,7 @@ use request_schedule::RequestSchedule;
 /// The request that waits for its response.
 #[derive(Debug, Clone)]
 enum PendingRequest {
-    Registration,
+    Registration { lists_tables: bool },
     Heartbeat { directories: Vec<DirectoryId>, want_shut_down: bool },
 }
 
@@ -98,6 +104,10 @@ pub struct BrokerLifecycleManager {
     /// Whether the controller has rejected the controlled shutdown before. The first retry comes
     /// sooner.
     is_shutdown_rejected: bool,
+    /// Whether registrations list the feature for users' tables.
+    lists_tables: bool,
+    /// Whether the controller has rejected a registration before.
+    is_registration_rejected: bool,
     failed_directories: FailedDirectories,
     /// The deadline of the first registration.
     registration_deadline: Option<MonoTime>,
@@ -129,6 +139,8 @@ impl BrokerLifecycleManager {
             image: PublishedImage::default(),
             stale_epoch_errors: 0,
             is_shutdown_rejected: false,
+            lists_tables: false,
+            is_registration_rejected: false,
             failed_directories: FailedDirectories::default(),
             registration_deadline: None,
             shutdown_deadline: None,
@@ -156,6 +168,7 @@ impl BrokerLifecycleManager {
                 self.on_image_published(end, registered)
             }
             LifecycleInput::RegisterAgain => self.register_again(now),
+            LifecycleInput::ManagerFound => self.on_manager_found(now),
             LifecycleInput::RecoveryStarted => self.is_recovering = true,
             LifecycleInput::ReadyToUnfence => {
                 self.is_recovering = false;
@@ -259,10 +272,26 @@ impl BrokerLifecycleManager {
         }
     }
 
+    fn on_manager_found(&mut self, now: MonoTime) {
+        if std::mem::replace(&mut self.lists_tables, true) {
+            return;
+        }
+
+        // A pending registration is repeated when its response arrives.
+        if self.is_registered {
+            self.register_again(now);
+        } else if !self.in_flight.is_pending() {
+            self.schedule_request_immediately(now);
+        }
+    }
+
     fn on_response(&mut self, now: MonoTime, pending: PendingRequest, response: Option<Response>) {
         match (pending, response) {
-            (PendingRequest::Registration, Some(Response::BrokerRegistration(response))) => {
-                self.on_registration_response(now, &response);
+            (
+                PendingRequest::Registration { lists_tables },
+                Some(Response::BrokerRegistration(response)),
+            ) => {
+                self.on_registration_response(now, lists_tables, &response);
             }
             (
                 PendingRequest::Heartbeat { directories, want_shut_down },
@@ -279,9 +308,26 @@ impl BrokerLifecycleManager {
         }
     }
 
-    fn on_registration_response(&mut self, now: MonoTime, response: &BrokerRegistrationResponse) {
+    fn on_registration_response(
+        &mut self,
+        now: MonoTime,
+        listed_tables: bool,
+        response: &BrokerRegistrationResponse,
+    ) {
+        let is_outdated = self.lists_tables && !listed_tables;
         if !response.error_code.is_none() {
-            self.outputs.push_back(LifecycleOutput::RegistrationRejected(response.error_code));
+            // In a cluster with tables, this is the normal response to the first registration.
+            let is_expected = response.error_code == ErrorCode::UnsupportedVersion
+                && !listed_tables
+                && !self.is_registration_rejected;
+            self.is_registration_rejected = true;
+            if !is_expected {
+                self.outputs.push_back(LifecycleOutput::RegistrationRejected(response.error_code));
+            }
+
+            if is_outdated {
+                return self.schedule.schedule_at(now);
+            }
             return self.schedule_retry(now);
         }
 
@@ -292,6 +338,9 @@ impl BrokerLifecycleManager {
         self.registration_deadline = None;
         self.outputs.push_back(LifecycleOutput::Registered { epoch });
         self.schedule.schedule_at(now);
+        if is_outdated {
+            self.register_again(now);
+        }
     }
 
     fn on_heartbeat_response(
@@ -409,7 +458,11 @@ impl BrokerLifecycleManager {
 
         let (request, pending) = match self.epoch.filter(|_| self.is_registered) {
             Some(epoch) => self.heartbeat_request(epoch),
-            None => (self.config.registration_request().into(), PendingRequest::Registration),
+            None => {
+                let lists_tables = self.lists_tables;
+                let request = self.config.registration_request(lists_tables);
+                (request.into(), PendingRequest::Registration { lists_tables })
+            }
         };
         let id = self.in_flight.start_request(now, REQUEST_TIMEOUT, pending);
         self.outputs.push_back(LifecycleOutput::Send { id, request });

@@ -1,7 +1,7 @@
 //! The registrations of controllers.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{MetadataImage, MetadataVersion};
+use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, UnregisterControllerRequest,
     UnregisterControllerResponse,
@@ -81,6 +81,20 @@ fn check_controller_registration(
     }
     if request.controller_id < 0 {
         return Err(ApiError::new(ErrorCode::InvalidRequest, "a negative controller id"));
+    }
+
+    // Kafka accepts any ranges here. But its controllers cannot read the record of a table.
+    let level = image.features().level(Features::TABLES);
+    let supports_tables = request.features.iter().any(|feature| {
+        let levels = feature.min_supported_version..=feature.max_supported_version;
+        feature.name == Features::TABLES && levels.contains(&level)
+    });
+    if level > 0 && !supports_tables {
+        let message = format!(
+            "{} is finalized at {level}; only a controller with the cluster's manager can register",
+            Features::TABLES
+        );
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
 
     request.listeners.iter().try_for_each(|listener| {

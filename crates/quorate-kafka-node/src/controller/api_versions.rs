@@ -1,7 +1,7 @@
 //! The APIs of a controller's listener, and the supported and finalized features.
 
 use quorate_broker::cache;
-use quorate_kafka::features::supported_features;
+use quorate_kafka::ControllerConfig;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use quorate_types::{KRaftVersion, Offset};
@@ -62,6 +62,7 @@ pub fn is_supported_api(api: ApiKey, version: i16) -> bool {
 pub fn api_versions_response(
     request: &ApiVersionsRequest,
     version: i16,
+    config: &ControllerConfig,
     image: &MetadataImage,
     end: Option<Offset>,
     kraft_version: KRaftVersion,
@@ -73,6 +74,6 @@ pub fn api_versions_response(
     let lowest = (!features.has_metadata_version()).then_some(minimum);
     let finalized = features.iter().chain([(Features::KRAFT, kraft_version.0)]).chain(lowest);
     let finalized_epoch = end.map_or(-1, |end| end.0 - 1);
-    let supported = supported_features();
+    let supported = config.feature_ranges();
     cache::api_versions_response(request, version, apis, &supported, finalized, finalized_epoch)
 }

@@ -9,6 +9,7 @@ mod metrics;
 mod registration;
 mod requests;
 pub(crate) mod scram_users;
+mod tables_feature;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -80,6 +81,8 @@ pub struct ControllerNode {
     /// Commands that wait for a lookup of the host names in them.
     resolving_commands: BTreeMap<CommandId, Command>,
     kraft_version_upgrades: KRaftVersionUpgrades,
+    /// The pending command that finalizes the feature for users' tables.
+    tables_upgrade: Option<CommandId>,
     /// The last id of a request to the quorum or the engine.
     last_request_id: u64,
     published_image: MetadataImage,
@@ -107,8 +110,12 @@ impl ControllerNode {
         let (quorum, controller, engine) = (config.quorum, config.controller, config.engine);
 
         let conn_ids = ConnIdAllocator::default();
-        let mut registration =
-            ControllerRegistrationManager::new(config.registration, &quorum, conn_ids.clone());
+        let mut registration = ControllerRegistrationManager::new(
+            config.registration,
+            &quorum,
+            controller.config(),
+            conn_ids.clone(),
+        );
         let mut replica =
             Replica::new(quorum, controller, engine, recovered, conn_ids, &mut rng, now)?;
         if let Some(credentials) = credentials {
@@ -125,6 +132,7 @@ impl ControllerNode {
             pending_commands: BTreeMap::new(),
             resolving_commands: BTreeMap::new(),
             kraft_version_upgrades: KRaftVersionUpgrades::default(),
+            tables_upgrade: None,
             last_request_id: 0,
             published_image: MetadataImage::default(),
             last_feature_change: None,
@@ -193,7 +201,10 @@ impl ControllerNode {
                     self.counts.new_active_controllers += u64::from(leader.is_some());
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
-                ReplicaEvent::Active { epoch } => self.push_event(NodeEvent::Active { epoch }),
+                ReplicaEvent::Active { epoch } => {
+                    self.push_event(NodeEvent::Active { epoch });
+                    self.check_tables_feature(now);
+                }
                 ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
                 // Reads use the published metadata, as in Kafka.
                 ReplicaEvent::ReadConfirmed { .. } => {}
@@ -228,8 +239,12 @@ impl ControllerNode {
             EngineError::Committed { .. } => self.stop_with_fault(NodeFailure::other(error)),
             EngineError::Command { id, cause, .. } => {
                 let pending = self.pending_commands.get(id);
-                // Only the registration of this controller has no pending request.
-                let api = pending.map_or(ApiKey::ControllerRegistration, |pending| pending.to.api());
+                // Only the commands of this node itself have no pending request.
+                let api = match pending {
+                    Some(pending) => pending.to.api(),
+                    None if self.tables_upgrade == Some(*id) => ApiKey::UpdateFeatures,
+                    None => ApiKey::ControllerRegistration,
+                };
                 self.report_failed_request(api, cause);
             }
             // The next attempt would fail for the same reason, after another election.
@@ -265,6 +280,7 @@ impl ControllerNode {
         }
         let published = PublishedMetadata { image: self.published_image.clone(), end };
         self.push_event(KafkaEvent::Published(Box::new(published)));
+        self.check_tables_feature(now);
     }
 
     fn respond_to_command(
@@ -273,6 +289,9 @@ impl ControllerNode {
         id: CommandId,
         result: Result<ControllerResponse, CommandError>,
     ) {
+        if self.tables_upgrade.take_if(|upgrade| *upgrade == id).is_some() {
+            return;
+        }
         if self.registration.is_registration_command(id) {
             let response = result.ok().and_then(|response| response.try_into().ok());
             return self.registration.on_response(now.mono, response);

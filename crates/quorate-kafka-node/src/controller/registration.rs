@@ -12,8 +12,7 @@
 use std::time::Duration;
 
 use quorate_engine::{CommandId, Priority};
-use quorate_kafka::features::supported_features;
-use quorate_kafka::{Command, RequestContext};
+use quorate_kafka::{Command, ControllerConfig, RequestContext};
 use quorate_metadata::{ControllerRegistration, Features, MetadataImage};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
@@ -83,10 +82,11 @@ impl ControllerRegistrationManager {
     pub(super) fn new(
         identity: ControllerRegistrationConfig,
         quorum: &QuorumConfig,
+        controller: &ControllerConfig,
         conn_ids: ConnIdAllocator,
     ) -> ControllerRegistrationManager {
         let node = quorum.raft.local.id;
-        let mut features: Vec<_> = supported_features().into_iter().collect();
+        let mut features: Vec<_> = controller.feature_ranges().into_iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
         ControllerRegistrationManager {

@@ -413,6 +413,7 @@ impl ControllerNode {
         api_versions::api_versions_response(
             request,
             context.api_version,
+            self.config(),
             &self.published_image,
             self.last_feature_change,
             self.replica.quorum.raft().kraft_version(),

@@ -16,3 +16,4 @@ mod shutdown;
 mod single_controller;
 mod snapshots;
 mod startup;
+mod tables_feature;

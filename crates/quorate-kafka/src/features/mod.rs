@@ -1,11 +1,13 @@
 //! Features: supported levels, finalized levels and their changes.
 
 mod supported_features;
+mod tables_feature;
 mod update_features;
 
 pub use supported_features::{
     SUPPORTED_FEATURES, SupportedFeature, default_feature_levels, supported_features,
 };
+pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,
     UPGRADE_TO_OLDER_MESSAGE, check_feature_support, invalid_feature_update,

@@ -12,6 +12,7 @@ use quorate_protocol::messages::update_features::{
 };
 use quorate_types::{ErrorCode, NodeId, VersionRange};
 
+use super::TablesDisabled;
 use super::supported_features::required_metadata_version;
 use crate::command::RequestContext;
 use crate::config::ControllerConfig;
@@ -177,8 +178,19 @@ fn check_feature_update(
     if name == MetadataVersion::FEATURE {
         return check_metadata_version(image, level, direction);
     }
-    if !controller.config().supported_features.contains_key(name) {
+    if !controller.config().feature_ranges().contains_key(name) {
         return reject(&format!("Feature {name} not found."));
+    }
+    if name == Features::TABLES {
+        if level < current {
+            return reject("The log may contain tables, so this feature cannot be lowered.");
+        }
+
+        // The version in the same request does not count, because no controller has registered yet.
+        let version = image.features().metadata_version();
+        if level > 0 && !version.has_controller_registration() {
+            return reject(&TablesDisabled::OldMetadataVersion(version).to_string());
+        }
     }
 
     let metadata_version = proposed.get(MetadataVersion::FEATURE).copied().unwrap_or(0);
@@ -292,8 +304,7 @@ pub fn check_feature_support(
         }
     };
 
-    let own = &config.supported_features;
-    check_node(own, "Local controller", config.node_id)?;
+    check_node(&config.feature_ranges(), "Local controller", config.node_id)?;
     for broker in image.brokers() {
         check_node(&broker.features, "Broker", broker.id)?;
     }

@@ -1,10 +1,14 @@
 //! UpdateFeatures and AllocateProducerIds.
 
+use quorate_kafka::ControllerConfig;
+use quorate_kafka::features::{TablesDisabled, bootstrap_records, check_tables_enabled};
+use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
 use quorate_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, ControllerRegistrationRequest,
     ControllerRegistrationResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
+use quorate_protocol::records::Feature;
 use quorate_types::ErrorCode::None as NoError;
 use quorate_types::{ErrorCode, NodeId};
 
@@ -166,8 +170,7 @@ fn results_are_listed_up_to_request_version_1() {
 #[test]
 fn all_brokers_and_voters_must_support_a_level() {
     let mut cluster = Cluster::with_config(|config| {
-        config.bootstrap_records =
-            quorate_kafka::features::bootstrap_records(quorate_metadata::MetadataVersion(25));
+        config.bootstrap_records = bootstrap_records(MetadataVersion(25));
     });
     cluster.request_context.voters = vec![NodeId(100), NodeId(101)];
     let bad = ErrorCode::InvalidUpdateVersion;
@@ -199,6 +202,60 @@ fn all_brokers_and_voters_must_support_a_level() {
     }
     assert_eq!(cluster.send_registration(&broker).error_code, NoError);
     assert_eq!(update_feature(&mut cluster, "metadata.version", 27, UPGRADE), bad);
+}
+
+fn support_tables(config: &mut ControllerConfig) {
+    config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+}
+
+fn cluster_that_supports_tables(version: MetadataVersion) -> Cluster {
+    Cluster::with_config(|config| {
+        config.bootstrap_records = bootstrap_records(version);
+        support_tables(config);
+    })
+}
+
+fn check_tables(cluster: &Cluster) -> Result<(), TablesDisabled> {
+    let mut config = ControllerConfig::new(NodeId(100), "cluster");
+    support_tables(&mut config);
+    check_tables_enabled(&config, cluster.image())
+}
+
+#[test]
+fn tables_need_a_manager_and_the_support_of_all_nodes() {
+    let bad = ErrorCode::InvalidUpdateVersion;
+    assert_eq!(update_feature(&mut Cluster::new(), Features::TABLES, 1, UPGRADE), bad);
+
+    // The other controllers have not registered, also if the same request lets them.
+    let mut old = cluster_that_supports_tables(MetadataVersion::V3_6_IV2);
+    let both = [(Features::TABLES, 1, UPGRADE), (MetadataVersion::FEATURE, 29, UPGRADE)];
+    assert_eq!(update_features(&mut old, &both).error_code, bad);
+    assert!(matches!(check_tables(&old), Err(TablesDisabled::OldMetadataVersion(_))));
+
+    let mut cluster = cluster_that_supports_tables(MetadataVersion::DEFAULT);
+    assert_eq!(check_tables(&cluster), Err(TablesDisabled::NotFinalized));
+    cluster.register_broker(1);
+    assert_eq!(update_feature(&mut cluster, Features::TABLES, 1, UPGRADE), bad);
+    let refusal = check_tables(&cluster).unwrap_err().to_string();
+    assert!(refusal.contains("Broker 1 does not support this feature"), "{refusal}");
+}
+
+#[test]
+fn finalized_tables_cannot_be_lowered_and_keep_out_stock_controllers() {
+    let mut cluster = cluster_that_supports_tables(MetadataVersion::DEFAULT);
+    assert_eq!(update_feature(&mut cluster, Features::TABLES, 1, UPGRADE), NoError);
+    for upgrade_type in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
+        let error = update_feature(&mut cluster, Features::TABLES, 0, upgrade_type);
+        assert_eq!(error, ErrorCode::InvalidUpdateVersion);
+    }
+    assert_eq!(check_tables(&cluster), Ok(()));
+
+    let mut request = ControllerRegistrationRequest { controller_id: 101, ..Default::default() };
+    let response: ControllerRegistrationResponse = cluster.send_request(request.clone());
+    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion);
+    request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
+    let response: ControllerRegistrationResponse = cluster.send_request(request);
+    assert_eq!(response.error_code, NoError);
 }
 
 #[test]

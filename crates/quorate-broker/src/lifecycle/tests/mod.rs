@@ -453,3 +453,50 @@ fn registering_again_keeps_the_state() {
     test.respond_to_heartbeat(102, true, false);
     assert_eq!(test.broker.state(), BrokerState::Running);
 }
+
+fn has_sent_tables(test: &TestBroker) -> bool {
+    let Some((_, Request::BrokerRegistration(request))) = &test.pending_request else {
+        panic!("expected a pending registration");
+    };
+    request.features.iter().any(|feature| feature.name == quorate_metadata::Features::TABLES)
+}
+
+#[test]
+fn a_registered_broker_that_finds_a_manager_registers_again_once() {
+    let mut test = TestBroker::running();
+    test.handle_input(100, LifecycleInput::ManagerFound);
+    assert!(has_sent_tables(&test));
+
+    test.accept_registration(101, 40);
+    test.respond_to_heartbeat(102, true, false);
+    test.handle_input(103, LifecycleInput::ManagerFound);
+    assert!(test.pending_request.is_none());
+}
+
+#[test]
+fn a_pending_registration_without_tables_is_repeated_at_once() {
+    for error in [ErrorCode::None, ErrorCode::UnsupportedVersion] {
+        let mut test = TestBroker::new();
+        test.handle_input(0, LifecycleInput::Start);
+        test.handle_input(1, LifecycleInput::ManagerFound);
+        assert!(!has_sent_tables(&test));
+
+        test.respond(2, registration_response(error, 40));
+        assert!(has_sent_tables(&test));
+    }
+}
+
+#[test]
+fn unsupported_features_are_reported_from_the_second_rejection_on() {
+    let error = ErrorCode::UnsupportedVersion;
+    let rejected = LifecycleOutput::RegistrationRejected(error);
+    let mut test = TestBroker::new();
+    test.handle_input(0, LifecycleInput::Start);
+    test.respond(0, registration_response(error, -1));
+    assert!(!test.events.contains(&rejected));
+
+    test.tick_if_idle(2000);
+    assert!(!has_sent_tables(&test));
+    test.respond(2000, registration_response(error, -1));
+    assert!(test.events.contains(&rejected));
+}

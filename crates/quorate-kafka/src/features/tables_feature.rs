@@ -1,0 +1,95 @@
+//! The feature that allows users' tables in the log, `quorate.tables.version`.
+//!
+//! Kafka cannot read the record of a table, so all nodes must support the feature before the first one
+//! is written. The user does nothing for it:
+//!
+//! 1. A controller with a manager lists the feature in its registration. No other controller does.
+//! 2. A broker of quorate that finds such a registration in the log lists it too. So a cluster without
+//!    a manager never mentions the feature.
+//! 3. The active controller finalizes it when every voter has registered, and all registered nodes
+//!    list it. While one of Kafka's nodes is registered, tables are refused and nothing else changes.
+//! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
+
+use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use quorate_types::NodeId;
+
+use super::{FeatureSupportError, check_feature_support};
+use crate::config::ControllerConfig;
+
+/// The reason why users' tables cannot be written yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TablesDisabled {
+    /// Controllers do not register, so it is not known whether they can read tables.
+    #[error(
+        "tables need metadata.version {needed} or later, and the cluster has {0}; upgrade it first",
+        needed = MetadataVersion::V3_7_IV0
+    )]
+    OldMetadataVersion(MetadataVersion),
+    /// A registered node does not support tables.
+    #[error(
+        "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager, \
+         and every broker must be one of quorate's; start or replace that node, or unregister it",
+        feature = Features::TABLES
+    )]
+    UnsupportedNode(FeatureSupportError),
+    /// All registered nodes support tables.
+    #[error(
+        "the feature {} is not finalized yet; that happens as soon as every voter has registered, \
+         so start those that have never run",
+        Features::TABLES
+    )]
+    NotFinalized,
+}
+
+/// Checks that entries of users' tables may be written. In a new cluster this fails until the
+/// controllers have registered, so the caller should try again.
+///
+/// # Errors
+/// With what the feature waits for.
+pub fn check_tables_enabled(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+) -> Result<(), TablesDisabled> {
+    if image.features().has_tables() {
+        return Ok(());
+    }
+
+    check_tables_support(config, image, &[])?;
+    Err(TablesDisabled::NotFinalized)
+}
+
+/// The request that finalizes the feature for tables; `None` if it is finalized, or cannot be yet.
+/// The node of the active controller submits it.
+pub fn due_tables_upgrade(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+    voters: &[NodeId],
+) -> Option<UpdateFeaturesRequest> {
+    if image.features().has_tables() || check_tables_support(config, image, voters).is_err() {
+        return None;
+    }
+
+    let update = FeatureUpdateKey {
+        feature: Features::TABLES.to_owned(),
+        max_version_level: 1,
+        upgrade_type: 1,
+        ..Default::default()
+    };
+    Some(UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() })
+}
+
+fn check_tables_support(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+    voters: &[NodeId],
+) -> Result<(), TablesDisabled> {
+    let version = image.features().metadata_version();
+    if !version.has_controller_registration() {
+        return Err(TablesDisabled::OldMetadataVersion(version));
+    }
+
+    check_feature_support(config, image, voters, Features::TABLES, 1)
+        .map_err(TablesDisabled::UnsupportedNode)
+}
