@@ -45,7 +45,7 @@ const APIS: [ApiKey; 11] = [
 ];
 
 /// The index of the listener for the other replicas.
-pub(crate) const REPLICA_LISTENER_INDEX: usize = 0;
+const REPLICA_LISTENER_INDEX: usize = 0;
 
 /// How long forwarded requests still wait after a change of the leader. The earlier one may respond, or be frozen.
 const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);

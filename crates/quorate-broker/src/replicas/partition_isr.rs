@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_metadata::{LeaderRecovery, MetadataImage, NodeList, Partition};
 use quorate_types::{
-    BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
+    BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
 };
 
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
@@ -37,6 +37,11 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 ///    (KIP-16).
 /// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load that
 ///    follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
+///
+/// # Shared storage
+/// After [`start_on_shared_storage`](Self::start_on_shared_storage), every replica has every record at once.
+/// So a follower is in sync whenever it is unfenced, not shutting down, and its directory works. It sends
+/// nothing to the leader, and only the controller removes it. Of the rules, 3 and 5 remain.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -80,6 +85,7 @@ pub struct PartitionIsr {
     leader_epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
     phase: Phase,
+    is_storage_shared: bool,
     /// The ISR that the controller has committed.
     isr: NodeList,
     proposal: Option<Proposal>,
@@ -98,7 +104,7 @@ enum Phase {
     Resigned,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Proposal {
     isr: NodeList,
     /// The epoch of each member when the proposal was made.
@@ -114,6 +120,8 @@ struct Follower {
     registered_epoch: Option<BrokerEpoch>,
     /// Whether it is unfenced and not shutting down.
     is_active: bool,
+    /// Whether the directory of its replica works.
+    is_online: bool,
     last_fetch: Option<Fetch>,
     /// The last time at which it had the whole log of the leader.
     caught_up_at: Option<MonoTime>,
@@ -146,6 +154,7 @@ impl PartitionIsr {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             phase: Phase::WaitingForStart,
+            is_storage_shared: false,
             isr: partition.isr.clone(),
             proposal: None,
             min_isr,
@@ -170,6 +179,20 @@ impl PartitionIsr {
         self.log_end = log_end;
         self.high_watermark = high_watermark.min(log_end);
         self.advance_high_watermark();
+    }
+
+    /// Replaces [`start`](Self::start) if all brokers can read everything that the leader writes, for example
+    /// from an object store, or if the replicas have no data. See [Shared storage](Self#shared-storage).
+    ///
+    /// Do not use it if followers keep copies: the controller would elect one that lacks records.
+    pub fn start_on_shared_storage(&mut self, log_end: Offset) {
+        if self.phase != Phase::WaitingForStart {
+            return;
+        }
+
+        self.is_storage_shared = true;
+        self.start(log_end, log_end);
+        self.propose_followers_on_shared_storage();
     }
 
     /// Ends the epoch. The high watermark no longer moves, and all requests are refused.
@@ -325,6 +348,11 @@ impl PartitionIsr {
             return;
         }
 
+        // Nobody lags there, but a proposal that was rejected gets another try.
+        if self.is_storage_shared {
+            return self.propose_followers_on_shared_storage();
+        }
+
         let mut isr = self.isr.clone();
         for follower in &mut self.followers {
             // A member with the whole log does not lag, however long ago it has fetched. A member that
@@ -371,11 +399,15 @@ impl PartitionIsr {
             follower.registered_epoch = broker.map(|broker| broker.epoch);
             follower.is_active = broker.is_some_and(|broker| broker.is_active());
             follower.is_keeping_up &= follower.is_active;
+
+            let directory = partition.directory(follower.id).unwrap_or(DirectoryId::UNASSIGNED);
+            follower.is_online = broker.is_some_and(|broker| broker.has_online_dir(directory));
         }
         self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
 
         self.min_isr = min_isr;
         self.advance_high_watermark();
+        self.propose_followers_on_shared_storage();
     }
 
     /// The proposal to send to the controller. Each is returned once.
@@ -411,7 +443,14 @@ impl PartitionIsr {
                 self.proposal = None;
             }
             Err(error) if IsrErrorAction::for_error(*error) == IsrErrorAction::Revert => {
-                self.proposal = None;
+                let rejected = self.proposal.take();
+
+                // Metadata that has arrived meanwhile may allow another proposal. The same one would only be
+                // rejected again.
+                self.propose_followers_on_shared_storage();
+                if self.proposal == rejected.map(|it| Proposal { is_taken: false, ..it }) {
+                    self.proposal = None;
+                }
             }
             // The error may be the response to a repeated request whose first copy was accepted. The
             // proposal counts until the metadata tells (rule 2).
@@ -460,6 +499,23 @@ impl PartitionIsr {
         self.propose(isr);
     }
 
+    /// Proposes all followers that can join. It does nothing unless the storage is shared.
+    fn propose_followers_on_shared_storage(&mut self) {
+        if !self.is_storage_shared || self.phase != Phase::Leading || self.proposal.is_some() {
+            return;
+        }
+
+        let mut isr = self.isr.clone();
+        for follower in &self.followers {
+            if follower.is_active && follower.is_online && !isr.contains(&follower.id) {
+                isr.push(follower.id);
+            }
+        }
+        if isr != self.isr {
+            self.propose(isr);
+        }
+    }
+
     fn propose(&mut self, isr: NodeList) {
         // The controller checks these epochs, because its registrations may be newer (KIP-903). They are
         // fixed now: a later fetch may come from a new process that has lost the records.
@@ -468,6 +524,9 @@ impl PartitionIsr {
                 return self.leader_broker_epoch;
             }
             let follower = self.followers.iter().find(|follower| follower.id == *member)?;
+            if self.is_storage_shared {
+                return follower.registered_epoch;
+            }
             follower.last_fetch?.broker_epoch
         };
         let broker_epochs = isr.iter().map(broker_epoch).collect();
@@ -477,6 +536,11 @@ impl PartitionIsr {
     fn advance_high_watermark(&mut self) {
         // Rule 3.
         if self.phase != Phase::Leading || self.is_below_min_isr() {
+            return;
+        }
+
+        if self.is_storage_shared {
+            self.high_watermark = self.log_end;
             return;
         }
 
@@ -500,6 +564,7 @@ impl Follower {
             id,
             registered_epoch: None,
             is_active: false,
+            is_online: false,
             last_fetch: None,
             caught_up_at: None,
             is_keeping_up: false,

@@ -25,6 +25,7 @@ use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
+use quorate_node::founding::NodeStatus;
 use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
@@ -88,6 +89,8 @@ pub struct ControllerNode {
     published_image: MetadataImage,
     /// The end of the published image that last changed a feature.
     last_feature_change: Option<Offset>,
+    /// What peers with an empty directory are told, and the name of the listener on which they ask.
+    status: Option<(NodeStatus, String)>,
     counts: ControllerCounts,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
@@ -136,11 +139,18 @@ impl ControllerNode {
             last_request_id: 0,
             published_image: MetadataImage::default(),
             last_feature_change: None,
+            status: None,
             counts: ControllerCounts::default(),
             is_stopping: false,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         })
+    }
+
+    /// Reports this status on that listener, so that controllers with an empty directory
+    /// [find the cluster](quorate_node::founding).
+    pub fn set_status(&mut self, status: NodeStatus, listener: &str) {
+        self.status = Some((status, listener.to_owned()));
     }
 
     /// The quorum, for inspection.

@@ -13,6 +13,7 @@ use quorate_kafka::{
     not_controller_error,
 };
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
+use quorate_node::founding::StatusRequest;
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
@@ -410,14 +411,22 @@ impl ControllerNode {
         request: &ApiVersionsRequest,
         context: &RequestContext,
     ) -> ApiVersionsResponse {
-        api_versions::api_versions_response(
+        let mut response = api_versions::api_versions_response(
             request,
             context.api_version,
             self.config(),
             &self.published_image,
             self.last_feature_change,
             self.replica.quorum.raft().kraft_version(),
-        )
+        );
+
+        if let Some((status, listener)) = &self.status
+            && *listener == *context.listener
+            && StatusRequest::from_request(request).is_some()
+        {
+            status.add_to_response(&mut response);
+        }
+        response
     }
 
     fn describe_cluster(

@@ -42,6 +42,7 @@
 //! The loss of all disks looks like a new cluster. If a majority of the founders loses its disks, the cluster has no
 //! leader, even if it had no records yet.
 
+mod node;
 mod other_clusters;
 mod rule;
 mod status;
@@ -52,6 +53,7 @@ use std::time::Duration;
 
 use quorate_types::{MonoTime, NodeId};
 
+pub use self::node::{DiscoveryNode, Handover};
 pub use self::other_clusters::{OtherClusters, request_cluster_id};
 use self::rule::Decision;
 pub use self::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, StatusRequest};

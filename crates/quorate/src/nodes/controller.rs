@@ -13,6 +13,7 @@ use quorate_kafka_node::controller::{
 use quorate_kafka_node::startup;
 use quorate_metadata::{MetadataVersion, SecurityProtocol};
 use quorate_node::disk::DiskWorker;
+use quorate_node::founding::NodeStatus;
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
@@ -62,7 +63,8 @@ pub struct ListenerSpec {
     pub security: ListenerSecurity,
 }
 
-/// The configuration of a controller. Its log directory must be formatted.
+/// The configuration of a controller. Its log directory must be formatted, unless it
+/// [founds or joins](ControllerSpec::found_or_join) its cluster.
 #[derive(Debug, Clone)]
 pub struct ControllerSpec {
     /// `node.id`
@@ -144,17 +146,21 @@ impl ControllerSpec {
         seed: u64,
         on_event: OnEvent,
     ) -> Result<RunningNode, StartError> {
-        self.start_and_share_lock(sockets, runtime, seed, on_event).map(|(node, _)| node)
+        self.start_and_share_lock(sockets, None, runtime, seed, on_event).map(|(node, _)| node)
     }
 
-    /// Starts the controller, and also returns the lock of its directory.
+    /// Starts the controller, and also returns the lock of its directory. A controller that has founded or joined its
+    /// cluster has a `status`.
     pub(super) fn start_and_share_lock(
         self,
         sockets: Vec<TcpListener>,
+        status: Option<NodeStatus>,
         runtime: &RuntimeConfig<'_>,
         seed: u64,
         on_event: OnEvent,
     ) -> Result<(RunningNode, DirectoryLock), StartError> {
+        let sockets = self.runtime_sockets(sockets);
+
         // A stock node terminates on a fetch response that does not fit into one of its segments.
         let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
         let path = &self.metadata_log_dir;
@@ -222,22 +228,32 @@ impl ControllerSpec {
             },
         };
 
-        let listeners = sockets.into_iter().zip(listeners).map(|(socket, spec)| ListenerSocket {
-            name: spec.endpoint.name,
-            socket,
-            tls: spec.security.tls,
-            requires_sasl: spec.security.sasl.is_some(),
-        });
-        let sockets =
-            Sockets { listeners: listeners.collect(), outbound_tls: self.client_security.tls };
-
-        let boot = initial_raft_state(&files.recovered_state, self.static_voters, true)?;
-        let node = ControllerNode::new(config, boot, rng, runtime.clock.now())
+        let mut boot = initial_raft_state(&files.recovered_state, self.static_voters, true)?;
+        if let Some(founding) = status.as_ref().and_then(NodeStatus::founding) {
+            founding.add_initial_voters(local, &first.endpoint.name, &mut boot);
+        }
+        let mut node = ControllerNode::new(config, boot, rng, runtime.clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;
+        if let Some(status) = status {
+            node.set_status(status, &first.endpoint.name);
+        }
+
         let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);
         let name = format!("controller-{}", self.node);
         Ok((RunningNode::start(&name, node, worker, sockets, runtime, on_event)?, lock))
+    }
+
+    /// The sockets of the listeners, with their security.
+    pub(super) fn runtime_sockets(&self, sockets: Vec<TcpListener>) -> Sockets {
+        let listeners =
+            sockets.into_iter().zip(&self.listeners).map(|(socket, spec)| ListenerSocket {
+                name: spec.endpoint.name.clone(),
+                socket,
+                tls: spec.security.tls.clone(),
+                requires_sasl: spec.security.sasl.is_some(),
+            });
+        Sockets { listeners: listeners.collect(), outbound_tls: self.client_security.tls.clone() }
     }
 }
 

@@ -3,6 +3,7 @@
 mod broker;
 mod controller;
 mod format;
+mod founding;
 pub(crate) mod log_directories;
 mod observer;
 mod running_node;

@@ -88,26 +88,22 @@ impl ObserverSpec {
         }
     }
 
+    /// The same for addresses as text: `host:port`, separated by commas.
+    ///
+    /// # Errors
+    /// If an address has another form.
+    pub fn from_addresses(controllers: &str) -> Result<ObserverSpec, ObserverError> {
+        let bootstrap: Result<Vec<Address>, _> = controllers.split(',').map(str::parse).collect();
+        Ok(ObserverSpec::new(bootstrap?))
+    }
+
     /// Starts the observer on the current tokio runtime. It waits for controllers that are down without a time limit,
     /// and logs why. Dropping the future cancels the start.
     ///
     /// # Errors
     /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used.
     pub async fn start(self) -> Result<Observer, ObserverError> {
-        let mut attempts: u32 = 0;
-        let cluster_id = loop {
-            match self.discover_cluster_id().await {
-                Err(error) if error.is_temporary() => {
-                    if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
-                        tracing::warn!("observer: waits for the controllers: {error}");
-                    }
-                    attempts = attempts.wrapping_add(1);
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                result => break result?,
-            }
-        };
-
+        let cluster_id = self.wait_for_cluster_id("observer").await?;
         let tokio = Handle::current();
         let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
         started.map_err(StartError::from)?
@@ -189,6 +185,23 @@ impl ObserverSpec {
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
         Ok(Observer { updates, node: Some(node.map_err(StartError::from)?), runtime: None })
+    }
+
+    /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
+    pub(super) async fn wait_for_cluster_id(&self, waiter: &str) -> Result<String, ObserverError> {
+        let mut attempts: u32 = 0;
+        loop {
+            match self.discover_cluster_id().await {
+                Err(error) if error.is_temporary() => {
+                    if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
+                        tracing::warn!("{waiter}: waits for the controllers: {error}");
+                    }
+                    attempts = attempts.wrapping_add(1);
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Asks again while the cluster is starting or has no leader.
@@ -429,8 +442,7 @@ impl Observer {
     /// # Errors
     /// As [`ObserverSpec::start_blocking`].
     pub fn follow(bootstrap: &str) -> Result<Observer, ObserverError> {
-        let bootstrap: Result<Vec<Address>, _> = bootstrap.split(',').map(str::parse).collect();
-        ObserverSpec::new(bootstrap?).start_blocking()
+        ObserverSpec::from_addresses(bootstrap)?.start_blocking()
     }
 
     /// Waits for the next update. Outside of async code, use the observer as an iterator.

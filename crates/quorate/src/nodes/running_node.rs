@@ -8,8 +8,10 @@ use parking_lot::RwLock;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::disk::DiskWorker;
+use quorate_node::events::NodeEvent;
 use quorate_node::io::Node;
 use quorate_runtime::{NodeError, NodeHandle, RuntimeConfig, Sockets};
+use quorate_types::NodeId;
 
 /// Called on the node's event loop with each event; it must not block.
 pub type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
@@ -90,4 +92,19 @@ impl Deref for RunningNode {
     fn deref(&self) -> &NodeHandle<KafkaMetrics> {
         &self.handle
     }
+}
+
+/// Logs the events of a node with `tracing`.
+pub(super) fn log_events(role: &'static str, node: NodeId) -> OnEvent {
+    Box::new(move |event| match event {
+        KafkaEvent::Published(_) => {}
+        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("{role} {node}: {event}"),
+        KafkaEvent::Node(NodeEvent::Warning(_)) => tracing::warn!("{role} {node}: {event}"),
+        // These can be as frequent as the requests of clients.
+        KafkaEvent::Node(NodeEvent::Connection { .. })
+        | KafkaEvent::TopicCreated { .. }
+        | KafkaEvent::TopicDeleted { .. }
+        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("{role} {node}: {event}"),
+        _ => tracing::info!("{role} {node}: {event}"),
+    })
 }

@@ -30,7 +30,8 @@ pub struct BrokerListener {
     pub socket: Option<TcpListener>,
 }
 
-/// The configuration of a broker. Its directories must be [formatted](crate::FormatOptions).
+/// The configuration of a broker. Its directories must be [formatted](crate::FormatOptions), unless it is made
+/// [from addresses](BrokerSpec::from_addresses).
 ///
 /// The library registers the broker, follows the metadata, keeps the ISRs, authenticates clients, and answers or
 /// forwards every request about metadata. You store the records:
@@ -118,6 +119,7 @@ pub struct BrokerSpec {
     pub(super) storage: Option<Box<dyn ReplicaStorage>>,
     pub(super) on_event: Option<OnEvent>,
     pub(super) controller: Option<(ControllerSpec, Vec<TcpListener>)>,
+    pub(crate) is_from_addresses: bool,
 }
 
 impl BrokerSpec {
@@ -155,6 +157,7 @@ impl BrokerSpec {
             storage: None,
             on_event: None,
             controller: None,
+            is_from_addresses: false,
         }
     }
 

@@ -9,11 +9,9 @@ use quorate_broker::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig, dataless_apis};
-use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::{read_previous_broker_epoch, take_previous_broker_epoch};
 use quorate_metadata::RegisteredListener;
 use quorate_node::disk::DiskWorker;
-use quorate_node::events::NodeEvent;
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
@@ -25,7 +23,7 @@ use quorate_runtime::{
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
 use quorate_storage::vfs::OsVfs;
-use quorate_types::{BrokerEpoch, IncarnationId, NodeId, ReplicaKey, Rng};
+use quorate_types::{BrokerEpoch, IncarnationId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
 use super::handle::{BrokerThreads, SharedBroker};
@@ -36,6 +34,7 @@ use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
+use crate::nodes::running_node::log_events;
 use crate::nodes::{OnEvent, RunningNode, run_blocking};
 
 /// The timeout of the first registration: in effect none.
@@ -62,7 +61,11 @@ impl BrokerSpec {
     /// # Errors
     /// If there is no storage, if a directory belongs to another node or is in use, or if the broker stops before it is
     /// unfenced, for example because all its directories have failed.
-    pub async fn start(self) -> Result<RunningBroker, StartError> {
+    pub async fn start(mut self) -> Result<RunningBroker, StartError> {
+        if self.is_from_addresses && self.cluster_id.is_empty() {
+            self.cluster_id = self.find_cluster_id().await?;
+        }
+
         let (node, bootstrap) = (self.node, self.bootstrap_servers.clone());
         let tokio = Handle::current();
         let broker = run_blocking(move || self.start_threads(&tokio)).await??;
@@ -266,14 +269,19 @@ impl BrokerSpec {
         }
 
         let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", spec.node));
-        spec.start_and_share_lock(sockets, runtime, seed, on_event).map(Some)
+        spec.start_and_share_lock(sockets, None, runtime, seed, on_event).map(Some)
     }
 
     fn open_log(&self) -> Result<OpenedLog, StartError> {
         let (vfs, path) = (Arc::new(OsVfs), &self.metadata_log_dir);
         let files = LogDirectory::open(vfs, path, &self.cluster_id, self.node, self.log.clone())?;
         let state = initial_raft_state(&files.recovered_state, self.static_voters.clone(), false)?;
-        Ok(OpenedLog { log: files.log, state, local: ReplicaKey::new(self.node, Some(files.id)) })
+        let local = if self.is_from_addresses {
+            ReplicaKey::new(ANONYMOUS_REPLICA_ID, None)
+        } else {
+            ReplicaKey::new(self.node, Some(files.id))
+        };
+        Ok(OpenedLog { log: files.log, state, local })
     }
 
     fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
@@ -339,18 +347,4 @@ impl BrokerSpec {
             nonces,
         );
     }
-}
-
-fn log_events(role: &'static str, node: NodeId) -> OnEvent {
-    Box::new(move |event| match event {
-        KafkaEvent::Published(_) => {}
-        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("{role} {node}: {event}"),
-        KafkaEvent::Node(NodeEvent::Warning(_)) => tracing::warn!("{role} {node}: {event}"),
-        // These can be as frequent as the requests of clients.
-        KafkaEvent::Node(NodeEvent::Connection { .. })
-        | KafkaEvent::TopicCreated { .. }
-        | KafkaEvent::TopicDeleted { .. }
-        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("{role} {node}: {event}"),
-        _ => tracing::info!("{role} {node}: {event}"),
-    })
 }

@@ -1,5 +1,6 @@
 //! Brokers with a storage of the user's, and what their tests share.
 
+mod founding;
 mod lifecycle;
 mod properties;
 mod requests;

@@ -1,0 +1,223 @@
+//! Connects a [`Discovery`] to the peers and the disk.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::codec::Reader;
+use quorate_protocol::messages::{
+    ApiKey, ApiVersionsResponse, EnvelopeResponse, Request, RequestHeader, Response,
+};
+use quorate_raft::DiskSeq;
+use quorate_types::{ErrorCode, MonoTime};
+
+use super::{Answer, Discovery, DiscoveryOutput, NodeStatus, StatusRequest};
+use crate::accepted_connections::AcceptedConnections;
+use crate::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
+use crate::disk::{DiskDone, DiskJob, DiskWrite};
+use crate::events::NodeEvent;
+use crate::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
+use crate::metrics::{EventLoopMetrics, NodeMetrics};
+use crate::responder::Responder;
+
+/// After this time a peer counts as silent for one round.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The listener to which peers connect.
+const PEER_LISTENER_INDEX: usize = 0;
+
+/// A node that founds or finds its cluster. It does no I/O itself.
+///
+/// As a [`Node`] it stops when the founding is durable. A node that continues on the same connections calls
+/// [`discover`](Self::discover) in place of `drive`, and then [`hand_over`](Self::hand_over).
+pub struct DiscoveryNode {
+    discovery: Discovery,
+    api_versions: ApiVersionsResponse,
+    conn_ids: ConnIdAllocator,
+    connections: AcceptedConnections,
+    pool: ConnectionPool,
+    events: VecDeque<NodeEvent>,
+    outputs: VecDeque<NodeOutput>,
+}
+
+/// What a [`DiscoveryNode`] leaves to the member that follows it.
+#[derive(Default)]
+pub struct Handover {
+    /// The accepted connections, which stay open.
+    pub connections: AcceptedConnections,
+    /// Allocates ids that the closed outbound connections did not have.
+    pub conn_ids: ConnIdAllocator,
+    /// The events that have not been polled.
+    pub events: VecDeque<NodeEvent>,
+    /// The outputs that have not been polled.
+    pub outputs: VecDeque<NodeOutput>,
+}
+
+impl DiscoveryNode {
+    /// The node responds to ApiVersions with `api_versions`, and connects to a peer again after `backoff`.
+    pub fn new(
+        discovery: Discovery,
+        api_versions: ApiVersionsResponse,
+        backoff: Duration,
+    ) -> DiscoveryNode {
+        let conn_ids = ConnIdAllocator::default();
+        let client_id = discovery.status().node.to_string();
+        DiscoveryNode {
+            discovery,
+            api_versions,
+            pool: ConnectionPool::new(client_id, backoff, conn_ids.clone()),
+            conn_ids,
+            connections: AcceptedConnections::default(),
+            events: VecDeque::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The status of this node.
+    pub fn status(&self) -> &NodeStatus {
+        self.discovery.status()
+    }
+
+    /// Passes the answers of the peers to the discovery, and executes its outputs.
+    pub fn discover(&mut self, now: Now) {
+        self.pool.tick(now.mono);
+        self.discovery.tick(now.mono);
+        loop {
+            if let Some(output) = self.discovery.poll() {
+                self.execute(now, output);
+                continue;
+            }
+            match self.pool.poll() {
+                Some(PoolEvent::Response { id, result, .. }) => {
+                    let answer = match result {
+                        Ok(Response::ApiVersions(response)) => Answer::from_response(&response),
+                        _ => Answer::Silent,
+                    };
+                    self.discovery.on_answer(now.mono, id, answer);
+                }
+                Some(_) => {}
+                None => return self.collect_outputs(),
+            }
+        }
+    }
+
+    /// Closes the connections to the peers, and gives up the accepted ones.
+    pub fn hand_over(&mut self, now: MonoTime) -> Handover {
+        self.pool.close_all(now);
+        self.collect_outputs();
+        Handover {
+            connections: mem::take(&mut self.connections),
+            conn_ids: self.conn_ids.clone(),
+            events: mem::take(&mut self.events),
+            outputs: mem::take(&mut self.outputs),
+        }
+    }
+
+    /// Stops the node, with the reason if it has failed.
+    pub fn stop(&mut self, fault: Option<NodeFailure>) {
+        self.outputs.push_back(NodeOutput::Stopped { fault });
+    }
+
+    fn handle_request(&mut self, now: MonoTime, conn: ConnId, frame: &Bytes) {
+        let Some(slot) = self.connections.begin_request(conn) else {
+            return;
+        };
+        let mut reader = Reader::from_shared(frame);
+        let Ok(header) = RequestHeader::read_from(&mut reader) else {
+            return self.connections.close_connection(conn);
+        };
+
+        let response: Response = match ApiKey::from_code(header.api_key) {
+            api @ ApiKey::ApiVersions => {
+                let request = Request::decode(api, header.api_version, &mut reader);
+                let Ok(Request::ApiVersions(request)) = request else {
+                    return self.connections.close_connection(conn);
+                };
+
+                let mut response = self.api_versions.clone();
+                let is_peer = self.connections.listener_index(conn) == PEER_LISTENER_INDEX;
+                if is_peer && let Some(request) = StatusRequest::from_request(&request) {
+                    self.discovery.on_request(now, request).add_to_response(&mut response);
+                }
+                response.into()
+            }
+            // The client learns that its request had no effect.
+            ApiKey::Envelope => {
+                let error_code = ErrorCode::NotController;
+                EnvelopeResponse { response_data: None, error_code, ..Default::default() }.into()
+            }
+            // The sender repeats the request, and the member has started by then.
+            _ => return self.connections.close_connection(conn),
+        };
+        Responder::new(slot, &header).send_response(&response, &mut self.connections);
+    }
+
+    fn execute(&mut self, now: Now, output: DiscoveryOutput) {
+        match output {
+            DiscoveryOutput::Request { id, to, request } => {
+                let request = request.to_request().into();
+                self.pool.send_request(now.mono, &to, id, request, REQUEST_TIMEOUT);
+            }
+            DiscoveryOutput::Save(founding) => {
+                let owner = self.status().key();
+                let op = DiskWrite::SaveFounding { founding, owner, at: now.wall };
+                self.outputs.push_back(NodeOutput::Disk(DiskJob::Write { seq: DiskSeq(0), op }));
+            }
+            DiscoveryOutput::Warning(text) => self.events.push_back(NodeEvent::Warning(text)),
+        }
+    }
+
+    fn collect_outputs(&mut self) {
+        self.connections.drain_outputs(&mut self.outputs);
+        self.pool.drain_outputs(&mut self.outputs);
+    }
+}
+
+impl Node for DiscoveryNode {
+    type Event = NodeEvent;
+    type Metrics = NodeMetrics;
+
+    fn handle(&mut self, now: Now, input: NodeInput) {
+        self.connections.set_time(now.mono);
+        match input {
+            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
+                self.handle_request(now.mono, conn, &frame)
+            }
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
+                self.connections.remove_connection(conn)
+            }
+            // The founding is the only write before Raft starts.
+            NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
+            NodeInput::Disk(DiskDone::Failed { error, .. }) => {
+                self.stop(Some(NodeFailure::other(error)))
+            }
+            NodeInput::Shutdown => self.stop(None),
+            input => self.pool.handle(now.mono, input),
+        }
+    }
+
+    fn drive(&mut self, now: Now) {
+        self.discover(now);
+        if self.status().founding().is_some() {
+            self.stop(None);
+        }
+    }
+
+    fn poll_event(&mut self) -> Option<NodeEvent> {
+        self.events.pop_front()
+    }
+
+    fn poll(&mut self) -> Option<NodeOutput> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<MonoTime> {
+        [self.pool.deadline(), self.discovery.deadline()].into_iter().flatten().min()
+    }
+
+    fn metrics(&self, _: Now, _: EventLoopMetrics) -> Option<NodeMetrics> {
+        Some(NodeMetrics::default())
+    }
+}

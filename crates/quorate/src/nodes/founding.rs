@@ -1,0 +1,320 @@
+//! Controllers and brokers that start with empty directories, and know only the addresses of the controllers.
+//!
+//! `cluster.id` in a controller's `meta.properties` is [`NO_CLUSTER_ID`] until it has saved the founding of its
+//! cluster. [`quorate_node::founding`] has the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use quorate_node::disk::DiskWorker;
+use quorate_node::events::NodeEvent;
+use quorate_node::founding::{DirectoryState, Discovery, DiscoveryNode, Founding, NodeStatus};
+use quorate_node::io::Address;
+use quorate_protocol::messages::api_versions::ApiVersion;
+use quorate_protocol::messages::{ApiKey, ApiVersionsResponse};
+use quorate_runtime::{
+    Clock, Limits, LogDirectory, NodeHandle, RuntimeConfig, SocketOptions, StartError,
+    bind_listener, os_seeded_rng,
+};
+use quorate_storage::vfs::{OsVfs, Vfs};
+use quorate_storage::{MetaProperties, RecoveredVote, StorageError};
+use quorate_types::{DirectoryId, Endpoint, NodeId};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::running_node::log_events;
+use super::{BrokerSpec, ControllerSpec, FormatOptions, ObserverSpec, RunningNode, run_blocking};
+
+/// The cluster id of a directory that belongs to no cluster yet.
+const NO_CLUSTER_ID: &str = "not-founded-yet";
+
+/// The name in the status of every controller. That of a service's replica is another.
+const STATUS_NAME: &str = "metadata controller";
+
+impl ControllerSpec {
+    /// One of the controllers at these addresses, for [`found_or_join`](Self::found_or_join). The addresses are
+    /// `host:port`, separated by commas: the first is that of controller 1, the second that of controller 2, and so
+    /// on. All controllers need the same list.
+    ///
+    /// # Errors
+    /// If an address is invalid or repeated, or none is that of `node`.
+    pub fn from_addresses(
+        node: NodeId,
+        directory: impl Into<PathBuf>,
+        controllers: &str,
+    ) -> Result<ControllerSpec, StartError> {
+        let addresses = parse_addresses(controllers)?;
+        let Some(Address { host, port }) = number_addresses(&addresses).remove(&node) else {
+            let count = addresses.len();
+            return Err(StartError::other(format!(
+                "there is no controller {node}: the addresses {controllers} are those of controllers 1 to {count}"
+            )));
+        };
+
+        let endpoint = Endpoint { name: "CONTROLLER".to_owned(), host, port };
+        let mut spec = ControllerSpec::new(node, "", directory.into(), endpoint);
+        spec.bootstrap_servers = addresses;
+        // A controller that has lost its disk takes the place of its old directory among the voters.
+        spec.raft.auto_join = true;
+        Ok(spec)
+    }
+
+    /// Opens the listeners of a controller [from addresses](Self::from_addresses), and starts it on the current tokio
+    /// runtime. Its directory needs no formatting. It logs its events with `tracing`.
+    ///
+    /// | The directory | The other controllers | The controller |
+    /// |---|---|---|
+    /// | is empty | are all empty | founds the cluster with them, which gets a random id |
+    /// | is empty | have a cluster | joins it, and becomes a voter when it has the log |
+    /// | is empty | do not all respond | waits without a time limit, and logs for whom |
+    /// | belongs to a cluster | | starts at once |
+    ///
+    /// Anybody who can connect to the first listener can learn the cluster's id and the addresses of the founders,
+    /// also before a SASL login. Only TLS authenticates the peers during the founding.
+    ///
+    /// # Errors
+    /// If its files, sockets or threads cannot be used, if the directory was formatted in another way, or if there is
+    /// only one address: a single controller cannot tell a new cluster from a lost disk.
+    pub async fn found_or_join(self) -> Result<RunningNode, StartError> {
+        let (tokio, clock) = (Handle::current(), Clock::new());
+        let (spec, on_thread) = (self.clone(), tokio.clone());
+        let (running, ended) = oneshot::channel();
+        let (sockets, discovery) = run_blocking(move || {
+            let sockets = spec.bind_listeners()?;
+            let runtime = RuntimeConfig { tokio: &on_thread, clock, limits: Limits::default() };
+            let discovery = spec.start_discovery(&sockets, &runtime, running)?;
+            Ok::<_, StartError>((sockets, discovery))
+        })
+        .await??;
+
+        // Nothing is ever sent: the sender is dropped with the node.
+        let _ = ended.await;
+        run_blocking(move || {
+            if let Some(discovery) = discovery {
+                discovery.shutdown().map_err(StartError::other)?;
+            }
+            let runtime = RuntimeConfig { tokio: &tokio, clock, limits: Limits::default() };
+            self.start_member(sockets, &runtime)
+        })
+        .await?
+    }
+
+    fn bind_listeners(&self) -> Result<Vec<TcpListener>, StartError> {
+        let bind = |endpoint: &Endpoint| {
+            let address = Address::from(endpoint);
+            bind_listener(&address, SocketOptions::default())
+                .map_err(|error| StartError::other(format!("cannot listen on {address}: {error}")))
+        };
+        self.listeners.iter().map(|listener| bind(&listener.endpoint)).collect()
+    }
+
+    /// Starts the node that founds or finds the cluster, unless the directory belongs to one. The node holds `running`.
+    fn start_discovery(
+        &self,
+        sockets: &[TcpListener],
+        runtime: &RuntimeConfig<'_>,
+        running: oneshot::Sender<()>,
+    ) -> Result<Option<NodeHandle>, StartError> {
+        let (node, path) = (self.node, &self.metadata_log_dir);
+        if self.bootstrap_servers.len() < 2 {
+            return Err(StartError::other(
+                "a cluster is founded by two or more controllers; format the directory of a single one with \
+                 FormatOptions, and call ControllerSpec::start",
+            ));
+        }
+        match read_cluster_id(&*self.vfs, path)?.as_deref() {
+            None => format_directory(&*self.vfs, path, NO_CLUSTER_ID, node, runtime.clock)?,
+            Some(NO_CLUSTER_ID) => {}
+            Some(_) => return Ok(None),
+        }
+
+        let files =
+            LogDirectory::open(self.vfs.clone(), path, NO_CLUSTER_ID, node, self.log.clone())?;
+        if files.recovered_state.vote != RecoveredVote::NeverVoted {
+            return Err(StartError::other(format!(
+                "{} has a log, but its meta.properties is older than that; restore the file, or empty the \
+                 directory and let the controller join again",
+                path.display()
+            )));
+        }
+
+        let new_cluster_id = os_seeded_rng().uuid().to_string();
+        let discovery =
+            Discovery::new(self.read_status()?, Some(new_cluster_id), runtime.clock.mono());
+        let discovery = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
+        let on_event = Box::new(move |event: NodeEvent| {
+            let _held = &running;
+            tracing::warn!("controller {node}: {event}");
+        });
+
+        // The sockets stay open after this node, so a peer that connects before the controller starts only waits.
+        let sockets = sockets.iter().map(TcpListener::try_clone).collect::<Result<_, _>>()?;
+        let (sockets, worker) = (self.runtime_sockets(sockets), DiskWorker::new(files.log));
+        let name = format!("controller-{node}");
+        Ok(Some(NodeHandle::start(&name, discovery, worker, sockets, runtime, on_event)?))
+    }
+
+    fn start_member(
+        mut self,
+        sockets: Vec<TcpListener>,
+        runtime: &RuntimeConfig<'_>,
+    ) -> Result<RunningNode, StartError> {
+        let status = self.read_status()?;
+        let Some(founding) = status.founding() else {
+            return Err(StartError::other("the controller has stopped before it had a cluster"));
+        };
+        self.cluster_id.clone_from(&founding.cluster_id);
+
+        let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", self.node));
+        let (node, _) =
+            self.start_and_share_lock(sockets, Some(status), runtime, seed, on_event)?;
+        Ok(node)
+    }
+
+    fn read_status(&self) -> Result<NodeStatus, StartError> {
+        let (vfs, path) = (&*self.vfs, &self.metadata_log_dir);
+
+        // A killed process may have replaced `meta.properties` without a sync. Peers will rely on its content.
+        let sync_error = |error| StorageError::Io { operation: "sync", path: path.clone(), error };
+        vfs.sync_dir(path).map_err(sync_error)?;
+        let properties = MetaProperties::read(vfs, path)?;
+        let Some(directory) = properties.directory else {
+            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        };
+
+        let state = match properties.cluster_id.unwrap_or_default().as_str() {
+            NO_CLUSTER_ID => DirectoryState::Empty,
+            cluster_id => DirectoryState::Member(Founding::read(vfs, path, cluster_id).map_err(|error| {
+                StartError::other(format!(
+                    "{error}; this is not the directory of a controller that has founded or joined its \
+                     cluster. Use an empty directory, or ControllerSpec::start for a formatted one"
+                ))
+            })?),
+        };
+        let (name, peers) = (STATUS_NAME.to_owned(), number_addresses(&self.bootstrap_servers));
+        Ok(NodeStatus { name, node: self.node, directory, peers, state })
+    }
+}
+
+impl BrokerSpec {
+    /// A broker of the controllers at these addresses: `host:port`, separated by commas. If its directory is empty,
+    /// [`start`](Self::start) asks a controller for the cluster's id, and formats the directory. With an authorizer
+    /// that needs Alter on the cluster.
+    ///
+    /// The broker may have the id of a controller. For that it fetches the metadata log without an id, so
+    /// DescribeQuorum does not list it.
+    ///
+    /// # Errors
+    /// If an address is invalid or repeated.
+    pub fn from_addresses(
+        node: NodeId,
+        directory: impl Into<PathBuf>,
+        controllers: &str,
+    ) -> Result<BrokerSpec, StartError> {
+        let mut spec = BrokerSpec::new(node, "", directory.into(), parse_addresses(controllers)?);
+        spec.is_from_addresses = true;
+        Ok(spec)
+    }
+
+    /// The cluster id in the directory. Empty directories are formatted with that of the controllers.
+    pub(super) fn find_cluster_id(
+        &self,
+    ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
+        let observer = ObserverSpec {
+            security: self.controller_security.clone(),
+            ..ObserverSpec::new(self.bootstrap_servers.clone())
+        };
+        let (node, clock) = (self.node, self.clock);
+        let (log_dirs, metadata_dir) = (self.log_dirs.clone(), self.metadata_log_dir.clone());
+
+        async move {
+            let path = metadata_dir.clone();
+            if let Some(cluster_id) = run_blocking(move || read_broker_cluster_id(&path)).await?? {
+                return Ok(cluster_id);
+            }
+
+            let waiter = format!("broker {node}");
+            let cluster_id =
+                observer.wait_for_cluster_id(&waiter).await.map_err(StartError::other)?;
+            run_blocking(move || {
+                // The directory of the metadata is the last, so an interrupted start is repeated.
+                let others = log_dirs.iter().filter(|path| **path != metadata_dir);
+                for path in others.chain([&metadata_dir]) {
+                    format_directory(&OsVfs, path, &cluster_id, node, clock)?;
+                }
+                Ok(cluster_id)
+            })
+            .await?
+        }
+    }
+}
+
+fn parse_addresses(text: &str) -> Result<Vec<Address>, StartError> {
+    let addresses: Result<Vec<Address>, _> = text.split(',').map(str::parse).collect();
+    let addresses = addresses.map_err(StartError::other)?;
+    if BTreeSet::from_iter(&addresses).len() < addresses.len() {
+        return Err(StartError::other(format!("{text}: two controllers have the same address")));
+    }
+    Ok(addresses)
+}
+
+fn number_addresses(addresses: &[Address]) -> BTreeMap<NodeId, Address> {
+    (1..).map(NodeId).zip(addresses.iter().cloned()).collect()
+}
+
+/// The cluster id of a directory, or `None` if it is not formatted.
+fn read_cluster_id(vfs: &dyn Vfs, path: &Path) -> Result<Option<String>, StorageError> {
+    match MetaProperties::read(vfs, path) {
+        Ok(properties) => Ok(Some(properties.cluster_id.unwrap_or_default())),
+        Err(StorageError::NotFormatted { .. } | StorageError::DirectoryNotFound { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn read_broker_cluster_id(path: &Path) -> Result<Option<String>, StartError> {
+    let Some(cluster_id) = read_cluster_id(&OsVfs, path)? else {
+        return Ok(None);
+    };
+
+    // The node id does not tell them apart, and a broker would overwrite the controller's vote.
+    if cluster_id == NO_CLUSTER_ID || Founding::read(&OsVfs, path, &cluster_id).is_ok() {
+        return Err(StartError::other(format!(
+            "{} is the directory of a controller; give the broker a directory of its own",
+            path.display()
+        )));
+    }
+    Ok(Some(cluster_id))
+}
+
+fn format_directory(
+    vfs: &dyn Vfs,
+    path: &Path,
+    cluster_id: &str,
+    node: NodeId,
+    clock: Clock,
+) -> Result<(), StartError> {
+    let options = FormatOptions {
+        path: path.to_owned(),
+        cluster_id: cluster_id.to_owned(),
+        node,
+        directory: DirectoryId(os_seeded_rng().uuid()),
+        initial_voters: None,
+    };
+    options.format_on(vfs, clock.now().wall)?;
+    Ok(())
+}
+
+/// Lists every API. A client that missed its API would give up, but after a closed connection it tries again.
+fn all_api_versions() -> ApiVersionsResponse {
+    let apis = ApiKey::ALL.iter().filter_map(|api| {
+        let range = api.versions()?;
+        Some(ApiVersion {
+            api_key: api.code(),
+            min_version: range.min,
+            max_version: range.max,
+            ..Default::default()
+        })
+    });
+    ApiVersionsResponse { api_keys: apis.collect(), ..Default::default() }
+}
