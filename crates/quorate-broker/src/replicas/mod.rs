@@ -35,7 +35,7 @@
 //! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
 //! [`PartitionIsr`] lists the rules.
 //!
-//! [`DatalessReplicas`] is a storage without records.
+//! [`DatalessReplicas`] is a storage without records, whose followers fetch. Those of [`EmptyStorage`] send nothing.
 //!
 //! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`.
 
@@ -43,6 +43,7 @@ mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod dataless_replicas;
+mod empty_storage;
 mod follower_fetch;
 mod local_replicas;
 mod notifications;
@@ -56,6 +57,7 @@ mod tests;
 
 pub use config::ReplicaStorageConfig;
 pub use dataless_replicas::{DatalessReplicas, FollowerFetch, REQUEST_TIMEOUT};
+pub use empty_storage::EmptyStorage;
 pub use local_replicas::LocalReplicas;
 pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;

@@ -12,6 +12,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::Node;
 use quorate_runtime::{NodeError, NodeHandle, RuntimeConfig, Sockets};
 use quorate_types::NodeId;
+use tokio_util::sync::CancellationToken;
 
 /// Called on the node's event loop with each event; it must not block.
 pub type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
@@ -37,6 +38,7 @@ impl LatestMetadata {
 pub struct RunningNode {
     handle: NodeHandle<KafkaMetrics>,
     published: LatestMetadata,
+    stop_token: CancellationToken,
 }
 
 impl RunningNode {
@@ -57,19 +59,30 @@ impl RunningNode {
     {
         let published = LatestMetadata::default();
         let newest = published.clone();
+
+        // The event loop drops the function however it ends.
+        let stop_token = CancellationToken::new();
+        let cancel_on_drop = stop_token.clone().drop_guard();
         let on_event = Box::new(move |event| {
+            let _held = &cancel_on_drop;
             if let KafkaEvent::Published(metadata) = &event {
                 newest.set(PublishedMetadata::clone(metadata));
             }
             on_event(event);
         });
         let handle = NodeHandle::start(name, node, worker, sockets, runtime, on_event)?;
-        Ok(RunningNode { handle, published })
+        Ok(RunningNode { handle, published, stop_token })
     }
 
     /// The newest metadata that the node has published.
     pub fn published(&self) -> &LatestMetadata {
         &self.published
+    }
+
+    /// Completes when the node has stopped by itself, for example because its disk is full.
+    /// [`shutdown`](Self::shutdown) then returns the reason.
+    pub async fn stopped(&self) {
+        self.stop_token.cancelled().await;
     }
 
     /// Stops the node cleanly; see [`NodeHandle::shutdown`].
