@@ -323,6 +323,6 @@ fn random_histories_contain_every_type_of_record() {
         keys.extend(history.records.iter().map(|record| record.data.key()));
     }
     // All types except those of transactions and unused keys.
-    let expected = (0..=28).filter(|key| ![6, 13, 16, 23, 24, 25].contains(key));
+    let expected = (0..=29).filter(|key| ![6, 13, 16, 23, 24, 25].contains(key));
     assert_eq!(keys, expected.chain([10000]).collect::<BTreeSet<i16>>());
 }
