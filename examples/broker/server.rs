@@ -69,6 +69,7 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
                 tracing::info!("closing a connection: {} has too many partitions", client.api());
                 return;
             }
+
             Ok(Request::Produce(request)) => {
                 let response = service.produce(&client, &request).await;
                 match request.acks {
@@ -85,17 +86,20 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
             Ok(Request::OffsetForLeaderEpoch(request)) => {
                 block_in_place(|| service.offset_for_leader_epoch(&client, &request)).into()
             }
+
             Ok(Request::InitProducerId(request)) => {
                 service.init_producer_id(&client, &request).await.into()
             }
             Ok(Request::FindCoordinator(request)) => {
                 find_coordinator(client.version(), &request).into()
             }
+
             other => {
                 tracing::debug!("closing a connection after {}: {:?}", client.api(), other.err());
                 return;
             }
         };
+
         connection.respond(&client, response).await;
     }
 }

@@ -107,6 +107,7 @@ impl ClusterState {
                 }
                 Vec::new()
             }
+
             KafkaEvent::Node(NodeEvent::Warning(text)) => vec![Change::Warning { node, text }],
             KafkaEvent::Node(NodeEvent::QuorumLeader { epoch, leader }) => {
                 if epoch >= self.quorum_leader.0 {
@@ -114,6 +115,8 @@ impl ClusterState {
                 }
                 Vec::new()
             }
+
+            // Several nodes publish the same records. Only the first one counts.
             KafkaEvent::Published(new) if new.end > self.end => {
                 let before = std::mem::replace(&mut self.image, new.image.clone());
                 self.end = new.end;

@@ -49,6 +49,7 @@ impl EventPrinter {
                 json!({ "id": id.0, "epoch": epoch.0, "took_ms": millis(*took) }),
                 &format!("controller {id} is active in epoch {epoch}, after {} ms", millis(*took)),
             ),
+
             Change::Registered { broker } => {
                 if !self.output.is_json() {
                     self.print_event("", Value::Null, &format!("broker {broker} registered"));
@@ -77,6 +78,7 @@ impl EventPrinter {
                 json!({ "id": broker.0 }),
                 &format!("broker {broker} was shut down"),
             ),
+
             Change::Created { topic, .. }
                 if topic.starts_with(BULK_TOPIC_PREFIX) && !self.output.is_json() => {}
             Change::Created { topic, partitions } => self.print_event(
@@ -107,6 +109,7 @@ impl EventPrinter {
                     );
                 }
             }
+
             Change::Warning { node, text } => self.print_event(
                 "warning",
                 json!({ "id": node.0, "text": text }),

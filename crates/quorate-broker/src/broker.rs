@@ -162,6 +162,7 @@ impl Broker {
         if storage.inter_broker_listener.is_none() {
             storage.inter_broker_listener = lifecycle.listeners.first().map(|it| it.name.clone());
         }
+
         Broker {
             metadata_cache: MetadataCache::new(&lifecycle.cluster_id, cache),
             replicas: LocalReplicas::new(
@@ -400,17 +401,20 @@ impl Broker {
                     RequestTarget::ActiveController,
                     request,
                 ),
+
                 LifecycleOutput::Registered { epoch } => {
                     self.replicas.on_registered(epoch);
                     self.alter_partition_manager.on_registered(now, epoch);
                     self.assignments_manager.on_registered(now, epoch);
                     self.outputs.push_back(BrokerOutput::Lifecycle(output));
                 }
+
                 LifecycleOutput::Stopped(reason) => {
                     self.replicas.close();
                     let deadline = now + self.lifecycle.config().controlled_shutdown_timeout;
                     self.closing = Some((reason, deadline));
                 }
+
                 _ => self.outputs.push_back(BrokerOutput::Lifecycle(output)),
             }
         }

@@ -165,11 +165,13 @@ impl ConnectionProtocol {
             client_id: Some(self.client_id.clone()),
             ..Default::default()
         };
+
         let frame = request.to_frame(&header).map_err(|error| ProtocolError::InvalidRequest {
             api,
             version,
             reason: error.to_string(),
         })?;
+
         self.correlation_id = correlation_id;
         self.sent.push_back(SentRequest { api, version, correlation_id, is_handshake });
         Ok(frame)

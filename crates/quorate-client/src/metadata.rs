@@ -138,9 +138,11 @@ impl ClientMetadata {
             self.back_off(now);
         }
         self.rebootstrap_if_overdue(now);
+
         if self.in_flight.is_some() || self.next_update_at() > now {
             return None;
         }
+
         self.topics.drop_idle(now);
         let partial =
             !self.needs_full_update && self.needs_partial_update && !self.is_full_update_due(now);
@@ -149,6 +151,7 @@ impl ClientMetadata {
             request_version: self.request_version,
             is_partial: partial,
         };
+
         self.next_request_id += 1;
         self.in_flight = Some((id.number, now + self.config.request_timeout));
         self.no_response_since.get_or_insert(now);
@@ -385,6 +388,7 @@ impl ClientMetadata {
         let is_in_response =
             |name: &str| response.topics.iter().any(|topic| topic.name.as_deref() == Some(name));
         let keep = |name: &Arc<str>| self.topics.contains(name) && !is_in_response(name);
+
         next.topics = self
             .snapshot
             .topics
@@ -392,6 +396,7 @@ impl ClientMetadata {
             .filter(|(name, _)| keep(name))
             .map(|(name, topic)| (name.clone(), topic.clone()))
             .collect();
+
         let names = |set: &std::collections::BTreeSet<Arc<str>>| {
             set.iter().filter(|name| keep(name)).cloned().collect()
         };

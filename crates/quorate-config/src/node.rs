@@ -76,6 +76,7 @@ pub fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) 
             _ => is_valid(config),
         };
     }
+
     let Some(base) = strip_listener_prefix(name) else {
         return true;
     };

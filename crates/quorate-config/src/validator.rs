@@ -189,6 +189,7 @@ impl Validator {
     /// The accepted values of a type in words.
     pub(crate) fn describe(self, config_type: ConfigType) -> String {
         let between = |low: i64, high: i64| format!("a whole number from {low} to {high}");
+
         match (self, config_type) {
             // The limits of the other types of integers are too far away to be of interest.
             (Validator::Any, ConfigType::Short) => between(i16::MIN.into(), i16::MAX.into()),
@@ -197,6 +198,7 @@ impl Validator {
             (Validator::Between(low, high), _) => between(low, high),
             (Validator::BetweenOr(low, high, or), _) => format!("{}, or {or}", between(low, high)),
             (Validator::BetweenDoubles(low, high), _) => format!("a number from {low} to {high}"),
+
             (Validator::OneOf(texts) | Validator::OneOfIgnoringCase(texts), _) => {
                 format!("one of {}", texts.join(", "))
             }
@@ -206,6 +208,7 @@ impl Validator {
             (Validator::NonEmpty, _) => "non-empty text".into(),
             (Validator::ThrottledReplicas, _) => "*, or a list of partition:broker".into(),
             (Validator::OffsetReset, _) => "earliest, latest, or by_duration:PnDTnHnMn.nS".into(),
+
             (Validator::Any, ConfigType::Boolean) => "true or false".into(),
             (Validator::Any, ConfigType::Int | ConfigType::Long) => "a whole number".into(),
             (Validator::Any, ConfigType::Double) => "a number".into(),

@@ -472,6 +472,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         has_records: bool,
     ) {
         let end = self.leader.speculative.end();
+
         match (job, outcome) {
             (kind, JobOutcome::Paused(progress)) => {
                 if has_records {
@@ -480,6 +481,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 let progress = Some(progress);
                 self.leader.paused_jobs.push_back(Job { kind, progress });
             }
+
             (_, JobOutcome::Bootstrapped) => {
                 self.leader.is_active = true;
                 let epoch = self.leader.epoch;
@@ -488,6 +490,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             (JobKind::Task(task), JobOutcome::TaskDone(Some(delay))) => {
                 self.leader.schedule_task(task, self.now + delay);
             }
+
             (JobKind::Command(command), JobOutcome::Response(response)) => {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.

@@ -129,6 +129,7 @@ impl fmt::Display for KafkaEvent {
                 write!(f, "broker {broker} fenced")
             }
             KafkaEvent::BrokerRemoved { broker } => write!(f, "broker {broker} unregistered"),
+
             KafkaEvent::TopicCreated { topic, partitions, .. } => {
                 write!(f, "topic {topic} created, {partitions} partitions")
             }
@@ -142,12 +143,14 @@ impl fmt::Display for KafkaEvent {
             KafkaEvent::LeadersChanged { partitions } => {
                 write!(f, "{partitions} partitions have other leaders")
             }
+
             KafkaEvent::Denied { principal, host, api, reason } => {
                 write!(f, "{principal} at {host} may not call {api:?}: {reason}")
             }
             KafkaEvent::LoginFailed { listener, from, reason } => {
                 write!(f, "login from {from} on {listener} failed: {reason}")
             }
+
             KafkaEvent::Published(new) => write!(f, "metadata published up to {}", new.end),
         }
     }

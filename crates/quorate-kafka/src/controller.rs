@@ -287,6 +287,7 @@ impl CommandHandler for KafkaController {
         task: Task,
     ) -> Result<Option<Duration>, EarlyReturn> {
         let next_run = |more: bool, interval| if more { TASK_CONTINUE_DELAY } else { interval };
+
         Ok(match task {
             Task::FenceStaleBrokers => Some(self.cluster().run_session_expiry(proposal)?),
             Task::ElectMissingLeaders => {

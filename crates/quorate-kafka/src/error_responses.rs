@@ -56,6 +56,7 @@ impl ControllerRequest {
             ControllerRequest::UnregisterController(_) => {
                 with_message!(error, UnregisterControllerResponse).into()
             }
+
             ControllerRequest::AlterPartition(_) => {
                 with_code!(error, AlterPartitionResponse).into()
             }
@@ -65,6 +66,7 @@ impl ControllerRequest {
             ControllerRequest::AllocateProducerIds(_) => {
                 with_code!(error, AllocateProducerIdsResponse).into()
             }
+
             ControllerRequest::CreateTopics(request) => {
                 topics::create_topics_error_response(request, error).into()
             }
@@ -83,6 +85,7 @@ impl ControllerRequest {
             ControllerRequest::ListPartitionReassignments(_) => {
                 with_message!(error, ListPartitionReassignmentsResponse).into()
             }
+
             ControllerRequest::AlterConfigs(request) => {
                 let resources = request.resources.iter();
                 let failed = resources
@@ -99,6 +102,7 @@ impl ControllerRequest {
                 }
                 .into()
             }
+
             ControllerRequest::UpdateFeatures(_) => {
                 with_message!(error, UpdateFeaturesResponse).into()
             }
@@ -118,6 +122,7 @@ impl ControllerRequest {
             ControllerRequest::AlterUserScramCredentials(request) => {
                 scram_credentials_error_response(request, error).into()
             }
+
             ControllerRequest::CreateAcls(request) => CreateAclsResponse {
                 results: vec![with_message!(error, AclCreationResult); request.creations.len()],
                 ..Default::default()
@@ -131,6 +136,7 @@ impl ControllerRequest {
                 ..Default::default()
             }
             .into(),
+
             ControllerRequest::CreateDelegationToken(_) => {
                 with_code!(error, CreateDelegationTokenResponse).into()
             }

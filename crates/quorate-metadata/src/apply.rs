@@ -73,13 +73,16 @@ impl MetadataImage {
             MetadataRecord::UnfenceBroker(record) => {
                 self.cluster.set_broker_fenced(record.id, record.epoch, false)
             }
+
             MetadataRecord::RegisterController(record) => self.cluster.register_controller(record),
             MetadataRecord::UnregisterController(record) => {
                 self.cluster.unregister_controller(record)
             }
+
             MetadataRecord::FeatureLevel(record) => self.set_feature_level(record),
             MetadataRecord::RemoveAccessControlEntry(record) => self.acls.remove(record),
             MetadataRecord::RemoveUserScramCredential(record) => self.scram.remove(record),
+
             MetadataRecord::Topic(record) => {
                 self.topics.create_topic(record.topic_id.into(), &record.name)
             }
@@ -91,6 +94,7 @@ impl MetadataImage {
             MetadataRecord::PartitionChange(record) => self.topics.change_partition(record),
             MetadataRecord::ClearElr(record) => self.clear_elr(record),
             MetadataRecord::TableEntry(record) => self.set_table_entry(record),
+
             other => {
                 self.apply_infallible(other);
                 Ok(())

@@ -53,6 +53,7 @@ impl BackgroundWorker {
                     .map_err(DiskJobError::from);
                 Some(DiskDone::ReadSnapshot { token, result })
             }
+
             DiskJob::Snapshot { id, step: SnapshotStep::NextBatch } => {
                 let result = self.snapshot_writer().write_next_batch(id);
                 Some(DiskDone::Snapshot { id, result })
@@ -61,6 +62,7 @@ impl BackgroundWorker {
                 let result = self.cleaner.clean(&retention, now).map_err(DiskJobError::from);
                 Some(DiskDone::Cleaned { result })
             }
+
             DiskJob::Write { .. } | DiskJob::Snapshot { .. } | DiskJob::WriteOnClose { .. } => None,
         }
     }

@@ -418,12 +418,14 @@ impl DiskWorker {
                 let (vfs, directory) = self.log.vfs_and_log_dir();
                 founding.save(&*vfs, &directory, owner, at)?;
             }
+
             DiskWrite::Append { batches } => {
                 self.log.append(&batches)?;
             }
             DiskWrite::Truncate { end } => {
                 self.log.truncate(end)?;
             }
+
             DiskWrite::SnapshotChunk { id, position, bytes } => {
                 self.write_snapshot_chunk(id, position, &bytes)?
             }

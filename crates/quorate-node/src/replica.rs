@@ -358,6 +358,7 @@ impl<C: Codec> Replica<C> {
         let mut any = false;
         while let Some(output) = self.engine.poll() {
             any = true;
+
             let event = match output {
                 EngineOutput::Stable { .. } => {
                     self.publish_state(now);
@@ -375,6 +376,7 @@ impl<C: Codec> Replica<C> {
                 EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
                 EngineOutput::Error(error) => ReplicaEvent::EngineError(error),
             };
+
             self.events.push_back(event);
         }
         any

@@ -52,6 +52,7 @@ impl PlacementSpec {
         if replicas == 0 {
             return Err(PlacementError::NotPositive { replication_factor });
         }
+
         if brokers.iter().all(|broker| broker.fenced) {
             return Err(PlacementError::AllFenced);
         }

@@ -178,11 +178,13 @@ impl BrokerList {
         if self.brokers.is_empty() {
             return None;
         }
+
         if self.partition != Some(partition) {
             self.partition = Some(partition);
             self.returned_count = 0;
             self.offset = (self.offset + 1) % self.brokers.len();
         }
+
         if self.returned_count == self.brokers.len() {
             return None;
         }

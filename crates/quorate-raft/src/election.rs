@@ -96,7 +96,8 @@ impl<P> Raft<P> {
     fn decide_vote(&mut self, vote: &VoteRequest) -> Result<(), VoteDenial> {
         self.check_vote_request(vote)?;
 
-        // This comes before the epoch is adopted, because that alone would depose the leader.
+        // This comes before the epoch is adopted, because that alone would depose the leader
+        // (Ongaro's thesis, 4.2.3).
         if self.has_live_leader() {
             return Err(VoteDenial::LiveLeader);
         }
@@ -311,7 +312,7 @@ impl<P> Raft<P> {
         };
 
         // A pre-vote must never count as a vote: the voter can grant it to any number of
-        // candidates.
+        // candidates (Ongaro's thesis, 9.6).
         let votes = match (&mut self.role, kind) {
             (RoleState::Prospective(votes), RequestKind::PreVote)
             | (RoleState::Candidate(votes), RequestKind::Vote) => votes,
@@ -397,8 +398,8 @@ impl<P> Raft<P> {
                 self.become_prospective("the election timeout has passed");
             }
             Role::Prospective => self.abandon_pre_vote("the election timeout has passed"),
-            // It never leads its epoch again, and no other node can, so it moves on to the next. Only
-            // here does an epoch begin without a pre-vote, once for each leadership (KIP-996).
+            // It never leads its epoch again, and no other node can, so it moves on to the next. That
+            // raises the epoch without a pre-vote, but only once for each leadership (KIP-996).
             Role::Resigned => {
                 let next = self.election.epoch.next();
                 self.become_unattached(next, None, "no successor within the election timeout");

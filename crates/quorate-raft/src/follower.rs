@@ -239,9 +239,10 @@ impl<P> Raft<P> {
         let own = self.log.end_offset_and_epoch();
         let to = self.log.truncation_point(theirs);
 
-        // A leader that lacks committed records is forged, or was elected by voters that have lost
-        // their disks. The state machine may have applied these records and cannot undo them, and
-        // this log may be their last copy. So the node keeps them and stops.
+        // Every leader has all committed records (Leader Completeness; Raft, 5.4.3). One that lacks
+        // them is forged, or was elected by voters that have lost their disks. The state machine may
+        // have applied these records and cannot undo them, and this log may be their last copy. So
+        // the node keeps them and stops.
         let committed = self.high_watermark.unwrap_or_default().max(self.log.start());
         if to < committed {
             return self.fail_permanently(FatalError::TruncatesCommitted { to, committed });

@@ -4,9 +4,11 @@
 //! moves it to the largest offset for which all of this holds:
 //!
 //! 1. A majority of the voter set in force has the records before it on disk. Every later leader
-//!    needs the vote of one of these voters, and gets it only with a log that is as up to date.
-//! 2. One of these records belongs to the leader's epoch.
-//! 3. The records are on the leader's own disk.
+//!    needs the vote of one of these voters, and gets it only with a log that is as up to date
+//!    (Raft, 5.3 and 5.4.1).
+//! 2. One of these records belongs to the leader's epoch. Otherwise a log can be as up to date
+//!    without having them (Raft, 5.4.2).
+//! 3. The records are on the leader's own disk. Raft does not need this, but snapshots do.
 //!
 //! A follower takes the high watermark from the leader's fetch responses. The high watermark is not
 //! saved: after a restart it begins at the latest snapshot, and the leader supplies the rest.

@@ -82,6 +82,7 @@ impl fmt::Display for IdentityConflict {
         let list = |endpoints: &[Endpoint]| {
             endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
         };
+
         match self {
             IdentityConflict::SameId { id, directory, endpoints } => write!(
                 f,

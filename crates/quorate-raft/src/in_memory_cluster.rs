@@ -278,10 +278,12 @@ impl<R: Clone> InMemoryCluster<R> {
                     }
                     self.queue_input(id, RaftInput::Durable { upto: seq });
                 }
+
                 RaftOutput::SendRequest { call, to, body, .. } => {
                     self.send_request(id, call, &to, body)
                 }
                 RaftOutput::SendResponse { to, body } => self.send_response(id, to, body),
+
                 RaftOutput::HighWatermark(end) => {
                     self.push_event(id, ClusterEvent::HighWatermark(end));
                 }
@@ -292,6 +294,7 @@ impl<R: Clone> InMemoryCluster<R> {
                     };
                     self.push_event(id, event);
                 }
+
                 // This quorum has no snapshots, reads, voter changes or disk failures.
                 RaftOutput::LoadSnapshot { .. }
                 | RaftOutput::ReadConfirmed { .. }

@@ -77,7 +77,7 @@ impl<P> Raft<P> {
         }
 
         // Only a prefix of this log acknowledges anything. A log that diverges has other records at
-        // these offsets, and counting them would commit records that no majority has.
+        // these offsets, and counting them would commit records that no majority has (Raft, 5.3).
         if let Some(replica) = fetch.replica {
             let last = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
             match self.log.validate_offset_and_epoch(last.offset, last.epoch) {
@@ -167,6 +167,7 @@ impl<P> Raft<P> {
         if epoch.is_some_and(|epoch| epoch > self.election.epoch) {
             return Err(ErrorCode::UnknownLeaderEpoch);
         }
+
         if !matches!(self.role, RoleState::Leader(_)) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }

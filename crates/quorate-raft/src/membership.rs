@@ -4,6 +4,8 @@
 //! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So they cannot elect two
 //! leaders or commit two logs. [`Raft::check_voter_change`] allows a change only after the previous
 //! one is committed. So a node that is two changes behind lacks a committed record, and cannot win.
+//! It also waits until a record of the leader's epoch is committed, so that no uncommitted change of
+//! an earlier leader can return.
 //!
 //! A change has these steps:
 //!
@@ -138,8 +140,8 @@ impl<P> Raft<P> {
 
         self.check_voter_change(Some(VoterChangeKind::Add))?;
 
-        // To replace the directory of a voter would remove one voter and add another. That takes
-        // two changes.
+        // To replace the directory of a voter would remove one voter and add another. The majorities
+        // before and after need not share a replica, so that takes two changes (Ongaro's thesis, 4.1).
         if self.voters().contains_id(add.voter.id) {
             return Err(duplicate_voter_error(add.voter, self.voters()));
         }
@@ -553,7 +555,7 @@ impl<P> Raft<P> {
         }
 
         // An update never changes who votes: a new disk has lost the votes and records of the old
-        // one.
+        // one (KIP-853).
         if !self.voters().contains(update.voter) {
             return refuse(ErrorCode::VoterNotFound, "It is not in the voter set");
         }

@@ -411,8 +411,8 @@ impl<P> Raft<P> {
         let current = self.election.epoch;
         assert!(epoch >= current, "the epoch goes back from {current} to {epoch}");
 
-        // The vote is kept within its epoch, or the node could vote twice. Only the winner clears
-        // it: as Leader or Resigned it denies all votes of that epoch.
+        // The vote is kept within its epoch, or the node could vote twice (Raft, 5.2). Only the
+        // winner clears it: as Leader or Resigned it denies all votes of that epoch.
         let voted = if epoch == current { self.election.voted } else { None };
 
         let next = ElectionState { epoch, leader, voted };

@@ -368,6 +368,7 @@ impl Request {
             Request::UpdateVoter(_) => {
                 Response::UpdateVoter(QuorumEpochResponse { error, leadership })
             }
+
             Request::Fetch(_) => Response::Fetch(FetchResponse {
                 error,
                 leadership,
@@ -383,6 +384,7 @@ impl Request {
                 position: 0,
                 max_bytes: 0,
             }),
+
             Request::DescribeQuorum => {
                 let nothing = DescribeQuorumResponse::default();
                 Response::DescribeQuorum(DescribeQuorumResponse { error, leadership, ..nothing })
@@ -417,6 +419,7 @@ impl Response {
                 PeerResponse::ApiVersions(ApiVersionsResponse { error, kraft_versions: None })
             }
             Response::DescribeQuorum(_) => return None,
+
             Response::Fetch(response) => {
                 let epoch = response.leadership.epoch;
                 let body = match response.body {
@@ -438,6 +441,7 @@ impl Response {
                     has_damaged_batch: false,
                 })
             }
+
             Response::FetchSnapshot(response) => {
                 let (len, payload) = read_snapshot(&response);
                 PeerResponse::FetchSnapshot(PeerFetchSnapshotResponse {

@@ -170,10 +170,12 @@ impl ConnectionQuotas {
             }),
             close_requested: Notify::new(),
         });
+
         let mut state = self.0.state.lock();
         let id = state.add_connection(connection.clone())?;
         state.close_idlest_connections(&self.0.memory_bytes);
         drop(state);
+
         Ok(ConnectionPermit { quotas: self.0.clone(), id, connection })
     }
 }
@@ -245,6 +247,7 @@ impl SharedQuotas {
         };
         let mut holding: Vec<_> = state.connections.values().filter(|it| held(it) > 0).collect();
         holding.sort_by_cached_key(|connection| Reverse(held(connection)));
+
         for connection in holding {
             if self.memory_bytes.load(Ordering::Relaxed) <= self.max_memory_bytes {
                 return;
@@ -314,16 +317,19 @@ impl QuotaState {
         };
         let total = self.connections.len();
         let listener = self.listeners.get(index)?;
+
         if listener.connection_count >= self.listener_quotas(index).max_connections {
             let name = listener.name.to_lowercase();
             let limit = format!("listener.name.{name}.max.connections");
             return Some(full(listener.connection_count, &limit));
         }
+
         // Connections of other listeners are closed if a protected one needs their descriptors.
         let count = if self.is_protected(index) { listener.connection_count } else { total };
         if count >= self.max_descriptors {
             return Some(full(count, "the limit of open files (ulimit -n)"));
         }
+
         let is_full = !self.is_protected(index) && total >= self.quotas.max_connections;
         is_full.then(|| full(total, "max.connections"))
     }
@@ -336,10 +342,12 @@ impl QuotaState {
         if count >= max {
             return Err(TooManyFromIp(max));
         }
+
         self.connections_per_ip.insert(address, count + 1);
         if let Some(listener) = self.listeners.get_mut(connection.listener_index) {
             listener.connection_count += 1;
         }
+
         self.next_id += 1;
         self.connections.insert(self.next_id, connection);
         Ok(self.next_id)
@@ -367,11 +375,13 @@ impl QuotaState {
         if excess == 0 {
             return;
         }
+
         let connections = self.connections.values();
         let closable =
             connections.filter(|connection| !self.is_protected(connection.listener_index));
         let (closing, mut open): (Vec<_>, Vec<_>) =
             closable.partition(|connection| connection.is_closing());
+
         open.sort_by_cached_key(|connection| connection.usage.lock().last_active);
         for connection in open.iter().take(excess.saturating_sub(closing.len())) {
             connection.request_close(ExceededLimit::TooManyConnections, total_bytes);

@@ -170,8 +170,10 @@ impl<N: Node> EventLoop<N> {
         while let Some(event) = self.node.poll_event() {
             (self.on_event)(event);
         }
+
         let mut frames = Vec::new();
         let reason = self.execute_outputs_except_frames(&mut frames);
+
         self.round += 1;
         for (conn, frame) in frames {
             match (frame, self.senders.get_mut(&conn)) {
@@ -196,6 +198,7 @@ impl<N: Node> EventLoop<N> {
                 }
                 NodeOutput::Send { conn, frame } => frames.push((conn, Some(frame))),
                 NodeOutput::Close { conn } => frames.push((conn, None)),
+
                 // Takes effect before the response is sent that lets the peer continue.
                 NodeOutput::Authenticated { conn } => {
                     if let Some(sender) = self.senders.get(&conn) {
@@ -207,6 +210,7 @@ impl<N: Node> EventLoop<N> {
                         sender.throttle(duration);
                     }
                 }
+
                 NodeOutput::Disk(job) => {
                     let thread =
                         if job.is_background() { &self.background_jobs } else { &self.disk_jobs };
@@ -215,6 +219,7 @@ impl<N: Node> EventLoop<N> {
                         return Some(ExitReason::Failed(reason.into()));
                     }
                 }
+
                 NodeOutput::Stopped { fault: None } => return Some(ExitReason::Stopped),
                 NodeOutput::Stopped { fault: Some(fault) } => {
                     (self.on_event)(NodeEvent::Warning(fault.to_string()).into());

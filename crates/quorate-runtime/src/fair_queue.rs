@@ -54,6 +54,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
             self.urgent_streak = 0;
             self.normal_keys.pop_front()?
         };
+
         let items = self.items.get_mut(&key)?;
         let (item, _) = items.pop_front()?;
         match items.front().map(|(_, is_urgent)| *is_urgent) {

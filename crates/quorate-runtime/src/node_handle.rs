@@ -318,16 +318,19 @@ impl<M> NodeHandle<M> {
         self.inbox.send_input(NodeInput::Shutdown);
         let event_loop = self.event_loop.take().map(JoinHandle::join);
         self.shutdown.stop_token.cancel();
+
         let disk_timeout = self.disk_thread_end_receiver.recv_timeout(DISK_CLOSE_TIMEOUT)
             == Err(RecvTimeoutError::Timeout);
         // A blocked thread cannot be ended; it is left behind.
         let disk = self.disk_thread.take().filter(|_| !disk_timeout).map(JoinHandle::join);
+
         self.await_listeners_closed();
         let aborted = self.shutdown.abort_token.clone();
         self.tokio.spawn(async move {
             tokio::time::sleep(LAST_RESPONSES_TIMEOUT).await;
             aborted.cancel();
         });
+
         match (event_loop, disk) {
             (Some(Ok(ExitReason::Failed(reason))), _) => Err(NodeError::Failed(reason)),
             (Some(Err(_)), _) | (_, Some(Err(_))) => Err(NodeError::Panicked),

@@ -165,11 +165,14 @@ impl RequestAttempts {
                 self.possibly_effective_count -= 1;
                 Ok(None)
             }
+
             // The attempt may have reached the leader, so it still counts as possibly effective.
             ErrorCode::NetworkException => Ok(None),
+
             // The leader does not remember such an attempt if it had no effect. A later one could then take effect
             // after the caller was told otherwise.
             _ if attempt.claims_to_be_alone && self.possibly_effective_count > 1 => Ok(None),
+
             ErrorCode::None => {
                 let data = response.response_data.unwrap_or_default();
                 if matches!(self.request, ClientRequest::RemoveVoter { .. }) && !data.is_empty() {
@@ -177,6 +180,7 @@ impl RequestAttempts {
                 }
                 Ok(Some(data))
             }
+
             ErrorCode::MessageTooLarge => Err(RequestError::TooLarge),
             RESPONSE_LOST => Err(RequestError::ResponseLost),
             ErrorCode::InvalidRequest => {

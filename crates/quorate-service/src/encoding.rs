@@ -112,17 +112,20 @@ fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<B
             bytes.put_u8(CHANGE);
             bytes.extend(S::encode_record(change).map_err(CodecError::new)?);
         }
+
         LogRecord::Completed { request, at_ms, completion } => {
             let (kind, response) = match completion {
                 Completion::Response(response) => (COMPLETED, &response[..]),
                 Completion::NoEffect => (COMPLETED_WITHOUT_EFFECT, &[][..]),
                 Completion::ResponseDropped => (COMPLETED_WITHOUT_RESPONSE, &[][..]),
             };
+
             bytes.put_u8(kind);
             bytes.put_u128(request.0);
             bytes.put_i64(*at_ms);
             bytes.put_slice(response);
         }
+
         LogRecord::Backup { end, service } => {
             bytes.put_u8(BACKUP);
             bytes.put_i64(*end);

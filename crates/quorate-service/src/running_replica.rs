@@ -327,6 +327,7 @@ impl<S: StateMachine> RunningReplica<S> {
                         self.respond_to_client(&to, result);
                     }
                 }
+
                 ReplicaEvent::Published { state, end } => {
                     self.committed_state.send_replace(CommittedState {
                         full_state: state,
@@ -337,12 +338,14 @@ impl<S: StateMachine> RunningReplica<S> {
                         has_caught_up: self.has_caught_up(end),
                     });
                 }
+
                 ReplicaEvent::ReadConfirmed { upto, end } => {
                     let later = self.pending_reads.split_off(&ReadId(upto.0 + 1));
                     for (_, to) in std::mem::replace(&mut self.pending_reads, later) {
                         self.respond_to_client(&to, Ok(end.0.to_string().into()));
                     }
                 }
+
                 ReplicaEvent::Leader { epoch, leader } => {
                     // A read is confirmed only in the epoch in which it began.
                     for (_, to) in std::mem::take(&mut self.pending_reads) {
@@ -351,6 +354,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     self.forwarder.shorten_timeouts(now.mono + EARLIER_LEADER_TIMEOUT);
                     self.report_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
+
                 ReplicaEvent::HighWatermark(_) => {}
                 ReplicaEvent::Active { epoch } => self.report_event(NodeEvent::Active { epoch }),
                 ReplicaEvent::Inactive => self.report_event(NodeEvent::Inactive),
@@ -358,6 +362,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     self.report_event(NodeEvent::SnapshotWritten { id })
                 }
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
+
                 // The state would be wrong from now on.
                 ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
                     let fault = Some(NodeFailure::other(error));

@@ -325,6 +325,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                             self.cluster.on_frame_to_cluster(from, conn, frame.clone());
                         }
                     }
+
                     let hash = hash_bytes(machine.0 as u64, &frame);
                     self.history.add_to_hash(hash ^ self.now.0);
                     self.send_input(machine, pid, NodeInput::Frame { conn, frame })
@@ -334,6 +335,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                     self.send_input(machine, pid, NodeInput::Closed { conn })
                 }
             },
+
             Delivery::ClosedSocket(machine, event) => {
                 // A machine without that connection resets it. While it is off, TCP sends again.
                 if self.machines.get(&machine).is_some_and(|m| m.power == PowerState::On) {
@@ -497,6 +499,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 let event = QueuedEvent::Connect { from: id, pid, conn, to };
                 self.queue.schedule_at(self.sends_at + after, event);
             }
+
             // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space. All
             // others have one here.
             NodeOutput::Resolve { lookup, mut hosts } => {
@@ -505,6 +508,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 let after = self.net.latency(&mut self.rng);
                 self.queue.schedule_at(self.now + after, resolved);
             }
+
             NodeOutput::Send { conn, frame } => {
                 let from = Socket { machine: id, pid, conn };
                 self.send_frame(from, frame)?;
@@ -512,6 +516,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             // The simulated network has no limits for frames.
             NodeOutput::Authenticated { .. } | NodeOutput::Throttle { .. } => {}
             NodeOutput::Close { conn } => self.close(Socket { machine: id, pid, conn }),
+
             NodeOutput::Disk(job) => {
                 if self.history.is_traced()
                     && let Some(line) = trace::describe_disk_job(&job)
@@ -524,6 +529,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                     self.schedule_disk_round_end(id, thread);
                 }
             }
+
             NodeOutput::Stopped { fault } => {
                 self.on_stopped(id, fault)?;
                 return Ok(true);

@@ -203,6 +203,7 @@ impl fmt::Display for RepairNote {
             RepairNote::TruncatedSegment { path } => {
                 write!(f, "{} is removed because a truncation was interrupted", path.display())
             }
+
             RepairNote::ClearedLog { snapshot, end } => write!(
                 f,
                 "the log ends at {end}, before snapshot {snapshot}; it is cleared and continues at the snapshot"
@@ -218,6 +219,7 @@ impl fmt::Display for RepairNote {
                  the records between are lost on this node, but not on the other voters",
                 path.display()
             ),
+
             RepairNote::InvalidSnapshot { path, problem } => {
                 write!(f, "{} is ignored: {problem}", path.display())
             }

@@ -93,6 +93,7 @@ impl MetadataCache {
         let Some(request) = request.filter(|_| known) else {
             return (0, unsupported_version_response());
         };
+
         let finalized = self.image().features().iter().chain([(Features::KRAFT, kraft_version.0)]);
         let mut supported = apis.features.clone();
         if self.image().has_manager() {

@@ -158,11 +158,13 @@ impl TopicsBuilder<'_> {
                     }
                 }
             }
+
             TopicFilter::Ids(ids) => {
                 for id in ids {
                     result.response.topics.push(self.describe_topic_by_id(id));
                 }
             }
+
             TopicFilter::Names(names) => {
                 for name in names {
                     let (topic, create) = self.describe_topic_by_name(&name);

@@ -119,6 +119,7 @@ impl LocalReplicas {
         was_closed_cleanly: bool,
     ) -> LocalReplicas {
         let notifications = Notifications::default();
+
         LocalReplicas {
             broker,
             epoch: None,

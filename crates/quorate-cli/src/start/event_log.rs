@@ -171,6 +171,7 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::BrokerRemoved { broker } => {
             info!(target: BROKERS, event = "broker_removed", broker = broker.0, "{event}");
         }
+
         KafkaEvent::TopicCreated { topic, id, partitions } => info!(
             target: TOPICS, event = "topic_created",
             topic = topic.as_str(),
@@ -193,6 +194,7 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::LeadersChanged { partitions } => {
             info!(event = "leaders_changed", partitions = partitions, "{event}");
         }
+
         KafkaEvent::Denied { principal, host, api, .. } => info!(
             target: CONNECTIONS, event = "denied",
             principal = principal.as_str(),
@@ -206,6 +208,7 @@ fn log_event(event: &KafkaEvent) {
             from = from.as_str(),
             "{event}"
         ),
+
         KafkaEvent::Published(new) => {
             debug!(target: METADATA, event = "published", end = new.end.0, "{event}")
         }
@@ -226,6 +229,7 @@ fn log_node_event(event: &NodeEvent) {
             info!(target: QUORUM, event = "active", epoch = epoch.0, "{event}")
         }
         NodeEvent::Inactive => info!(target: QUORUM, event = "inactive", "{event}"),
+
         NodeEvent::Connection { listener, from, kind, .. } => {
             let (listener, from) = (listener.as_str(), from.as_str());
             match kind {
@@ -246,6 +250,7 @@ fn log_node_event(event: &NodeEvent) {
                 }
             }
         }
+
         NodeEvent::Warning(text) => warn!(event = "warning", "{text}"),
         NodeEvent::Fault(text) => error!(event = "fault", "{text}"),
         other => info!(target: METADATA, "{other}"),

@@ -94,8 +94,10 @@ impl ClientInner {
                 let reason = "it is not the active controller".to_owned();
                 outcome = Err(ClientError::NoController { server: address.clone(), reason });
             } else {
-                let response = self.send_unless_frozen(&server, request).await;
-                let response = response.inspect_err(|_| self.forget_active_controller(&address))?;
+                let response = self
+                    .send_unless_frozen(&server, request)
+                    .await
+                    .inspect_err(|_| self.forget_active_controller(&address))?;
                 if !is_not_controller_response(&response) {
                     let mut known = self.controllers.lock();
                     known.once_active.insert(address.clone());

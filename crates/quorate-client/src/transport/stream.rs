@@ -27,6 +27,7 @@ pub(super) async fn connect(
         None => connect_tcp(server).await?,
     };
     stream.set_nodelay(true)?;
+
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
         let name = rustls::pki_types::ServerName::try_from(server.host.clone());
@@ -34,6 +35,7 @@ pub(super) async fn connect(
         let stream = connector.connect(name.map_err(io::Error::other)?, stream);
         return Ok(Box::new(stream.await?));
     }
+
     #[cfg(not(feature = "tls"))]
     let _ = config;
     Ok(Box::new(stream))
@@ -60,10 +62,12 @@ pub(super) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
         let reason = "the server does not use Kafka's protocol, or it uses TLS";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
+
     // The buffer grows with the received bytes, not with the announced length.
     let mut frame = Vec::new();
     let mut rest = stream.take(length.into());
     rest.read_to_end(&mut frame).await?;
+
     if frame.len() == length as usize {
         Ok(frame.into())
     } else {

@@ -87,6 +87,7 @@ fn parse_hexadecimal_double(text: &str) -> Option<f64> {
     if whole.len() + fraction.len() == 0 {
         return None;
     }
+
     let mut exponent = parse_binary_exponent(exponent)?;
     let mut value = 0u64;
     for (index, digit) in whole.chars().chain(fraction.chars()).enumerate() {
@@ -101,6 +102,8 @@ fn parse_hexadecimal_double(text: &str) -> Option<f64> {
             exponent += 4 * (1 - is_fraction);
         }
     }
+
+    // The power is applied in two halves, because it can be out of range although the result is not.
     let half = (exponent / 2).clamp(-2000, 2000) as i32;
     let rest = (exponent - i64::from(half)).clamp(-2000, 2000) as i32;
     Some(value as f64 * 2f64.powi(half) * 2f64.powi(rest))

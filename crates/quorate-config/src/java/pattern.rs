@@ -181,6 +181,7 @@ impl PatternParser {
         if self.item_count > MAX_PATTERN_ITEMS {
             return Err(InvalidPattern);
         }
+
         self.position += 1;
         match next {
             '*' | '+' | '?' => return Err(InvalidPattern),
@@ -191,6 +192,7 @@ impl PatternParser {
             '\\' => self.parse_escape()?,
             _ => {}
         }
+
         self.parse_quantifier(next == '(')
     }
 
@@ -224,6 +226,7 @@ impl PatternParser {
         if !self.text.get(self.position).is_some_and(char::is_ascii_digit) {
             return Err(InvalidPattern);
         }
+
         let least = self.parse_count()?;
         let most = if !self.consume_char(',') {
             least
@@ -232,6 +235,7 @@ impl PatternParser {
         } else {
             self.parse_count()?
         };
+
         self.expect_char('}')?;
         if least <= most { Ok(most <= 1000) } else { Err(InvalidPattern) }
     }
@@ -345,6 +349,7 @@ impl PatternParser {
             'p' | 'P' => return self.parse_property().map(|()| PatternEscape::Other),
             'D' | 'H' | 'S' | 'V' | 'W' | 'd' | 'h' | 's' | 'w' => return Ok(PatternEscape::Other),
             'v' if !in_range => return Ok(PatternEscape::Other),
+
             'v' => 0x0b,
             'a' => 0x07,
             'e' => 0x1b,
@@ -352,10 +357,12 @@ impl PatternParser {
             'n' => 0x0a,
             'r' => 0x0d,
             't' => 0x09,
+
             '0' => self.parse_octal()?,
             'c' => u32::from(self.next_char()?) ^ 64,
             'u' => self.parse_unicode_escape()?,
             'x' => self.parse_hex_escape()?,
+
             _ if escaped.is_ascii_alphanumeric() => return Err(InvalidPattern),
             _ => escaped.into(),
         };
@@ -403,6 +410,7 @@ impl PatternParser {
         if !(0xd800..0xdc00).contains(&high) {
             return Ok(high);
         }
+
         let after = self.position;
         if self.next_raw_char().is_ok_and(|it| it == '\\')
             && self.next_raw_char().is_ok_and(|it| it == 'u')
@@ -410,6 +418,7 @@ impl PatternParser {
         {
             return Ok(0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00));
         }
+
         self.position = after;
         Ok(high)
     }

@@ -161,6 +161,7 @@ impl BrokerNode {
                 let input = BrokerInput::Response { id, response: result.ok() };
                 self.broker.handle(now.mono, input);
             }
+
             RequestOrigin::Client { to, request } => match request.to_response_frame(result) {
                 Ok(frame) => {
                     if let Some(duration) = request.throttle_time(&frame) {
@@ -170,6 +171,7 @@ impl BrokerNode {
                 }
                 Err(_) => self.close_client(to.conn()),
             },
+
             RequestOrigin::Driver(id) => self.clients.controller_responses.push_back((id, result)),
             RequestOrigin::AutoCreate(topics) => {
                 for topic in topics {
@@ -269,12 +271,14 @@ impl BrokerNode {
                     self.auto_create_topics(now, creation);
                 }
             }
+
             Route::Forward(request) => {
                 let envelope = request.to_envelope()?;
                 let to = Responder::new(slot, request.header());
                 let origin = RequestOrigin::Client { to, request };
                 self.forward(now, envelope.into(), origin, FORWARD_TIMEOUT);
             }
+
             Route::Login(frame) => self.connections.respond(slot, frame),
             Route::LoginFailed { response, delay, reason } => {
                 self.clients.failed_logins.insert((now.mono + delay, slot), response);

@@ -203,8 +203,10 @@ impl ControllerNode {
                 ReplicaEvent::CommandResponse { id, result } => {
                     self.respond_to_command(now, id, result)
                 }
+
                 ReplicaEvent::Published { state, end } => self.publish_image(now, state, end),
                 ReplicaEvent::HighWatermark(offset) => self.complete_kraft_version_upgrades(offset),
+
                 ReplicaEvent::Leader { epoch, leader } => {
                     self.fail_kraft_version_upgrades();
                     self.registration.on_leader_changed(now.mono);
@@ -216,11 +218,13 @@ impl ControllerNode {
                     self.check_tables_feature(now);
                 }
                 ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
+
                 // Reads use the published metadata, as in Kafka.
                 ReplicaEvent::ReadConfirmed { .. } => {}
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }
+
                 ReplicaEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
                 ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),
@@ -367,6 +371,7 @@ impl Node for ControllerNode {
 
     fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
+
         match input {
             NodeInput::Accepted { conn, peer } => {
                 self.authenticator.on_accepted(conn, &peer);
@@ -378,6 +383,7 @@ impl Node for ControllerNode {
             NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
                 self.on_connection_closed(now, conn)
             }
+
             NodeInput::Resolved { lookup, hosts } => {
                 self.on_hosts_resolved(CommandId(lookup), hosts)
             }
@@ -385,6 +391,7 @@ impl Node for ControllerNode {
                 self.is_stopping = true;
                 self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT);
             }
+
             input if self.registration.pool.accepts_input(&input) => {
                 self.registration.pool.handle(now.mono, input);
             }

@@ -12,6 +12,7 @@ use quorate_types::ErrorCode;
 /// named resource. DescribeCluster checks its permission itself, after the metadata.version.
 pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
     Some(match api {
+        // The requests that nodes send to controllers.
         ApiKey::Fetch
         | ApiKey::FetchSnapshot
         | ApiKey::Vote
@@ -25,6 +26,8 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
         | ApiKey::AlterPartition
         | ApiKey::AssignReplicasToDirs
         | ApiKey::AllocateProducerIds => AclOperation::CLUSTER_ACTION,
+
+        // The requests of administrators.
         ApiKey::CreateAcls
         | ApiKey::DeleteAcls
         | ApiKey::ElectLeaders
@@ -39,6 +42,7 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
         ApiKey::DescribeAcls | ApiKey::DescribeQuorum | ApiKey::ListPartitionReassignments => {
             AclOperation::DESCRIBE
         }
+
         _ => return None,
     })
 }

@@ -88,6 +88,7 @@ fn config_value_in_source(
                 context.image.configs().get(&broker_resource(context, cluster_wide), name)?;
             dynamic_config_takes_effect(name, value, cluster_wide).then(|| value.to_string())
         }
+
         ConfigSource::StaticBroker => {
             let mut own = context.described_settings.iter();
             match own.find(|own| own.is_set && own.name == name) {
@@ -96,6 +97,7 @@ fn config_value_in_source(
                 None => context.static_configs.get(name).cloned(),
             }
         }
+
         _ => match config_key(Scope::Node, name) {
             // Kafka describes no default of a quota.
             Some(config) if config.is_quota() => None,

@@ -91,6 +91,7 @@ fn check_group_value(
         DEAD_LETTER_TOPIC if value.starts_with("__") => {
             reject(format!("{name}: DLQ topic name must not start with '__'"))
         }
+
         STREAMS_RACK_AWARE_TAGS => {
             let tags = java::split_list(value);
             if tags.iter().collect::<BTreeSet<_>>().len() < tags.len() {
@@ -98,6 +99,7 @@ fn check_group_value(
             }
             Ok(())
         }
+
         STREAMS_ASSIGNOR_NAME => {
             // Other assignors are classes, whose names only a JVM can find out.
             let assignors = setting_value(settings, STREAMS_ASSIGNORS).unwrap_or_default();
@@ -109,6 +111,7 @@ fn check_group_value(
             }
             Ok(())
         }
+
         _ => check_limits(name, value, settings),
     }
 }

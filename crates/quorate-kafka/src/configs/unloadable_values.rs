@@ -39,11 +39,13 @@ fn config_load_error(kind: ConfigKind, name: &str, value: &str) -> Option<&'stat
         | (ConfigKind::BROKER, "log.index.size.max.bytes") => java::parse_int(value)
             .is_some_and(|bytes| bytes < MIN_INDEX_BYTES)
             .then_some("an index of less than 12 bytes"),
+
         // Kafka's controllers parse it untrimmed, and fail over if that is not possible.
         (ConfigKind::TOPIC | ConfigKind::BROKER, MIN_INSYNC_REPLICAS) => {
             let is_number = java::trim(value) == value && java::parse_int(value).is_some();
             (!is_number).then_some("blanks beside the number")
         }
+
         // From 4.4 on, nodes parse these untrimmed when they apply the limits.
         (ConfigKind::GROUP, _) if group_configs::has_limits(name) => {
             (java::trim(value) != value).then_some("blanks beside the number")
@@ -51,11 +53,13 @@ fn config_load_error(kind: ConfigKind, name: &str, value: &str) -> Option<&'stat
         (ConfigKind::BROKER, _) if name.ends_with(".assignment.interval.ms") => {
             (java::trim(value) != value).then_some("blanks beside the number")
         }
+
         // With `preallocate` a broker creates a file of that size. If that fails, its log directory
         // goes offline.
         (ConfigKind::TOPIC, "internal.segment.bytes") => java::parse_int(value)
             .is_some_and(|bytes| bytes < 0)
             .then_some("segments of a negative size"),
+
         (
             ConfigKind::TOPIC,
             "leader.replication.throttled.replicas" | "follower.replication.throttled.replicas",

@@ -239,6 +239,7 @@ fn check_resource_exists(
             let message = format!("The topic '{}' does not exist.", resource.name);
             Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message))
         }
+
         ConfigKind::BROKER if !resource.name.is_empty() => {
             let id = NodeId(resource.name.parse().unwrap_or(-1));
             let config = controller.config();
@@ -247,9 +248,11 @@ fn check_resource_exists(
             if is_controller || image.broker(id).is_some() {
                 return Ok(());
             }
+
             let message = format!("No node with id {id} found.");
             Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message))
         }
+
         _ => Ok(()),
     }
 }

@@ -70,10 +70,12 @@ impl SnapshotRecords {
                 self.write_registrations(out);
                 SnapshotStage::Topics(None)
             }
+
             SnapshotStage::Topics(place) => match self.write_partitions(place, room, out) {
                 Some(place) => SnapshotStage::Topics(Some(place)),
                 None => SnapshotStage::Configs(None),
             },
+
             SnapshotStage::Configs(after) => {
                 match self.write_records_by_key(out, self.image.configs.to_records(after), room) {
                     Some(last) => SnapshotStage::Configs(Some(last)),
@@ -90,10 +92,12 @@ impl SnapshotRecords {
                     None => SnapshotStage::ProducerIds,
                 }
             }
+
             SnapshotStage::ProducerIds => {
                 self.write_records(out, self.image.producer_ids.to_record());
                 SnapshotStage::Acls(None)
             }
+
             SnapshotStage::Acls(after) => {
                 let acls = self.image.acls.to_records(after).map(single_record);
                 match self.write_records_by_key(out, acls, room) {

@@ -104,6 +104,7 @@ impl BitmapChunk {
                 let Err(place) = members.binary_search(&low) else {
                     return false;
                 };
+
                 if members.len() < MAX_SPARSE_LEN {
                     Arc::make_mut(members).insert(place, low);
                 } else {
@@ -115,6 +116,7 @@ impl BitmapChunk {
                 }
                 true
             }
+
             BitmapChunk::Dense(words) => {
                 let place = &mut Arc::make_mut(words)[word_index(low)];
                 let added = *place & bit_mask(low) == 0;

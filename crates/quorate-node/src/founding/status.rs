@@ -192,6 +192,7 @@ impl NodeStatus {
         bytes.put_i32(self.node.0);
         put_text(&mut bytes, &self.directory.to_string());
         put_text(&mut bytes, &peers_text(&self.peers));
+
         match &self.state {
             DirectoryState::Empty => bytes.put_u8(EMPTY),
             DirectoryState::Restored { backup } => {
@@ -205,6 +206,7 @@ impl NodeStatus {
                 put_text(&mut bytes, &founders_text(&founding.founders));
             }
         }
+
         response.unknown_tags.insert(RawTaggedField { tag: STATUS_TAG, data: bytes.into() });
     }
 
@@ -215,6 +217,7 @@ impl NodeStatus {
         let node = NodeId(bytes.try_get_i32().ok()?);
         let directory = parse_directory(take_text(bytes)?)?;
         let peers = take_text(bytes)?.split(',').map(parse_peer).collect::<Option<_>>()?;
+
         let state = match bytes.try_get_u8().ok()? {
             EMPTY => DirectoryState::Empty,
             RESTORED => DirectoryState::Restored { backup: take_text(bytes)?.to_owned() },

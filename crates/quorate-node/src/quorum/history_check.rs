@@ -335,6 +335,7 @@ impl Quorum {
                 check.step = step;
                 self.start_step(now, id, check);
             }
+
             // The log of a leader grows by itself, so a verdict about it does not last.
             Outcome::Passed
                 if check.leader_epoch >= self.raft.epoch() && self.raft.role() != Role::Leader =>
@@ -346,10 +347,12 @@ impl Quorum {
                 }
                 self.end_startup_if_due(now);
             }
+
             // Raft sends its fetch again after its backoff, which begins a new check.
             Outcome::Passed | Outcome::Inconclusive => {
                 self.fail_check(now, check, Err(RpcError::Disconnected));
             }
+
             Outcome::Conflict(conflict) => {
                 self.history_checks.has_found_conflict = true;
                 let (leader, leader_epoch) = (check.peer, check.leader_epoch);

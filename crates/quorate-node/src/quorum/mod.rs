@@ -360,17 +360,21 @@ impl Quorum {
                 self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
+
             DiskDone::Installed { upto, id, size, voters, version, epochs } => {
                 self.epoch_history = epochs.into_iter().collect();
                 self.batch_cache.reset(id.offset);
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);
+
                 self.step_raft(now, RaftInput::SnapshotInstalled { id, size, voters, version });
                 self.step_raft(now, RaftInput::Durable { upto });
             }
+
             DiskDone::Read { token, result } => self.on_batches_read(now, token, result),
             DiskDone::Snapshot { id, result } => self.on_snapshot_progress(now, id, result),
             DiskDone::Cleaned { result } => self.on_snapshots_cleaned(now, result),
+
             DiskDone::ReadSnapshot { token, result } => {
                 match self.disk_reads.finish_read(token) {
                     Some(PendingRead::Snapshot { request, response }) => {

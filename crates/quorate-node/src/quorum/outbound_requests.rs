@@ -165,10 +165,12 @@ impl Quorum {
                     leadership,
                 }))
             }
+
             Response::Fetch(response) => self.fetch_response_from_wire(sent, response),
             Response::FetchSnapshot(response) => {
                 self.fetch_snapshot_response_from_wire(sent, response)
             }
+
             Response::AddRaftVoter(response) => {
                 Ok(rpc::PeerResponse::AddVoter(rpc::VoterChangeResponse {
                     error: response.error_code,
@@ -193,6 +195,7 @@ impl Quorum {
                     ),
                 }))
             }
+
             Response::ApiVersions(response) => {
                 let features = &response.supported_features;
                 let kraft = features.iter().find(|feature| feature.name == "kraft.version");

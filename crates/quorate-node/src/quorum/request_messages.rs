@@ -15,6 +15,7 @@ impl Quorum {
     /// The message of a request. It names the cluster, so that a peer of another one rejects it.
     pub(super) fn request_to_wire(&self, body: &rpc::Request) -> Request {
         let cluster_id = Some(self.config.cluster_id.clone());
+
         match body {
             rpc::Request::Vote(vote) => Request::Vote(vote_request_to_wire(cluster_id, vote)),
             rpc::Request::BeginQuorumEpoch(begin) => {
@@ -23,6 +24,7 @@ impl Quorum {
             rpc::Request::EndQuorumEpoch(end) => {
                 Request::EndQuorumEpoch(end_quorum_epoch_request_to_wire(cluster_id, end))
             }
+
             rpc::Request::Fetch(fetch) => {
                 let max_bytes = self.config.raft.max_fetch_bytes;
                 Request::Fetch(fetch_request_to_wire(cluster_id, fetch, max_bytes))
@@ -30,6 +32,7 @@ impl Quorum {
             rpc::Request::FetchSnapshot(fetch) => {
                 Request::FetchSnapshot(fetch_snapshot_request_to_wire(cluster_id, fetch))
             }
+
             rpc::Request::AddVoter(add) => Request::AddRaftVoter(AddRaftVoterRequest {
                 cluster_id,
                 timeout_ms: i32::try_from(self.config.raft.request_timeout.as_millis())
@@ -49,6 +52,7 @@ impl Quorum {
             rpc::Request::UpdateVoter(update) => {
                 Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))
             }
+
             rpc::Request::DescribeQuorum | rpc::Request::ApiVersions => {
                 // The pool has requested this when it connected, but keeps only the versions. Raft
                 // needs the features.

@@ -265,6 +265,7 @@ fn random_case(rng: &mut Rng, size: u64) -> (PlacementSpec, Vec<UsableBroker>) {
         }
     });
     let by_id: BTreeMap<NodeId, UsableBroker> = brokers.map(|broker| (broker.id, broker)).collect();
+
     let spec = PlacementSpec {
         start_partition: rng.below(3) as i32,
         partitions: rng.below(4 * size) as i32,
@@ -336,6 +337,7 @@ impl PlacerCall<'_> {
     ) -> Result<(), Violation<PlacerProperty>> {
         let fault = |details: String| Err(Violation::new(property, details));
         let expected = self.spec.validate(self.brokers).err();
+
         match (property, result) {
             (PlacerProperty::Errors, result) if result.as_ref().err() != expected.as_ref() => {
                 let text = |error: Option<&PlacementError>| match error {
@@ -345,6 +347,7 @@ impl PlacerCall<'_> {
                 let (got, expected) = (text(result.as_ref().err()), text(expected.as_ref()));
                 fault(format!("the placer returned {got}; expected was {expected}"))
             }
+
             (PlacerProperty::Deterministic, result) => {
                 let mut reversed = self.brokers.to_vec();
                 reversed.reverse();
@@ -358,6 +361,7 @@ impl PlacerCall<'_> {
                 }
                 Ok(())
             }
+
             (_, Ok(placed)) if expected.is_none() => {
                 match self.spec.check_placement(self.brokers, placed).map_err(Violation::from) {
                     Err(fault) if fault.property == property => Err(fault),

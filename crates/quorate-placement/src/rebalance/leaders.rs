@@ -130,10 +130,12 @@ impl BalanceLoads for LeaderBalancer {
     }
 
     fn relieve_broker(&mut self, broker: usize) -> Result<(), Vec<usize>> {
+        // With a difference of one, a transfer would only swap the loads of the two brokers.
         let lowest = self.loads.next_broker_by_load(None).unwrap_or(broker);
         if self.loads.get(lowest) + 2 > self.loads.get(broker) {
             return Err(vec![broker]);
         }
+
         let (last, transfers) = self.find_transfers(broker, lowest)?;
         let mut to = last;
         while let Some(LeaderTransfer { partition, from }) = transfers[to] {
@@ -142,11 +144,13 @@ impl BalanceLoads for LeaderBalancer {
             replicas.swap(0, slot);
             self.led_partitions[from].remove(&partition);
             self.led_partitions[to].insert(partition);
+
             let topic = self.partitions[partition].topic_number;
             self.topic_leader_counts.entry((topic, from)).and_modify(|count| *count -= 1);
             *self.topic_leader_counts.entry((topic, to)).or_default() += 1;
             to = from;
         }
+
         self.loads.set_load(broker, self.loads.get(broker) - 1);
         self.loads.set_load(last, self.loads.get(last) + 1);
         Ok(())

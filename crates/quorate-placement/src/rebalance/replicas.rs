@@ -208,6 +208,7 @@ impl ReplicaBalancer {
         if replicas > brokers {
             return Err(RebalanceError::TooFewBrokers { partition, replicas, brokers });
         }
+
         for slot in 0..replicas {
             if self.partitions[number].replicas[slot] == REMOVED_BROKER {
                 let to = self.best_receiver(number, &self.replicas_in_racks(number));
@@ -406,6 +407,7 @@ impl ReplicaBalancer {
         if lower.is_empty() {
             return false;
         }
+
         let between = brokers.filter(|between| self.find_first_movable(from, *between).is_some());
         for between in between.collect::<Vec<_>>() {
             for to in &lower {

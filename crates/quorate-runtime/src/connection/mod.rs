@@ -339,6 +339,8 @@ pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<
     let Some(prefix) = buffer.first_chunk::<4>() else {
         return Ok(None);
     };
+
+    // The length is checked before the frame is complete, so a peer cannot fill the buffer.
     let announced = i32::from_be_bytes(*prefix);
     let length = usize::try_from(announced).ok();
     let Some(length) = length.filter(|length| *length <= max_bytes) else {
@@ -346,6 +348,7 @@ pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<
             format!("the peer announced a frame of {announced} bytes; the limit is {max_bytes}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     };
+
     if buffer.len() < 4 + length {
         return Ok(None);
     }

@@ -73,6 +73,7 @@ pub(super) fn frame_queue(
         WriteStream::Plain(socket) => Some(socket.clone()),
         WriteStream::Encrypted(_) => None,
     };
+
     let (sender, receiver) = mpsc::unbounded_channel();
     let queued = Arc::new(AtomicUsize::new(0));
     let sender = FrameSender {
@@ -83,6 +84,7 @@ pub(super) fn frame_queue(
         last_round: None,
         _close_guard: closing,
     };
+
     let writer = FrameWriter { stream, queue: receiver, queued_frame_count: queued, flow };
     (sender, writer)
 }

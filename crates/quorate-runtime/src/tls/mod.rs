@@ -210,12 +210,14 @@ impl ClientTls {
             .map_err(TlsError::Identity)?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
+
         let mut config = match key {
             Some(key) => builder
                 .with_client_auth_cert(key.chain.clone(), key.key.clone_key())
                 .map_err(TlsError::Identity)?,
             None => builder.with_no_client_auth(),
         };
+
         config.resumption = Resumption::disabled();
         Ok(ClientTls(ReloadableConfig::new(config)))
     }

@@ -78,6 +78,7 @@ fn escape_attribute(text: &str) -> String {
     let inner = text.trim_matches(' ');
     let leading = text.len() - text.trim_start_matches(' ').len();
     let trailing = text.len() - text.trim_end_matches(' ').len();
+
     escaped.push_str(&"\\ ".repeat(leading));
     for letter in inner.chars() {
         match letter {

@@ -87,6 +87,7 @@ impl RunReport {
             raft_exceeded: self.is_raft_exceeded,
             history_conflicts: counts.history_conflicts,
         };
+
         serde_json::to_string(&report).expect("it contains only numbers and text")
     }
 }

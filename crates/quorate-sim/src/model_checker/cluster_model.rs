@@ -217,6 +217,7 @@ impl ClusterModel {
                 next.calls.push(OpenCall { from, ..state.calls[usize::from(call)] });
                 Ok(Some(next))
             }
+
             Action::Event(node, event) => {
                 if let Some(budget) = event.budget() {
                     next.spend(budget);
@@ -226,8 +227,11 @@ impl ClusterModel {
                 }
                 self.handle_input(next, node, ModelInput::Event(event))
             }
+
             Action::ChangeVoter(leader, node) => {
                 next.spend(EventBudget::VoterChanges);
+
+                // A voter is removed, and any other node is added.
                 let removes = self.view(state.node(leader)).voters >> node & 1;
                 let requests = self.voter_change_requests[usize::from(node) - 1];
                 let request = requests[usize::from(removes)];

@@ -259,6 +259,7 @@ impl ModelNode {
                 let job = self.file_change(op);
                 self.disk.queue.push_back((seq, job));
             }
+
             RaftOutput::SendRequest { call, to, body, .. } => match to {
                 Destination::Node { id, .. } => {
                     self.check_call(&body)?;
@@ -275,6 +276,7 @@ impl ModelNode {
                     sent.responses.push((to, response));
                 }
             }
+
             RaftOutput::HighWatermark(end) => {
                 if self.high_watermark >= Some(end) {
                     return self.violation("high watermarks never decrease", format!("to {end}"));
@@ -286,6 +288,7 @@ impl ModelNode {
                 }
                 self.high_watermark = Some(end);
             }
+
             RaftOutput::Fatal { reason } => {
                 return self.violation("no node fails without a disk failure", reason.to_string());
             }
@@ -318,6 +321,7 @@ impl ModelNode {
                 )])
             }
             DiskOp::Truncate { end } => FileChange::Truncate(end),
+
             DiskOp::SnapshotChunk { payload, .. } => {
                 self.partial_snapshot = payload;
                 FileChange::Other

@@ -26,10 +26,12 @@ fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsEr
             "must be one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL",
         )
     })?;
+
     let has_tls = protocol.has_tls();
     let tls = has_tls.then(|| tls_settings::read_client_tls(settings));
     let has_sasl = protocol.has_sasl();
     let credentials = has_sasl.then(|| sasl::read_tool_credentials(settings));
+
     Ok(ConnectionConfig {
         tls: tls.transpose()?.map(|tls| tls.client_config()),
         credentials: credentials.transpose()?,

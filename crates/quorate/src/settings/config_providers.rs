@@ -129,6 +129,7 @@ impl ConfigProviders {
             }
             rest = after;
         }
+
         resolved.text.push_str(rest);
         Ok(resolved)
     }

@@ -59,8 +59,10 @@ impl ControllerSettings {
         let quorum = read_quorum(settings, node, &listeners[0].endpoint.name, roles)?;
         advertise_voter_address(&mut listeners[0], &quorum, node);
         let (metadata_log_dir, log_dirs) = read_directories(settings);
+
         related_settings::check_related_settings(settings)?;
         check_failed_authentication_delay(settings)?;
+
         let controller = ControllerSettings {
             node,
             listeners,
@@ -70,6 +72,7 @@ impl ControllerSettings {
             metrics_address: read_metrics_address(settings)?,
             authorizer: read_authorizer(settings)?,
         };
+
         read_quotas(settings, &controller.listener_names(), &DynamicConfigs::new())?;
         Ok(controller)
     }

@@ -98,6 +98,7 @@ pub fn connection_limits(
         quotas: read_quotas(settings, listeners, &DynamicConfigs::new())?,
         ..Limits::default()
     };
+
     set_if_some(&mut limits.max_frame_bytes, settings.integer_value("socket.request.max.bytes"));
     let memory = settings.integer_value("queued.max.request.bytes");
     set_if_some(
@@ -116,12 +117,14 @@ pub(super) fn apply_quorum_settings(raft: &mut Config, settings: &Settings) {
     raft.retry_backoff = settings.duration_value("controller.quorum.retry.backoff.ms");
     raft.max_election_backoff =
         settings.duration_value("controller.quorum.election.backoff.max.ms");
+
     set_if_some(
         &mut raft.max_fetch_bytes,
         settings.integer_value("controller.quorum.fetch.max.bytes"),
     );
     let chunk = settings.integer_value("controller.quorum.fetch.snapshot.max.bytes");
     set_if_some(&mut raft.max_snapshot_fetch_bytes, chunk);
+
     raft.auto_join = settings.boolean_value("controller.quorum.auto.join.enable");
 }
 

@@ -295,6 +295,7 @@ impl Settings {
         if providers.is_empty() {
             return Ok(());
         }
+
         let resolve = |(name, entry): (&String, &SettingEntry)| {
             let resolved = providers
                 .replace_references(&entry.value)
@@ -303,6 +304,7 @@ impl Settings {
         };
         let resolved: Vec<_> =
             self.entries.iter().map(resolve).collect::<Result<_, SettingsError>>()?;
+
         for (name, resolved) in resolved {
             let place = self.setting_location(&name);
             let missing = resolved.unresolved_references.into_iter();

@@ -129,6 +129,7 @@ fn read_login_module_at(
         return Ok(None);
     };
     let module = jaas::parse_jaas(text).map_err(|problem| settings.setting_error(key, problem))?;
+
     let expected = login_module_class(mechanism);
     if module.class != expected {
         return Err(settings.setting_error(

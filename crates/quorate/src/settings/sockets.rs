@@ -20,6 +20,7 @@ pub fn open_listeners(
         send_bytes: number("socket.send.buffer.bytes"),
         receive_bytes: number("socket.receive.buffer.bytes"),
     };
+
     let mut sockets = Vec::new();
     for listener in listeners {
         let bind = &listener.bind;

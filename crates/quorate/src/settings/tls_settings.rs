@@ -137,9 +137,11 @@ fn read_trust_store(settings: &Settings) -> Result<Option<RootCertStore>, Settin
         let read = key_stores::parse_trust_store(KeyStoreKind::Pem, certificates.as_bytes(), None);
         return read.map(Some).map_err(|problem| settings.setting_error(CERTIFICATES, problem));
     }
+
     let Some(path) = settings.text_value(TRUSTSTORE_LOCATION) else {
         return Ok(None);
     };
+
     let kind = read_store_kind(settings, "truststore")?;
     let bytes = read_file(settings, TRUSTSTORE_LOCATION, path)?;
     key_stores::parse_trust_store(kind, &bytes, settings.text_value("ssl.truststore.password"))

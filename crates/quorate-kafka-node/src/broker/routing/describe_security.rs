@@ -194,6 +194,7 @@ fn describe_token(
         principal_name: renewer.name,
         ..Default::default()
     });
+
     Some(DescribedDelegationToken {
         principal_type: owner.kind,
         principal_name: owner.name,

@@ -48,6 +48,7 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
             let message = "SaslAuthenticate request received after successful authentication";
             Some(ApiError::new(ErrorCode::IllegalSaslState, message))
         }
+
         // A token needs an owner, and must not be able to extend its own life (KIP-48).
         ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
@@ -57,6 +58,7 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
         {
             Some(ErrorCode::DelegationTokenRequestNotAllowed.into())
         }
+
         ApiKey::DescribeAcls if request.router.config.authorizer.is_none() => {
             Some(no_authorizer_error(ApiKey::DescribeAcls))
         }

@@ -95,12 +95,14 @@ impl TopicChange {
                 ..Default::default()
             }
             .into(),
+
             TopicChange::Delete { topic } => DeleteTopicsRequest {
                 topics: vec![DeleteTopicState { name: Some(topic.clone()), ..Default::default() }],
                 timeout_ms: TIMEOUT_MS,
                 ..Default::default()
             }
             .into(),
+
             TopicChange::Grow { topic, partitions } => CreatePartitionsRequest {
                 topics: vec![CreatePartitionsTopic {
                     name: topic.clone(),
@@ -112,6 +114,7 @@ impl TopicChange {
                 ..Default::default()
             }
             .into(),
+
             TopicChange::Configure { topic, value } => IncrementalAlterConfigsRequest {
                 resources: vec![AlterConfigsResource {
                     resource_type: TOPIC_RESOURCE,

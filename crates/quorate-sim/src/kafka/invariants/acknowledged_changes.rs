@@ -113,6 +113,7 @@ impl ExpectedTopic {
     fn on_outcome(&mut self, op: &TopicChange, outcome: &ChangeOutcome) {
         match (op, outcome) {
             (_, ChangeOutcome::Unknown(_)) => self.mark_uncertain(op),
+
             (TopicChange::Create { partitions, .. }, ChangeOutcome::Done(id)) => {
                 self.may_be_missing = self.uncertain_delete;
                 self.id = id.filter(|_| self.uncertain_create.is_none());
@@ -126,18 +127,21 @@ impl ExpectedTopic {
             (TopicChange::Create { .. }, ChangeOutcome::Rejected(_)) => {
                 self.may_exist = self.uncertain_create.is_some();
             }
+
             (TopicChange::Delete { .. }, ChangeOutcome::Done(_)) => {
                 self.may_exist = self.uncertain_create.is_some();
             }
             (TopicChange::Delete { .. }, ChangeOutcome::Rejected(_)) => {
                 self.may_be_missing |= self.uncertain_delete
             }
+
             (TopicChange::Grow { partitions, .. }, ChangeOutcome::Done(_)) => {
                 let partitions = *partitions as usize;
                 if self.uncertain_create.is_none() {
                     self.partitions.retain(|count| *count >= partitions);
                 }
             }
+
             (TopicChange::Configure { value, .. }, ChangeOutcome::Done(_)) => {
                 let uncertain = self.uncertain_config.iter().cloned().map(Some);
                 self.config = uncertain.chain([Some(value.clone())]).collect();
@@ -145,6 +149,7 @@ impl ExpectedTopic {
                     self.config.insert(None);
                 }
             }
+
             // The topic does not exist: it was never created, or a delete without a response
             // removed it.
             (
