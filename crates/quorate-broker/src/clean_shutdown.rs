@@ -4,13 +4,20 @@
 //! clean shutdown from a crash and keep the broker in the ELR (KIP-966).
 
 use quorate_types::BrokerEpoch;
+use serde_core::Serializer as _;
+use serde_json::Serializer;
 
 /// The name of the file in each log directory.
 pub const FILE_NAME: &str = ".kafka_cleanshutdown";
 
 /// The content of the file. Write it after all other files in the directory are closed.
 pub fn encode_broker_epoch(epoch: BrokerEpoch) -> String {
-    format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}")
+    // The fields have Kafka's order, which a `Value` would not keep.
+    let fields = [("version", 0), ("brokerEpoch", epoch.0)];
+
+    let mut bytes = Vec::new();
+    Serializer::new(&mut bytes).collect_map(fields).expect("the keys are strings");
+    String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
 /// The broker epoch of the previous process, from the files of all log directories. An element is
@@ -47,6 +54,11 @@ fn parse_broker_epoch(file: &[u8]) -> Option<BrokerEpoch> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_file_has_kafkas_format() {
+        assert_eq!(encode_broker_epoch(BrokerEpoch(42)), r#"{"version":0,"brokerEpoch":42}"#);
+    }
 
     #[test]
     fn the_epoch_is_valid_only_if_all_directories_have_the_same() {

@@ -4,10 +4,9 @@
 //! read. A node that loses this file might vote twice in an epoch. So the file is replaced atomically, and an
 //! unreadable file is not treated like a missing one.
 
-use std::fmt::Write as _;
-
 use quorate_types::{DirectoryId, Epoch, KRaftVersion, NodeId, ReplicaKey, Uuid};
-use serde_json::Value;
+use serde_core::Serializer as _;
+use serde_json::{Serializer, Value, json};
 
 use crate::error::ParseError;
 
@@ -28,31 +27,34 @@ impl QuorumState {
     /// The content of the file, in version 0 for `kraft.version` 0 and in version 1 otherwise.
     pub fn encode(&self, kraft_version: KRaftVersion) -> Vec<u8> {
         let leader = NodeId::to_wire(self.leader);
-        let epoch = self.epoch;
         let voted = NodeId::to_wire(self.voted.map(|key| key.id));
 
-        let mut text = String::new();
-        // Writing into a string cannot fail.
-        let _ = if kraft_version == KRaftVersion::STATIC {
-            let voters: Vec<String> =
-                self.voters.iter().map(|id| format!("{{\"voterId\":{id}}}")).collect();
-            write!(
-                text,
-                "{{\"clusterId\":\"\",\"leaderId\":{leader},\"leaderEpoch\":{epoch},\
-                 \"votedId\":{voted},\"appliedOffset\":0,\"currentVoters\":[{}],\
-                 \"data_version\":0}}",
-                voters.join(",")
-            )
+        // The fields have Kafka's order, which a `Value` would not keep.
+        let fields = if kraft_version == KRaftVersion::STATIC {
+            let voters = self.voters.iter().map(|id| json!({ "voterId": id.0 }));
+            vec![
+                ("clusterId", json!("")),
+                ("leaderId", json!(leader)),
+                ("leaderEpoch", json!(self.epoch.0)),
+                ("votedId", json!(voted)),
+                ("appliedOffset", json!(0)),
+                ("currentVoters", voters.collect()),
+                ("data_version", json!(0)),
+            ]
         } else {
-            let directory = self.voted.and_then(|key| key.directory);
-            write!(
-                text,
-                "{{\"leaderId\":{leader},\"leaderEpoch\":{epoch},\"votedId\":{voted},\
-                 \"votedDirectoryId\":\"{}\",\"data_version\":1}}",
-                directory.map_or(Uuid::ZERO, Uuid::from)
-            )
+            let directory = self.voted.and_then(|key| key.directory).map_or(Uuid::ZERO, Uuid::from);
+            vec![
+                ("leaderId", json!(leader)),
+                ("leaderEpoch", json!(self.epoch.0)),
+                ("votedId", json!(voted)),
+                ("votedDirectoryId", json!(directory.to_string())),
+                ("data_version", json!(1)),
+            ]
         };
-        text.into_bytes()
+
+        let mut bytes = Vec::new();
+        Serializer::new(&mut bytes).collect_map(fields).expect("the keys are strings");
+        bytes
     }
 
     /// Parses the content of the file, in either version.

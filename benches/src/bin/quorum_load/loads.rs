@@ -1,6 +1,5 @@
 //! The loads and their measurements.
 
-use std::fmt;
 use std::fs;
 use std::process::Command;
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use quorate_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, CreateTopicsResponse,
 };
 use quorate_types::ErrorCode;
+use serde::{Serialize, Serializer};
 
 const REPLICATION_FACTOR: i16 = 3;
 
@@ -35,11 +35,9 @@ impl Measurements {
     }
 }
 
-/// Prints JSON.
-impl fmt::Display for Measurements {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs = self.0.iter().map(|(name, value)| format!("{name:?}: {value}"));
-        write!(f, "{{{}}}", pairs.collect::<Vec<_>>().join(", "))
+impl Serialize for Measurements {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().copied())
     }
 }
 

@@ -94,6 +94,6 @@ fn main() -> anyhow::Result<()> {
         loads::measure_failover(&mut quorum, &options.pids, &mut measurements)?;
     }
 
-    println!("{measurements}");
+    println!("{}", serde_json::to_string(&measurements)?);
     Ok(())
 }
