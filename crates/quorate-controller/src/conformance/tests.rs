@@ -26,6 +26,8 @@ fn violates(property: ContextProperty) -> bool {
     VIOLATED.get() == Some(property)
 }
 
+/// The sandbox's controller with a switch for one mistake in each method. It cannot wrap that
+/// controller, because a proposal belongs to one type, and one mistake needs another soft state.
 struct FaultyController;
 
 impl ControllerContext for FaultyController {

@@ -5,21 +5,16 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate_kafka::features::{default_feature_levels, supported_features};
-use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_kafka::KafkaController;
+use quorate_kafka::features::default_feature_levels;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
-use quorate_kafka_node::controller::{
-    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
-};
+use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_kafka_node::startup::{bootstrap_records, take_previous_broker_epoch};
-use quorate_metadata::{MetadataVersion, RegisteredListener as BrokerListener, SecurityProtocol};
+use quorate_kafka_node::startup::BootstrapError;
+use quorate_metadata::MetadataVersion;
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState, format};
 use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
@@ -27,8 +22,9 @@ use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSe
 use super::client::{ChangeOutcome, Client, ClientEvent, ClusterInfo};
 use super::invariants::KafkaInvariants;
 use super::mistakes::Mistakes;
+use super::node_configs;
 use super::process::KafkaProcess;
-use super::spec::{BROKER_LISTENER, CONTROLLER_LISTENER, ClusterSpec, PORT};
+use super::spec::{ClusterSpec, PORT};
 use crate::cluster::SimulatedCluster;
 use crate::history::RunHistory;
 use crate::machine::{DIRECTORY, MachineRole, host_name};
@@ -191,13 +187,12 @@ impl SimulatedCluster for KafkaCluster {
         quorum.raft.auto_join = properties.directory != Some(spec.directory(id));
 
         if is_controller {
-            let config = controller_config(id, spec, vfs, quorum, rng)?;
+            let config = controller_config(spec, vfs, quorum, rng)?;
             let node = ControllerNode::new(config, state, rng.fork(), now)?;
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
 
-        let mut config = broker_config(spec, local, quorum, rng);
-        config.lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, dir)?;
+        let config = broker_config(spec, vfs, quorum, rng)?;
         self.incarnations.insert(id, config.lifecycle.incarnation);
         let node = match spec.storages.get(&id).cloned() {
             Some(storage) => BrokerNode::with_storage(config, storage, state, rng.fork(), now)?,
@@ -235,86 +230,52 @@ impl SimulatedCluster for KafkaCluster {
     }
 }
 
+fn quorum_config(spec: &ClusterSpec, local: ReplicaKey, is_controller: bool) -> QuorumConfig {
+    let address = is_controller.then(|| node_address(local.id));
+    let servers = bootstrap_addresses(&spec.controllers);
+    let mut config = node_configs::quorum_config(local, spec.cluster_id.clone(), address, servers);
+
+    config.raft.election_timeout = spec.election_timeout;
+    config.raft.fetch_timeout = spec.fetch_timeout;
+    config.raft.request_timeout = spec.fetch_timeout;
+    config.raft.fetch_max_wait = spec.fetch_timeout / 2;
+    config.raft.retry_backoff = spec.retry_backoff;
+    config.batch_cache_bytes = spec.batch_cache_bytes;
+    config.snapshots = spec.snapshots.clone();
+    config
+}
+
 fn controller_config(
-    id: NodeId,
     spec: &ClusterSpec,
     vfs: &MemVfs,
     quorum: QuorumConfig,
     rng: &mut Rng,
-) -> Result<ControllerNodeConfig, Box<dyn Error>> {
-    let mut settings = ControllerConfig::new(id, spec.cluster_id.clone());
+) -> Result<ControllerNodeConfig, BootstrapError> {
+    let mut settings = node_configs::controller_config(&quorum, vfs)?;
     settings.broker_session_timeout = spec.session_timeout;
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
-    let bootstrap = bootstrap_records(vfs, Path::new(DIRECTORY))?;
-    if let Some(records) = bootstrap {
-        settings.bootstrap_records = records;
-    }
 
-    let endpoint = ClusterSpec::controller_endpoint(id);
-    Ok(ControllerNodeConfig {
-        quorum,
-        controller: KafkaController::new(settings),
-        engine: spec.engine.clone(),
-        registration: ControllerRegistrationConfig {
-            incarnation: IncarnationId(rng.uuid()),
-            listeners: vec![Listener {
-                name: endpoint.name,
-                host: endpoint.host,
-                port: endpoint.port,
-                ..Default::default()
-            }],
-        },
-        security: SecurityConfig::default(),
-    })
-}
-
-fn quorum_config(spec: &ClusterSpec, local: ReplicaKey, controller: bool) -> QuorumConfig {
-    let endpoints = controller.then(|| ClusterSpec::controller_endpoint(local.id));
-    QuorumConfig {
-        raft: Config {
-            is_controller: controller,
-            endpoints: endpoints.into_iter().collect(),
-            election_timeout: spec.election_timeout,
-            fetch_timeout: spec.fetch_timeout,
-            request_timeout: spec.fetch_timeout,
-            fetch_max_wait: spec.fetch_timeout / 2,
-            retry_backoff: spec.retry_backoff,
-            ..Config::new(local)
-        },
-        cluster_id: spec.cluster_id.clone(),
-        listener: CONTROLLER_LISTENER.to_owned(),
-        bootstrap_servers: bootstrap_addresses(&spec.controllers),
-        batch_cache_bytes: spec.batch_cache_bytes,
-        snapshots: spec.snapshots.clone(),
-    }
+    let controller = KafkaController::new(settings);
+    let incarnation = IncarnationId(rng.uuid());
+    let mut config = node_configs::controller_node_config(quorum, controller, incarnation);
+    config.engine = spec.engine.clone();
+    Ok(config)
 }
 
 fn broker_config(
     spec: &ClusterSpec,
-    local: ReplicaKey,
+    vfs: &MemVfs,
     quorum: QuorumConfig,
     rng: &mut Rng,
-) -> BrokerNodeConfig {
+) -> Result<BrokerNodeConfig, BootstrapError> {
+    let id = quorum.raft.local.id;
     let incarnation = IncarnationId(rng.uuid());
-    BrokerNodeConfig {
-        quorum,
-        lifecycle: LifecycleConfig {
-            listeners: vec![BrokerListener {
-                name: BROKER_LISTENER.to_owned(),
-                host: host_name(local.id),
-                port: PORT,
-                security_protocol: SecurityProtocol::PLAINTEXT,
-            }],
-            features: supported_features(),
-            directories: local.directory.into_iter().collect(),
-            rack: spec.rack(local.id),
-            heartbeat_interval: spec.heartbeat_interval,
-            controlled_shutdown_timeout: spec.session_timeout,
-            ..LifecycleConfig::new(local.id, &spec.cluster_id, incarnation)
-        },
-        cache: MetadataCacheConfig::default(),
-        static_configs: Default::default(),
-    }
+    let mut config = node_configs::broker_node_config(quorum, node_address(id), incarnation, vfs)?;
+
+    config.lifecycle.rack = spec.rack(id);
+    config.lifecycle.heartbeat_interval = spec.heartbeat_interval;
+    config.lifecycle.controlled_shutdown_timeout = spec.session_timeout;
+    Ok(config)
 }
 
 fn new_client(id: NodeId, spec: &ClusterSpec, rng: Rng) -> Client {
@@ -336,5 +297,9 @@ fn new_client(id: NodeId, spec: &ClusterSpec, rng: Rng) -> Client {
 }
 
 fn bootstrap_addresses(nodes: &[(NodeId, DirectoryId)]) -> Vec<Address> {
-    nodes.iter().map(|(id, _)| Address::new(host_name(*id), PORT)).collect()
+    nodes.iter().map(|(id, _)| node_address(*id)).collect()
+}
+
+fn node_address(id: NodeId) -> Address {
+    Address::new(host_name(id), PORT)
 }

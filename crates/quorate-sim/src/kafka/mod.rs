@@ -11,6 +11,7 @@ mod faults;
 mod forged_requests;
 pub mod invariants;
 pub mod mistakes;
+mod node_configs;
 pub mod process;
 mod report;
 mod run;

@@ -4,29 +4,20 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate_engine::EngineConfig;
-use quorate_kafka::features::supported_features;
 use quorate_kafka::{ControllerConfig, KafkaController};
-use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
-use quorate_kafka_node::controller::{
-    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
-};
-use quorate_kafka_node::startup::{bootstrap_records, take_previous_broker_epoch};
-use quorate_metadata::{RegisteredListener as BrokerListener, SecurityProtocol};
+use quorate_kafka_node::broker::BrokerNode;
+use quorate_kafka_node::controller::ControllerNode;
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetaProperties, RecoveredState};
-use quorate_types::{Endpoint, IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
+use quorate_types::{IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
 
 use super::address;
+use crate::kafka::node_configs;
 use crate::kafka::process::KafkaProcess;
-use crate::kafka::spec::{BROKER_LISTENER, CONTROLLER_LISTENER};
 use crate::machine::DIRECTORY;
 
 /// The configuration of the node on a machine. The cluster id and the directory id come from its disk.
@@ -84,81 +75,29 @@ impl MachineConfig {
         let incarnation = IncarnationId(rng.uuid());
 
         if self.is_controller {
-            let config = self.controller_config(vfs, quorum, incarnation)?;
+            let mut settings = node_configs::controller_config(&quorum, vfs)?;
+            settings.max_idle_interval = self.noop_interval;
+            let controller = (self.controller_factory)(settings);
+
+            let config = node_configs::controller_node_config(quorum, controller, incarnation);
             let node = ControllerNode::new(config, state, rng.fork(), now)?;
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
 
-        let mut config = self.broker_config(quorum, incarnation);
-        config.lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, dir)?;
+        let address = self.address.clone();
+        let mut config = node_configs::broker_node_config(quorum, address, incarnation, vfs)?;
+        config.lifecycle.controlled_shutdown_timeout = Duration::from_secs(5);
         let node = BrokerNode::new(config, state, rng.fork(), now)?;
         Ok(KafkaProcess::Broker(Box::new(node)))
     }
 
     fn quorum_config(&self, local: ReplicaKey, cluster_id: String) -> QuorumConfig {
-        let Address { host, port } = self.address.clone();
-        let endpoint = Endpoint { name: CONTROLLER_LISTENER.to_owned(), host, port };
-        QuorumConfig {
-            raft: Config {
-                is_controller: self.is_controller,
-                endpoints: if self.is_controller { vec![endpoint] } else { Vec::new() },
-                auto_join: self.auto_join,
-                ..Config::new(local)
-            },
-            cluster_id,
-            listener: CONTROLLER_LISTENER.to_owned(),
-            bootstrap_servers: self.bootstrap_servers.clone(),
-            batch_cache_bytes: 1 << 20,
-            snapshots: self.snapshot_config.clone(),
-        }
-    }
+        let address = self.is_controller.then(|| self.address.clone());
+        let servers = self.bootstrap_servers.clone();
+        let mut config = node_configs::quorum_config(local, cluster_id, address, servers);
 
-    fn controller_config(
-        &self,
-        vfs: &MemVfs,
-        quorum: QuorumConfig,
-        incarnation: IncarnationId,
-    ) -> Result<ControllerNodeConfig, Box<dyn Error>> {
-        let mut settings = ControllerConfig::new(self.node_id, quorum.cluster_id.clone());
-        settings.max_idle_interval = self.noop_interval;
-        if let Some(records) = bootstrap_records(vfs, Path::new(DIRECTORY))? {
-            settings.bootstrap_records = records;
-        }
-
-        let listener = Listener {
-            name: CONTROLLER_LISTENER.to_owned(),
-            host: self.address.host.clone(),
-            port: self.address.port,
-            ..Default::default()
-        };
-        Ok(ControllerNodeConfig {
-            quorum,
-            controller: (self.controller_factory)(settings),
-            engine: EngineConfig::default(),
-            registration: ControllerRegistrationConfig { incarnation, listeners: vec![listener] },
-            security: SecurityConfig::default(),
-        })
-    }
-
-    fn broker_config(&self, quorum: QuorumConfig, incarnation: IncarnationId) -> BrokerNodeConfig {
-        let listener = BrokerListener {
-            name: BROKER_LISTENER.to_owned(),
-            host: self.address.host.clone(),
-            port: self.address.port,
-            security_protocol: SecurityProtocol::PLAINTEXT,
-        };
-        let lifecycle = LifecycleConfig {
-            listeners: vec![listener],
-            features: supported_features(),
-            directories: quorum.raft.local.directory.into_iter().collect(),
-            controlled_shutdown_timeout: Duration::from_secs(5),
-            ..LifecycleConfig::new(self.node_id, &quorum.cluster_id, incarnation)
-        };
-        BrokerNodeConfig {
-            quorum,
-            lifecycle,
-            cache: MetadataCacheConfig::default(),
-            static_configs: Default::default(),
-        }
+        config.raft.auto_join = self.auto_join;
+        config.snapshots = self.snapshot_config.clone();
+        config
     }
 }

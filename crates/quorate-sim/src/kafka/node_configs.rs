@@ -1,0 +1,118 @@
+//! The configurations of simulated controllers and brokers. They have Kafka's defaults, which a random
+//! cluster and a test cluster each change.
+
+use std::path::Path;
+
+use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
+use quorate_engine::EngineConfig;
+use quorate_kafka::features::supported_features;
+use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_kafka_node::broker::BrokerNodeConfig;
+use quorate_kafka_node::controller::{
+    ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
+};
+use quorate_kafka_node::startup::{BootstrapError, bootstrap_records, take_previous_broker_epoch};
+use quorate_metadata::{RegisteredListener, SecurityProtocol};
+use quorate_node::io::Address;
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_protocol::messages::controller_registration::Listener;
+use quorate_raft::Config;
+use quorate_storage::vfs::MemVfs;
+use quorate_types::{Endpoint, IncarnationId, ReplicaKey};
+
+use super::spec::{BROKER_LISTENER, CONTROLLER_LISTENER};
+use crate::machine::DIRECTORY;
+
+/// The quorum of a controller that listens at `controller_address`, or of a broker if there is none.
+pub(super) fn quorum_config(
+    local: ReplicaKey,
+    cluster_id: String,
+    controller_address: Option<Address>,
+    bootstrap_servers: Vec<Address>,
+) -> QuorumConfig {
+    let listener = CONTROLLER_LISTENER.to_owned();
+    let endpoint = controller_address.map(|address| Endpoint {
+        name: listener.clone(),
+        host: address.host,
+        port: address.port,
+    });
+
+    QuorumConfig {
+        raft: Config {
+            is_controller: endpoint.is_some(),
+            endpoints: endpoint.into_iter().collect(),
+            ..Config::new(local)
+        },
+        cluster_id,
+        listener,
+        bootstrap_servers,
+        batch_cache_bytes: 1 << 20,
+        snapshots: SnapshotConfig::default(),
+    }
+}
+
+/// The settings of a controller, with the bootstrap records on its disk.
+pub(super) fn controller_config(
+    quorum: &QuorumConfig,
+    vfs: &MemVfs,
+) -> Result<ControllerConfig, BootstrapError> {
+    let mut config = ControllerConfig::new(quorum.raft.local.id, quorum.cluster_id.clone());
+    if let Some(records) = bootstrap_records(vfs, Path::new(DIRECTORY))? {
+        config.bootstrap_records = records;
+    }
+    Ok(config)
+}
+
+/// A controller's node, which registers with the endpoints that it has in the quorum.
+pub(super) fn controller_node_config(
+    quorum: QuorumConfig,
+    controller: KafkaController,
+    incarnation: IncarnationId,
+) -> ControllerNodeConfig {
+    let to_listener = |endpoint: &Endpoint| Listener {
+        name: endpoint.name.clone(),
+        host: endpoint.host.clone(),
+        port: endpoint.port,
+        ..Default::default()
+    };
+    let listeners = quorum.raft.endpoints.iter().map(to_listener).collect();
+
+    ControllerNodeConfig {
+        quorum,
+        controller,
+        engine: EngineConfig::default(),
+        registration: ControllerRegistrationConfig { incarnation, listeners },
+        security: SecurityConfig::default(),
+    }
+}
+
+/// A broker's node. This removes the clean-shutdown file from its disk, as every start does.
+pub(super) fn broker_node_config(
+    quorum: QuorumConfig,
+    address: Address,
+    incarnation: IncarnationId,
+    vfs: &MemVfs,
+) -> Result<BrokerNodeConfig, BootstrapError> {
+    let local = quorum.raft.local;
+    let listener = RegisteredListener {
+        name: BROKER_LISTENER.to_owned(),
+        host: address.host,
+        port: address.port,
+        security_protocol: SecurityProtocol::PLAINTEXT,
+    };
+    let lifecycle = LifecycleConfig {
+        listeners: vec![listener],
+        features: supported_features(),
+        directories: local.directory.into_iter().collect(),
+        previous_broker_epoch: take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?,
+        ..LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation)
+    };
+
+    Ok(BrokerNodeConfig {
+        quorum,
+        lifecycle,
+        cache: MetadataCacheConfig::default(),
+        static_configs: Default::default(),
+    })
+}
