@@ -76,6 +76,41 @@ pub enum UpdateMode {
 }
 
 impl ConfigKey {
+    /// A key of your own, without a default. It accepts all values of its type.
+    ///
+    /// ```
+    /// use quorate_config::{ConfigKey, ConfigType, Validator};
+    ///
+    /// const SEGMENTS: ConfigKey = ConfigKey::new("index.segments", ConfigType::Int)
+    ///     .with_default("8")
+    ///     .with_validator(Validator::AtLeast(1));
+    /// assert!(SEGMENTS.parse("0").is_err());
+    /// ```
+    pub const fn new(name: &'static str, config_type: ConfigType) -> ConfigKey {
+        ConfigKey {
+            name,
+            config_type,
+            default: None,
+            validator: Validator::Any,
+            is_internal: false,
+            synonyms: &[],
+            update_mode: UpdateMode::ReadOnly,
+            is_checked_if_dynamic: false,
+        }
+    }
+
+    /// The same key with a default.
+    #[must_use]
+    pub const fn with_default(self, default: &'static str) -> ConfigKey {
+        ConfigKey { default: Some(default), ..self }
+    }
+
+    /// The same key, which accepts only the values that `validator` accepts.
+    #[must_use]
+    pub const fn with_validator(self, validator: Validator) -> ConfigKey {
+        ConfigKey { validator, ..self }
+    }
+
     /// Whether this key of nodes can be changed while they run.
     pub fn is_dynamic(&self) -> bool {
         self.update_mode != UpdateMode::ReadOnly

@@ -74,7 +74,7 @@ pub trait CommandHandler: ReplicatedState {
     ///
     /// # Errors
     /// Return what [`Proposal::push`] returned. After an error or a panic nothing is appended, the error is
-    /// reported, and the task runs again after [`task_retry_backoff`](crate::EngineConfig::task_retry_backoff).
+    /// reported, and the task runs again [later](Self::on_task_failed).
     fn run_task(
         &self,
         proposal: &mut Proposal<'_, Self>,
@@ -128,5 +128,12 @@ pub trait CommandHandler: ReplicatedState {
     /// its records were rejected.
     fn on_command_failed(&self, soft: &mut Self::SoftState) {
         let _ = soft;
+    }
+
+    /// Returns the delay after which a failed task runs again; `None` for
+    /// [`task_retry_backoff`](crate::EngineConfig::task_retry_backoff).
+    fn on_task_failed(&self, soft: &mut Self::SoftState, task: Self::Task) -> Option<Duration> {
+        let _ = (soft, task);
+        None
     }
 }

@@ -89,8 +89,8 @@ pub enum EngineError<E> {
         /// The cause.
         cause: ErrorCause<E>,
     },
-    /// The controller panicked while it updated its soft state for appended records or a failed command. The
-    /// records stand, and the leader resigned.
+    /// The controller panicked while it updated its soft state for appended records, or a failed command or
+    /// task. The records stand, and the leader resigned.
     #[error("cannot continue as leader of epoch {epoch}: {cause}")]
     SoftState {
         /// The epoch.
@@ -129,4 +129,7 @@ pub enum ErrorCause<E> {
     /// The controller or the state machine panicked.
     #[error("{0}")]
     Panicked(Panic),
+    /// The controller [gave up](crate::Proposal::abandon), for this reason.
+    #[error("{0}")]
+    Abandoned(String),
 }

@@ -6,6 +6,7 @@
 //! A command that is too long for one round runs in steps: see [`Proposal::pause`].
 
 use std::any::Any;
+use std::fmt::Display;
 
 use quorate_types::{Epoch, MonoTime, Offset, Panic, Rng, WallTime};
 
@@ -37,15 +38,15 @@ pub(crate) enum EarlyReturnReason<E> {
     ApplyFailed(ApplyError<E>),
     /// The controller panicked.
     Panicked(Panic),
+    /// The controller gave up.
+    Abandoned(String),
 }
 
 /// The proposal of one command, task or bootstrap.
 pub struct Proposal<'a, C: CommandHandler> {
     context: ProposalContext<'a, C>,
     base: Offset,
-    /// Work of this step other than records.
-    non_record_work: usize,
-    result: ProposalResult<C::Record, C::Error>,
+    result: &'a mut ProposalResult<C::Record, C::Error>,
 }
 
 /// What a proposal is based on.
@@ -68,24 +69,43 @@ pub(crate) struct ProposalContext<'a, C: CommandHandler> {
 /// What a proposal consists of.
 pub(crate) struct ProposalResult<R, E> {
     pub records: Vec<R>,
+    /// Work of this step other than records.
+    non_record_work: usize,
     pub allow_split: bool,
     pub dry_run: bool,
     pub early_return_reason: Option<EarlyReturnReason<E>>,
 }
 
-impl<'a, C: CommandHandler> Proposal<'a, C> {
-    pub(crate) fn new(context: ProposalContext<'a, C>) -> Proposal<'a, C> {
-        Proposal {
-            base: context.state.end(),
-            context,
+impl<R, E> Default for ProposalResult<R, E> {
+    fn default() -> ProposalResult<R, E> {
+        ProposalResult {
+            records: Vec::new(),
             non_record_work: 0,
-            result: ProposalResult {
-                records: Vec::new(),
-                allow_split: false,
-                dry_run: false,
-                early_return_reason: None,
-            },
+            allow_split: false,
+            dry_run: false,
+            early_return_reason: None,
         }
+    }
+}
+
+impl<'a, C: CommandHandler> Proposal<'a, C> {
+    pub(crate) fn new(
+        context: ProposalContext<'a, C>,
+        result: &'a mut ProposalResult<C::Record, C::Error>,
+    ) -> Proposal<'a, C> {
+        Proposal { base: context.state.end(), context, result }
+    }
+
+    /// The same proposal with a shorter lifetime, for a type that wraps it.
+    pub fn reborrow(&mut self) -> Proposal<'_, C> {
+        let context = &mut self.context;
+        let context = ProposalContext {
+            state: context.state,
+            soft: context.soft,
+            rng: context.rng,
+            ..*context
+        };
+        Proposal { context, base: self.base, result: self.result }
     }
 
     /// Adds a record and applies it to [`state`](Self::state).
@@ -124,9 +144,14 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.result.allow_split = true;
     }
 
+    /// How many more records fit in the batch of an atomic proposal.
+    pub fn remaining_batch_records(&self) -> usize {
+        self.context.batch_records_max.saturating_sub(self.result.records.len())
+    }
+
     /// How many more records, or units of other work, this step should have at most.
     pub fn remaining_budget(&self) -> usize {
-        let done = self.result.records.len() + self.non_record_work;
+        let done = self.result.records.len() + self.result.non_record_work;
         self.context.step_records_max.saturating_sub(done)
     }
 
@@ -137,7 +162,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
 
     /// Counts work that leads to no record. One unit takes about as long as a record.
     pub fn spend_budget(&mut self, work: usize) {
-        self.non_record_work += work;
+        self.result.non_record_work += work;
     }
 
     /// Ends this step: return the result as `Err`. The records of the step are appended, and the command
@@ -151,6 +176,17 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.result
             .early_return_reason
             .get_or_insert_with(|| EarlyReturnReason::Paused(Box::new(progress)));
+        EARLY_RETURN
+    }
+
+    /// Gives up: return the result as `Err`. The records are dropped, and `reason` is reported as an
+    /// [`EngineError`](crate::EngineError). This is for tasks, which have no response to carry an error.
+    pub fn abandon(&mut self, reason: impl Display) -> EarlyReturn {
+        // An earlier failure is the cause of this one. A pause is not, and would keep the records.
+        if matches!(self.result.early_return_reason, None | Some(EarlyReturnReason::Paused(_))) {
+            self.result.early_return_reason =
+                Some(EarlyReturnReason::Abandoned(reason.to_string()));
+        }
         EARLY_RETURN
     }
 
@@ -224,9 +260,5 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     pub(crate) fn fail_with_panic(&mut self, panic: Panic) -> EarlyReturn {
         self.result.early_return_reason = Some(EarlyReturnReason::Panicked(panic));
         EARLY_RETURN
-    }
-
-    pub(crate) fn finish(self) -> ProposalResult<C::Record, C::Error> {
-        self.result
     }
 }

@@ -263,7 +263,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         &mut self,
         job: &Job<C>,
     ) -> Result<OutcomeAndProposal<C>, ErrorCause<C::Error>> {
-        let mut proposal = Proposal::new(ProposalContext {
+        let context = ProposalContext {
             state: &mut self.leader.speculative,
             soft: &mut self.leader.soft,
             rng: self.rng,
@@ -273,7 +273,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             batch_records_max: self.config.batch_records_max,
             step_records_max: self.config.step_records_max,
             progress: job.progress.as_deref(),
-        });
+        };
+        let mut result = ProposalResult::default();
+        let mut proposal = Proposal::new(context, &mut result);
 
         // The controller may be a user's code. Its panic fails this job only.
         let controller = self.controller;
@@ -295,14 +297,14 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         // The proposal's reason overrides the result, because the controller may have ignored a
         // failed push.
-        let mut proposal = proposal.finish();
-        match (outcome, proposal.early_return_reason.take()) {
+        match (outcome, result.early_return_reason.take()) {
             (_, Some(EarlyReturnReason::Paused(progress))) => {
-                Ok((JobOutcome::Paused(progress), proposal))
+                Ok((JobOutcome::Paused(progress), result))
             }
-            (Ok(outcome), None) => Ok((outcome, proposal)),
+            (Ok(outcome), None) => Ok((outcome, result)),
             (_, Some(EarlyReturnReason::ApplyFailed(error))) => Err(ErrorCause::ApplyFailed(error)),
             (_, Some(EarlyReturnReason::Panicked(panic))) => Err(ErrorCause::Panicked(panic)),
+            (_, Some(EarlyReturnReason::Abandoned(reason))) => Err(ErrorCause::Abandoned(reason)),
             // An `EarlyReturn` that does not come from this proposal counts as too large.
             (_, Some(EarlyReturnReason::TooLarge) | None) => Err(ErrorCause::TooLarge),
         }
@@ -378,10 +380,13 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 reverted.map_err(|panic| self.fail_soft_state(panic))
             }
             JobKind::Task(task) => {
-                let retry_at = self.now + self.config.task_retry_backoff;
-                self.leader.schedule_task(task, retry_at);
-                let task = format!("{task:?}");
-                self.report_error(EngineError::Task { epoch, task, cause });
+                self.report_error(EngineError::Task { epoch, task: format!("{task:?}"), cause });
+
+                let (controller, soft) = (self.controller, &mut self.leader.soft);
+                let delay = catch_panic(|| controller.on_task_failed(soft, task))
+                    .map_err(|panic| self.fail_soft_state(panic))?;
+                let delay = delay.unwrap_or(self.config.task_retry_backoff);
+                self.leader.schedule_task(task, self.now + delay);
                 Ok(())
             }
             JobKind::Bootstrap => {

@@ -15,7 +15,8 @@ use crate::records::{clear_elr_record, config_record};
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Sets a configuration of a topic, or deletes it if there is no value. For
-    /// `min.insync.replicas` it also clears the topic's ELRs. The caller validates key and value.
+    /// `min.insync.replicas` it also clears the topic's ELRs. It does nothing if the topic has that
+    /// value. The caller validates key and value.
     ///
     /// # Errors
     /// If the topic does not exist.
@@ -28,6 +29,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<(), ItemError> {
         if proposal.image().topics().by_name(topic).is_none() {
             return Err(ErrorCode::UnknownTopicOrPartition.into());
+        }
+
+        // A repeated request must not clear the ELRs: they may hold the only safe leaders.
+        if proposal.image().configs().topic_config(topic, key) == value {
+            return Ok(());
         }
 
         proposal.push_metadata(config_record(&ConfigResource::topic(topic), key, value))?;

@@ -92,7 +92,7 @@ pub use leader_and_isr::IsrRemovalCursor;
 pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
-pub use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
+pub use topics::{METADATA_TOPIC, TopicPlan, check_new_topic_name, new_topic_configs};
 
 use crate::context::ControllerContext;
 

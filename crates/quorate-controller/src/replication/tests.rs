@@ -73,6 +73,7 @@ fn a_rejected_topic_changes_nothing() {
         (topic("a.b", 1, 1), ErrorCode::TopicAlreadyExists),
         (topic("a_b", 1, 1), ErrorCode::InvalidTopicException),
         (topic("a/b", 1, 1), ErrorCode::InvalidTopicException),
+        (topic("__cluster_metadata", 1, 1), ErrorCode::InvalidRequest),
         (topic("c", i32::MAX, 1), ErrorCode::PolicyViolation),
         (topic_at_home("c", "9"), ErrorCode::UnknownServerError),
     ] {
@@ -149,4 +150,29 @@ fn fencing_with_a_stale_epoch_does_nothing() {
     });
     assert!(next.unwrap().is_none());
     assert_eq!(*sandbox.image(), before);
+}
+
+#[test]
+fn a_default_of_no_partitions_creates_no_topic() {
+    let created = ManagerSandbox::with_brokers(1).run(|controller, proposal| {
+        let replication = ReplicationControlManager::new(controller).with_topic_defaults(0, 1);
+        let topic = CreatableTopic { num_partitions: -1, ..topic_at_home("a", "1") };
+        ItemError::separate(replication.create_topic(proposal, &topic, &HomePlacer))
+    });
+    assert_eq!(created.unwrap().unwrap_err().code, ErrorCode::InvalidPartitions);
+}
+
+#[test]
+fn setting_the_same_minimum_isr_again_clears_no_elr() {
+    let mut sandbox = ManagerSandbox::with_brokers(3);
+    create(&mut sandbox, topic("a", 1, 3), &StripedPlacer).unwrap();
+
+    let mut count_records = || {
+        sandbox.run(|controller, proposal| {
+            let replication = ReplicationControlManager::new(controller);
+            replication.set_topic_config(proposal, "a", "min.insync.replicas", Some("2")).unwrap();
+            Ok(proposal.records().len())
+        })
+    };
+    assert_eq!([count_records(), count_records()], [Ok(2), Ok(0)]);
 }

@@ -20,6 +20,9 @@ use crate::records::{
     NewPartition, config_record, partition_record, topic_record, version_0_record,
 };
 
+/// The topic of the metadata log. No other topic can have its name.
+pub const METADATA_TOPIC: &str = "__cluster_metadata";
+
 /// A new topic whose replicas are chosen, but which is not written yet.
 #[derive(Debug)]
 pub struct TopicPlan {
@@ -150,12 +153,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let partitions = match topic.num_partitions {
             -1 => self.default_partitions,
-            count if count > 0 => count,
-            _ => {
-                let message = "Number of partitions was set to an invalid non-positive value.";
-                return Err(ApiError::new(ErrorCode::InvalidPartitions, message));
-            }
+            count => count,
         };
+        if partitions <= 0 {
+            let message = "Number of partitions was set to an invalid non-positive value.";
+            return Err(ApiError::new(ErrorCode::InvalidPartitions, message));
+        }
         check_partition_count(partitions)?;
 
         Ok(PlacementSpec { start_partition: 0, partitions, replication_factor })
@@ -178,6 +181,12 @@ pub fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), Api
 }
 
 fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    // Its first replica would get the directory of a broker's metadata log.
+    if name == METADATA_TOPIC {
+        let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+
     if image.topics().by_name(name).is_some() {
         let message = format!("Topic '{name}' already exists.");
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));

@@ -291,7 +291,9 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
         | EngineError::Task { cause, .. }
         | EngineError::Committed { cause } => match cause {
             ErrorCause::Panicked(_) => HandlerProperty::NoPanic,
-            ErrorCause::ApplyFailed(_) | ErrorCause::TooLarge => HandlerProperty::ValidRecords,
+            ErrorCause::ApplyFailed(_) | ErrorCause::TooLarge | ErrorCause::Abandoned(_) => {
+                HandlerProperty::ValidRecords
+            }
         },
     };
     Err((property, error.to_string()))

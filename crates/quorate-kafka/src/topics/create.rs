@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{ConfigKey, Scope, config_keys};
 use quorate_controller::replication::{
-    NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs,
+    METADATA_TOPIC, NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs,
 };
 use quorate_controller::{ApiError, ItemError};
 use quorate_engine::EarlyReturn;
@@ -34,9 +34,6 @@ use crate::configs::{self, ConfigChange};
 use crate::controller::{KafkaController, Proposal};
 use crate::policy::{NewTopic, NewTopicReplicas, policy_error};
 use crate::security::ControllerMutationQuota;
-
-/// The topic of the metadata log, which clients cannot create.
-const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Handles CreateTopics.
 pub(crate) fn create_topics(
