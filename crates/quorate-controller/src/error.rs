@@ -1,6 +1,7 @@
 //! Errors of single items of a request.
 
 use quorate_engine::EarlyReturn;
+use quorate_metadata::TableError;
 use quorate_types::ErrorCode;
 
 /// The maximum length of a message. Messages can contain long names from the request, but strings
@@ -39,6 +40,17 @@ impl ApiError {
 impl From<ErrorCode> for ApiError {
     fn from(code: ErrorCode) -> ApiError {
         ApiError { code, message: None }
+    }
+}
+
+/// The error of a manager that cannot read or write an entry.
+impl From<TableError> for ApiError {
+    fn from(error: TableError) -> ApiError {
+        let code = match error {
+            TableError::Unreadable { .. } => ErrorCode::UnknownServerError,
+            _ => ErrorCode::InvalidRequest,
+        };
+        ApiError::new(code, error.to_string())
     }
 }
 

@@ -182,6 +182,7 @@ operations! {
     CreateDelegationToken(CreateDelegationTokenRequest, CreateDelegationTokenResponse),
     RenewDelegationToken(RenewDelegationTokenRequest, RenewDelegationTokenResponse),
     ExpireDelegationToken(ExpireDelegationTokenRequest, ExpireDelegationTokenResponse),
+    CallManager(CallManagerRequest, CallManagerResponse),
 }
 
 impl Command {
@@ -211,6 +212,7 @@ impl Command {
             ControllerRequest::CreatePartitions(request) => request.timeout_ms,
             ControllerRequest::ElectLeaders(request) => request.timeout_ms,
             ControllerRequest::AlterPartitionReassignments(request) => request.timeout_ms,
+            ControllerRequest::CallManager(request) => request.timeout_ms,
             _ => return None,
         };
 

@@ -60,7 +60,7 @@ pub struct ControllerConfig {
     pub described_settings: Vec<NodeSetting>,
     /// The loggers of this program, whose levels clients may change; `None` if they may not.
     pub loggers: Option<Arc<dyn Loggers>>,
-    /// The placer and the policies.
+    /// The placer, the policies and the manager.
     pub plugins: Plugins,
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_config::{Scope, config_key};
 use quorate_controller::cluster::ClusterControlManager;
 use quorate_controller::records::version_0_record;
 use quorate_controller::replication::{ReplicationControlManager, list_reassignments};
@@ -17,7 +16,7 @@ use crate::command::{Command, ControllerRequest, ControllerResponse, RequestCont
 use crate::config::ControllerConfig;
 use crate::configs::{self, TopicConfigResolver};
 use crate::soft_state::SoftState;
-use crate::{bootstrap, features, producer_ids, security, topics};
+use crate::{bootstrap, features, manager, producer_ids, security, topics};
 
 /// A proposal of this controller.
 pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
@@ -100,7 +99,7 @@ impl ControllerContext for KafkaController {
         key: &str,
         own: Option<&str>,
     ) -> Option<String> {
-        let key = config_key(Scope::Topic, key)?;
+        let key = self.config.plugins.topic_config_keys().get(key)?;
         self.topic_config_resolver(image).effective_config_with_own_value(key, own).value
     }
 }
@@ -118,6 +117,8 @@ pub enum Task {
     ExpireDelegationTokens,
     /// Writes a NoOp record, so that the log advances.
     WriteNoOp,
+    /// The [tick](crate::manager::Manager::tick) of a user's manager.
+    ManagerTick,
 }
 
 /// The delay before a sweep continues that stopped at its limit.
@@ -248,6 +249,9 @@ impl CommandHandler for KafkaController {
             ControllerRequest::DeleteAcls(request) if self.config.authorizer.is_some() => {
                 security::delete_acls(proposal, request)?.into()
             }
+            ControllerRequest::CallManager(request) => {
+                manager::handle_call(self, proposal, request, context).into()
+            }
             other => other.unsupported_request_response(),
         })
     }
@@ -278,6 +282,9 @@ impl CommandHandler for KafkaController {
         if let Some(tokens) = &config.delegation_tokens {
             tasks.push((Task::ExpireDelegationTokens, tokens.check_interval));
         }
+        if let Some(manager) = &config.plugins.manager {
+            tasks.push((Task::ManagerTick, manager.tick_interval));
+        }
         tasks
     }
 
@@ -307,6 +314,7 @@ impl CommandHandler for KafkaController {
                 proposal.push(version_0_record(NoOpRecord::default()))?;
                 self.config.max_idle_interval
             }
+            Task::ManagerTick => manager::run_tick(self, proposal)?,
         })
     }
 
@@ -356,5 +364,10 @@ impl CommandHandler for KafkaController {
 
     fn on_command_failed(&self, soft: &mut SoftState) {
         soft.mutation_quota.roll_back_quota_tokens();
+    }
+
+    fn on_task_failed(&self, soft: &mut SoftState, task: Task) -> Option<Duration> {
+        let manager = self.config.plugins.manager.as_ref().filter(|_| task == Task::ManagerTick)?;
+        Some(soft.user_state.on_tick_failed().max(manager.tick_interval))
     }
 }

@@ -106,6 +106,7 @@ impl ControllerRequest {
             ControllerRequest::UpdateFeatures(_) => {
                 with_message!(error, UpdateFeaturesResponse).into()
             }
+            ControllerRequest::CallManager(_) => with_message!(error, CallManagerResponse).into(),
             other => other.security_request_error_response(error),
         }
     }

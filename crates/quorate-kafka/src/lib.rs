@@ -15,7 +15,8 @@
 //! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the first records
 //!   of a log.
 //!
-//! [`Plugins`] are the parts that users can replace: the replica placer and the policies.
+//! [`Plugins`] are the parts that users can replace: the replica placer and the policies. They can also
+//! add a [`manager`] with requests and tables of its own.
 //!
 //! Reads do not use the engine: [`describe_configs`], [`describe_cluster()`] and
 //! [`list_reassignments`] are functions of an image.
@@ -63,6 +64,7 @@ mod describe_cluster;
 mod empty_requests;
 mod error_responses;
 pub mod features;
+pub mod manager;
 mod plugins;
 mod policy;
 mod producer_ids;

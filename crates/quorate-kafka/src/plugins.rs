@@ -3,12 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_config::ConfigKey;
 use quorate_placement::{ReplicaPlacer, StripedPlacer};
 
+use crate::configs::TopicConfigKeys;
+use crate::manager::{InstalledManager, RawManager};
 use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 
-/// The placer and the policies of a controller. By default replicas are placed like in Kafka, and there are no
-/// policies.
+/// The placer, the policies and the manager of a controller. By default replicas are placed like in Kafka, and there
+/// are no policies and no manager.
 ///
 /// Their results are checked. If one of them panics, the request fails with `UNKNOWN_SERVER_ERROR`, and the
 /// controller continues. They run while the controller handles the request, so they must not block.
@@ -19,6 +22,8 @@ pub struct Plugins {
     pub(crate) placer: Arc<dyn ReplicaPlacer>,
     pub(crate) create_topic_policy: Option<Arc<dyn CreateTopicPolicy>>,
     pub(crate) alter_config_policy: Option<Arc<dyn AlterConfigPolicy>>,
+    pub(crate) manager: Option<InstalledManager>,
+    topic_config_keys: TopicConfigKeys,
 }
 
 impl Default for Plugins {
@@ -27,6 +32,8 @@ impl Default for Plugins {
             placer: Arc::new(StripedPlacer),
             create_topic_policy: None,
             alter_config_policy: None,
+            manager: None,
+            topic_config_keys: TopicConfigKeys::default(),
         }
     }
 }
@@ -48,6 +55,37 @@ impl Plugins {
     #[must_use]
     pub fn with_alter_config_policy(self, policy: impl AlterConfigPolicy + 'static) -> Plugins {
         Plugins { alter_config_policy: Some(Arc::new(policy)), ..self }
+    }
+
+    /// Runs a [`Manager`](crate::manager::Manager). It replaces any earlier one.
+    ///
+    /// The cluster enables tables as soon as all its nodes support them. That cannot be undone: from then on every
+    /// controller needs a manager, and Kafka's own brokers and controllers cannot join.
+    #[must_use]
+    pub fn with_manager(self, manager: impl RawManager) -> Plugins {
+        Plugins { manager: Some(InstalledManager::new(manager)), ..self }
+    }
+
+    /// Lets topics have a configuration of your own. It is validated, described and changed like Kafka's, and placers
+    /// see its value or its default. Brokers need the key too, or else they describe its values as sensitive.
+    ///
+    /// # Panics
+    /// See [`TopicConfigKeys::add`].
+    #[must_use]
+    #[track_caller]
+    pub fn with_topic_config(mut self, key: ConfigKey) -> Plugins {
+        self.topic_config_keys.add(key);
+        self
+    }
+
+    /// Whether there is a manager.
+    pub fn has_manager(&self) -> bool {
+        self.manager.is_some()
+    }
+
+    /// The keys that topics can have.
+    pub fn topic_config_keys(&self) -> &TopicConfigKeys {
+        &self.topic_config_keys
     }
 }
 

@@ -5,10 +5,11 @@ use quorate_metadata::MetadataImage;
 use quorate_types::MonoTime;
 
 use crate::config::ControllerConfig;
+use crate::manager::UserLeaderState;
 use crate::security::{ControllerMutationQuotaManager, TokenIdsBySecret};
 
 /// The soft state of an active controller.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug)]
 pub struct SoftState {
     /// The state of the managers, such as the sessions of brokers.
     pub managers: ManagerState,
@@ -16,6 +17,7 @@ pub struct SoftState {
     pub mutation_quota: ControllerMutationQuotaManager,
     /// The ids of delegation tokens by their secrets.
     pub token_secrets: TokenIdsBySecret,
+    pub(crate) user_state: UserLeaderState,
 }
 
 impl SoftState {
@@ -32,6 +34,7 @@ impl SoftState {
                 image,
                 config.delegation_tokens.as_ref().map(|tokens| &tokens.secret_key),
             ),
+            user_state: UserLeaderState::new(now),
         }
     }
 }

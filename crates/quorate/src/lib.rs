@@ -13,6 +13,7 @@
 //! | build a broker with your own storage | [`BrokerSpec`], [`broker::replicas::ReplicaStorage`] |
 //! | run a node without threads and sockets | [`kafka_node::controller::ControllerNode`] |
 //! | handle requests like Kafka's controller | [`kafka::KafkaController`] |
+//! | add requests and tables of your own to the controller | [`manager::Manager`], [`manager::ManagerClient`] |
 //! | compose your own controller from its managers | [`controller::ControllerContext`] |
 //! | read metadata | [`metadata::MetadataImage`] |
 //! | follow the metadata of a running cluster | [`Observer`] |
@@ -90,6 +91,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod manager;
 mod nodes;
 #[cfg(feature = "properties")]
 pub mod settings;

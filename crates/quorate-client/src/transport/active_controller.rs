@@ -235,6 +235,7 @@ fn is_not_controller_response(response: &Response) -> bool {
         Response::AssignReplicasToDirs(response) => vec![response.error_code],
         Response::BrokerHeartbeat(response) => vec![response.error_code],
         Response::BrokerRegistration(response) => vec![response.error_code],
+        Response::CallManager(response) => vec![response.error_code],
         Response::ControllerRegistration(response) => vec![response.error_code],
         Response::CreateDelegationToken(response) => vec![response.error_code],
         Response::ElectLeaders(response) => vec![response.error_code],

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::messages::{ApiKey, ApiRequest};
-use quorate_types::{Address, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
+use quorate_types::{Address, Backoff, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
@@ -21,6 +21,10 @@ const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// How long to wait for a topic that a broker does not know. It may have been created a moment ago.
 const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delays between the attempts of a request that is repeated.
+const REPEAT_BACKOFF_INITIAL: Duration = Duration::from_millis(50);
+const REPEAT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The leader of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +75,16 @@ impl Client {
         servers: &str,
         config: ConnectionConfig,
     ) -> Result<Client, ClientError> {
+        let client = Client::connect_lazily(servers, config)?;
+        client.shared.connect_to_any().await?;
+        Ok(client)
+    }
+
+    /// A client that connects at its first request, so the servers may still be down.
+    ///
+    /// # Errors
+    /// If an address is invalid.
+    pub fn connect_lazily(servers: &str, config: ConnectionConfig) -> Result<Client, ClientError> {
         let bootstrap = servers.split(',').map(str::parse);
         let metadata = ClientMetadataConfig {
             max_age: METADATA_AGE_MAX,
@@ -80,7 +94,7 @@ impl Client {
         };
 
         let seed = getrandom::u64().unwrap_or_default();
-        let client = Client {
+        Ok(Client {
             shared: Arc::new(ClientInner {
                 config,
                 started_at: Instant::now(),
@@ -89,10 +103,7 @@ impl Client {
                 connections: Mutex::default(),
                 controllers: Mutex::default(),
             }),
-        };
-
-        client.shared.connect_to_any().await?;
-        Ok(client)
+        })
     }
 
     /// The current leader of a partition, from metadata that is at most a second old. Waits for a leader if there is
@@ -199,6 +210,49 @@ impl Client {
         } else {
             self.shared.send(&server, request).await
         }
+    }
+
+    /// Like [`send_to_controller`](Self::send_to_controller), for a request that is safe to repeat. It is repeated
+    /// while there is no response, or one that `is_transient`, for at most `request_timeout` in all. If the last
+    /// attempt has a transient response, that is returned.
+    ///
+    /// # Errors
+    /// At once if the login fails or the server does not support the request. Otherwise
+    /// [`ClientError::ControllerTimedOut`].
+    pub async fn repeat_to_controller<R: ApiRequest>(
+        &self,
+        request: &R,
+        is_transient: impl Fn(&R::Response) -> bool,
+    ) -> Result<R::Response, ClientError> {
+        let shared = &*self.shared;
+        let limit = shared.config.request_timeout;
+        let mut last = None;
+
+        let attempts = async {
+            let mut backoff = Backoff::new(REPEAT_BACKOFF_INITIAL, REPEAT_BACKOFF_MAX);
+            let mut rng = Rng::new(getrandom::u64().unwrap_or_default());
+            loop {
+                let result = self.send_to_controller(request).await;
+                if !result.as_ref().map_or_else(ClientError::is_transient, &is_transient) {
+                    return result;
+                }
+                last = Some(result);
+
+                backoff.on_failure_with_jitter(shared.now(), &mut rng);
+                sleep(backoff.retry_at().since(shared.now())).await;
+            }
+        };
+        if let Ok(result) = timeout(limit, attempts).await {
+            return result;
+        }
+
+        // The last error may say that nothing was sent, but another attempt may have taken effect.
+        let reason = match last {
+            Some(Ok(response)) => return Ok(response),
+            Some(Err(error)) => error.to_string(),
+            None => "the first attempt has not ended".to_owned(),
+        };
+        Err(ClientError::ControllerTimedOut { api: request.api(), timeout: limit, reason })
     }
 }
 

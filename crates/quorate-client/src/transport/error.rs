@@ -94,6 +94,20 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
+    /// The time was over while the client looked for the active controller or waited for its response. The request
+    /// may have taken effect.
+    #[error(
+        "no active controller has responded to {api} within {timeout:?} ({reason}); the request may have taken \
+         effect"
+    )]
+    ControllerTimedOut {
+        /// The API.
+        api: ApiKey,
+        /// The timeout.
+        timeout: Duration,
+        /// The error of the last attempt.
+        reason: String,
+    },
     /// The blocking client could not start its runtime.
     #[error("the client could not start: {0}")]
     Runtime(io::Error),
@@ -103,6 +117,7 @@ pub enum ClientError {
 fn unsupported_api_hint(api: ApiKey) -> &'static str {
     match api {
         ApiKey::Metadata => ", as controllers do not; use the address of a broker",
+        ApiKey::CallManager => "; use the addresses of controllers that have a manager",
         _ => "",
     }
 }
@@ -111,6 +126,12 @@ impl ClientError {
     /// Whether the request was not sent, and another server or attempt may have more success.
     pub fn is_retriable(&self) -> bool {
         matches!(self, ClientError::Connect { .. } | ClientError::NoController { .. })
+    }
+
+    /// Whether another attempt may succeed. This one may have taken effect.
+    pub(super) fn is_transient(&self) -> bool {
+        use ClientError::{Disconnected, NoMetadata, TimedOut};
+        self.is_retriable() || matches!(self, Disconnected { .. } | TimedOut { .. } | NoMetadata)
     }
 
     pub(super) fn from_protocol_error(server: &Address, error: ProtocolError) -> ClientError {

@@ -43,7 +43,12 @@ impl ControllerNode {
             (cluster_authorization_error(operation), reason)
         } else {
             let reason = "only super users are allowed until the metadata is loaded";
-            (ErrorCode::UnknownServerError.into(), reason.to_owned())
+            // The client of a manager should try again, here or at the active controller.
+            let code = match api {
+                ApiKey::CallManager => ErrorCode::NotController,
+                _ => ErrorCode::UnknownServerError,
+            };
+            (code.into(), reason.to_owned())
         };
         self.push_event(KafkaEvent::Denied {
             principal: context.principal.to_string(),

@@ -240,13 +240,18 @@ impl ControllerNode {
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
 
-    /// Reports a request that failed because of a bug in quorate, a placer or a policy.
+    /// Reports a request that failed because of a bug in quorate or in a plugin.
     fn report_failed_request(&mut self, api: ApiKey, cause: &dyn fmt::Display) {
         let text = format!("a {api} request failed with UNKNOWN_SERVER_ERROR: {cause}");
         self.push_event(NodeEvent::Fault(text));
     }
 
     fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
+        // The tick of a manager has returned an error. That is no bug: brokers may be down, for example.
+        if let EngineError::Task { cause: ErrorCause::Abandoned(_), .. } = error {
+            return self.push_event(NodeEvent::Warning(error.to_string()));
+        }
+
         self.counts.metadata_errors += 1;
         match error {
             // Continuing would serve wrong metadata.

@@ -65,7 +65,7 @@ impl ControllerNode {
 
         let to = Responder::new(slot, &header);
         let api = ApiKey::from_code(header.api_key);
-        if !api_versions::is_supported_api(api, header.api_version) {
+        if !api_versions::is_supported_api(self.config(), api, header.api_version) {
             return if api == ApiKey::ApiVersions {
                 // The client cannot know the supported versions yet. Every client can read version
                 // 0, and learns from it which version to use (KIP-511).
@@ -456,6 +456,7 @@ impl ControllerNode {
             node_id: config.node_id,
             static_configs: &config.static_configs,
             described_settings: &config.described_settings,
+            topic_config_keys: config.plugins.topic_config_keys(),
             loggers: config.loggers.as_deref(),
             authorizer: self.replica.engine.controller().authorizer_for(image, context),
         };

@@ -37,7 +37,8 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
         | ApiKey::UnregisterBroker
         | ApiKey::UnregisterController
         | ApiKey::AddRaftVoter
-        | ApiKey::RemoveRaftVoter => AclOperation::ALTER,
+        | ApiKey::RemoveRaftVoter
+        | ApiKey::CallManager => AclOperation::ALTER,
         ApiKey::AlterClientQuotas => AclOperation::ALTER_CONFIGS,
         ApiKey::DescribeAcls | ApiKey::DescribeQuorum | ApiKey::ListPartitionReassignments => {
             AclOperation::DESCRIBE

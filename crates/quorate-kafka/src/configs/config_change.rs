@@ -7,6 +7,8 @@ use quorate_controller::ApiError;
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_types::ErrorCode;
 
+use super::TopicConfigKeys;
+
 /// A change of one configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ConfigChange {
@@ -48,6 +50,7 @@ impl ConfigChange {
 /// writes them again.
 pub(crate) fn apply_config_changes(
     image: &MetadataImage,
+    topic_keys: &TopicConfigKeys,
     resource: &ConfigResource,
     changes: &ConfigChanges,
 ) -> Result<NewConfigValues, ApiError> {
@@ -58,7 +61,8 @@ pub(crate) fn apply_config_changes(
             ConfigChange::Set(value) => Some(value.clone()),
             ConfigChange::Delete => None,
             ConfigChange::Append(members) => {
-                let mut parts = current_list_members(resource, name, current, "APPEND")?;
+                let mut parts =
+                    current_list_members(topic_keys, resource, name, current, "APPEND")?;
                 for member in split_operation_value(members.as_deref())? {
                     if !parts.contains(&member) {
                         parts.push(member);
@@ -67,7 +71,8 @@ pub(crate) fn apply_config_changes(
                 Some(parts.join(","))
             }
             ConfigChange::Subtract(members) => {
-                let mut parts = current_list_members(resource, name, current, "SUBTRACT")?;
+                let mut parts =
+                    current_list_members(topic_keys, resource, name, current, "SUBTRACT")?;
                 for member in split_operation_value(members.as_deref())? {
                     if let Some(at) = parts.iter().position(|part| *part == member) {
                         parts.remove(at);
@@ -87,13 +92,14 @@ pub(crate) fn apply_config_changes(
 /// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these only for
 /// topics and nodes.
 fn current_list_members<'a>(
+    topic_keys: &TopicConfigKeys,
     resource: &ConfigResource,
     name: &str,
     current: Option<&'a str>,
     verb: &str,
 ) -> Result<Vec<&'a str>, ApiError> {
     let key = match resource.kind {
-        ConfigKind::TOPIC => config_key(Scope::Topic, name),
+        ConfigKind::TOPIC => topic_keys.get(name),
         ConfigKind::BROKER => config_key(Scope::Node, name),
         _ => None,
     };

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{ConfigKey, Scope, config_keys};
+use quorate_config::{ConfigKey, Scope, config_key, config_keys};
 use quorate_controller::ApiError;
 use quorate_metadata::{
     AclOperation, ConfigKind, ConfigResource, MetadataImage, ResourceType, check_topic_name,
@@ -19,6 +19,7 @@ use super::describe_node_configs::{self, NodeSetting};
 use super::effective_config::{ConfigSource, TopicConfigResolver};
 use super::group_configs::{STREAMS_ASSIGNOR_NAME, default_setting};
 use super::loggers::{Loggers, describe_log_levels};
+use super::topic_config_keys::TopicConfigKeys;
 use crate::authorizer::{ClientAuthorizer, authorization_error};
 
 /// The most configurations in one response, which is built on Raft's thread. About 2,700 topics
@@ -36,6 +37,8 @@ pub struct DescribeConfigsContext<'a> {
     pub static_configs: &'a BTreeMap<String, String>,
     /// Its settings as DescribeConfigs returns them.
     pub described_settings: &'a [NodeSetting],
+    /// The keys of topics that it knows.
+    pub topic_config_keys: &'a TopicConfigKeys,
     /// Its loggers; `None` if their levels cannot be changed.
     pub loggers: Option<&'a dyn Loggers>,
     /// The client's permissions.
@@ -144,7 +147,7 @@ fn describe_topic_configs(
     let own: BTreeMap<&str, &str> =
         context.image.configs().entries(&ConfigResource::topic(name)).collect();
 
-    let known = config_keys(Scope::Topic).iter().filter_map(|key| {
+    let known = context.topic_config_keys.iter().filter_map(|key| {
         let set = own.get(key.name).copied();
         if key.is_internal && set.is_none() {
             return None;
@@ -163,9 +166,8 @@ fn describe_topic_configs(
         ))
     });
 
-    Ok(known
-        .chain(describe_unknown_configs(&own, config_keys(Scope::Topic), ConfigSource::Topic))
-        .collect())
+    let is_known = |name: &str| context.topic_config_keys.get(name).is_some();
+    Ok(known.chain(describe_unknown_configs(&own, is_known, ConfigSource::Topic)).collect())
 }
 
 fn describe_group_configs(
@@ -188,9 +190,8 @@ fn describe_group_configs(
         let source = set.as_ref().map(|_| ConfigSource::Group);
         Some(described_config(key, set.or(default), source, defaults))
     });
-    Ok(known
-        .chain(describe_unknown_configs(&own, config_keys(Scope::Group), ConfigSource::Group))
-        .collect())
+    let is_known = |name: &str| config_key(Scope::Group, name).is_some();
+    Ok(known.chain(describe_unknown_configs(&own, is_known, ConfigSource::Group)).collect())
 }
 
 /// The value for a group that does not set the configuration, and the synonyms that it comes from.
@@ -231,18 +232,17 @@ fn describe_client_metrics_configs(
         let value = set.or(key.default).map(str::to_owned);
         described_config(key, value, set.map(|_| source), Vec::new())
     });
-    Ok(known
-        .chain(describe_unknown_configs(&own, config_keys(Scope::ClientMetrics), source))
-        .collect())
+    let is_known = |name: &str| config_key(Scope::ClientMetrics, name).is_some();
+    Ok(known.chain(describe_unknown_configs(&own, is_known, source)).collect())
 }
 
 /// Stored configurations that this release does not know. Their values might be secrets.
 fn describe_unknown_configs(
     own: &BTreeMap<&str, &str>,
-    table: &'static [ConfigKey],
+    is_known: impl Fn(&str) -> bool,
     source: ConfigSource,
 ) -> impl Iterator<Item = DescribeConfigsResourceResult> {
-    let names = own.keys().filter(|name| table.iter().all(|key| key.name != **name));
+    let names = own.keys().filter(move |name| !is_known(name));
     names.map(move |name| DescribeConfigsResourceResult {
         name: (*name).to_string(),
         config_source: source.to_wire(),

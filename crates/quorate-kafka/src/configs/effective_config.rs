@@ -76,7 +76,7 @@ impl<'a> TopicConfigResolver<'a> {
     /// The effective value if the topic's own value is `own`, with its source. Invalid values are skipped.
     pub fn effective_config_with_own_value(
         &self,
-        key: &'static ConfigKey,
+        key: &ConfigKey,
         own: Option<&str>,
     ) -> ConfigLayer {
         let of_topic = own.map(|value| ConfigLayer {
@@ -97,7 +97,7 @@ impl<'a> TopicConfigResolver<'a> {
     }
 
     /// The value without the topic's own and without dynamic values.
-    pub(super) fn static_or_default_value(&self, key: &'static ConfigKey) -> Option<String> {
+    pub(super) fn static_or_default_value(&self, key: &ConfigKey) -> Option<String> {
         let mut set = self.synonym_layers(key, ConfigSource::StaticBroker);
         set.next().map_or_else(|| key.default.map(str::to_string), |layer| layer.value)
     }
@@ -105,7 +105,7 @@ impl<'a> TopicConfigResolver<'a> {
     /// The values of the synonyms of `key` in one source.
     fn synonym_layers(
         &self,
-        key: &'static ConfigKey,
+        key: &ConfigKey,
         source: ConfigSource,
     ) -> impl Iterator<Item = ConfigLayer> {
         key.synonyms.iter().filter_map(move |synonym| {

@@ -9,6 +9,7 @@ mod effective_config;
 mod group_configs;
 mod loggers;
 mod tiered_storage;
+mod topic_config_keys;
 mod unloadable_values;
 mod validate_configs;
 
@@ -19,4 +20,5 @@ pub use describe_node_configs::NodeSetting;
 pub(crate) use effective_config::static_min_insync_replicas;
 pub use effective_config::{ConfigLayer, ConfigSource, TopicConfigResolver};
 pub use loggers::{LogLevel, Loggers, ROOT_LOGGER, alter_broker_loggers};
+pub use topic_config_keys::TopicConfigKeys;
 pub(crate) use validate_configs::{ResourceExistence, check_config_changes};

@@ -25,8 +25,8 @@ const MAX_CONFIG_VALUE_LENGTH: usize = 32_767;
 /// Whether the resource must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResourceExistence<'a> {
-    /// No: it is being created.
-    BeingCreated,
+    /// No: it is being created, or the caller has checked.
+    NotChecked,
     /// Yes. A node can also be one of the voters in this context.
     MustExist(&'a RequestContext),
 }
@@ -39,7 +39,8 @@ pub(crate) fn check_config_changes(
     changes: &ConfigChanges,
     existence: ResourceExistence<'_>,
 ) -> Result<NewConfigValues, ApiError> {
-    let values = apply_config_changes(image, resource, changes)?;
+    let topic_keys = controller.config().plugins.topic_config_keys();
+    let values = apply_config_changes(image, topic_keys, resource, changes)?;
     check_config_values(controller, image, resource, &values, &values, existence)?;
     Ok(values)
 }
@@ -195,7 +196,7 @@ fn check_topic_configs(
 ) -> Result<(), ApiError> {
     let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidConfig, message));
     for (name, value) in all {
-        let Some(key) = config_key(Scope::Topic, name) else {
+        let Some(key) = controller.config().plugins.topic_config_keys().get(name) else {
             return reject(format!("Unknown topic config name: {name}"));
         };
         if let Err(error) = key.parse(value) {

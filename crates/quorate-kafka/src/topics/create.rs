@@ -14,13 +14,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_config::{ConfigKey, Scope, config_keys};
+use quorate_config::ConfigKey;
 use quorate_controller::replication::{
     METADATA_TOPIC, NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs,
 };
 use quorate_controller::{ApiError, ItemError};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{AclOperation, ConfigResource};
+use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
@@ -149,18 +150,14 @@ fn create_topic(
     topic: &CreatableTopic,
     quota: &mut ControllerMutationQuota,
 ) -> Result<CreatableTopicResult, ItemError> {
-    let config = new_topic_configs(topic)?;
-    validate_topic_config(controller, proposal, &topic.name, &config)?;
-
-    let replication = controller.replication();
-    let plan = replication.plan_topic(proposal, topic, &*controller.config().plugins.placer)?;
+    let placer = &*controller.config().plugins.placer;
+    let (plan, config) = plan_topic(controller, proposal, topic, placer)?;
     let (partitions, factor) = (plan.partition_count(), plan.replication_factor());
 
     // The quota comes last, so that a topic that is rejected costs no tokens.
-    check_create_topic_policy(controller, topic, &config, &plan)?;
     quota.take_quota_tokens(proposal, partitions)?;
 
-    let id = replication.write_topic(proposal, plan)?;
+    let id = controller.replication().write_topic(proposal, plan)?;
     Ok(CreatableTopicResult {
         name: topic.name.clone(),
         topic_id: id.0,
@@ -169,6 +166,22 @@ fn create_topic(
         configs: Some(effective_topic_configs(controller, proposal, &config)),
         ..Default::default()
     })
+}
+
+/// Validates the configuration of a new topic, chooses its replicas, and applies the policy. Returns the plan and
+/// the configuration.
+pub(crate) fn plan_topic(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+    topic: &CreatableTopic,
+    placer: &dyn ReplicaPlacer,
+) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
+    let config = new_topic_configs(topic)?;
+    validate_topic_config(controller, proposal, &topic.name, &config)?;
+
+    let plan = controller.replication().plan_topic(proposal, topic, placer)?;
+    check_create_topic_policy(controller, topic, &config, &plan)?;
+    Ok((plan, config))
 }
 
 fn validate_topic_config(
@@ -181,7 +194,7 @@ fn validate_topic_config(
     let changes = config.iter().map(set).collect();
 
     let resource = ConfigResource::topic(topic);
-    let existence = configs::ResourceExistence::BeingCreated;
+    let existence = configs::ResourceExistence::NotChecked;
     configs::check_config_changes(controller, proposal.state(), &resource, &changes, existence)?;
     Ok(())
 }
@@ -213,10 +226,10 @@ fn effective_topic_configs(
     config: &BTreeMap<String, String>,
 ) -> Vec<CreatableTopicConfigs> {
     let resolver = controller.topic_config_resolver(proposal.state());
-    let shown = |key: &&'static ConfigKey| !key.is_internal || config.contains_key(key.name);
+    let shown = |key: &&ConfigKey| !key.is_internal || config.contains_key(key.name);
 
-    config_keys(Scope::Topic)
-        .iter()
+    let keys = controller.config().plugins.topic_config_keys();
+    keys.iter()
         .filter(shown)
         .map(|key| {
             let own = config.get(key.name).map(String::as_str);

@@ -7,7 +7,7 @@ mod delete;
 
 use std::collections::BTreeSet;
 
-pub(crate) use create::{create_topics, create_topics_error_response};
+pub(crate) use create::{create_topics, create_topics_error_response, plan_topic};
 pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
 pub(crate) use delete::{delete_topics, delete_topics_error_response};
 

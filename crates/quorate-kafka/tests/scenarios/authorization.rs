@@ -252,6 +252,7 @@ fn describe_configs_error(cluster: &Cluster, resource_type: i8, name: &str) -> E
         node_id: NodeId(1),
         static_configs: &Default::default(),
         described_settings: &[],
+        topic_config_keys: &Default::default(),
         loggers: None,
         authorizer: ClientAuthorizer::new(Some(&config), cluster.image(), &alice, "10.0.0.1"),
     };

@@ -301,6 +301,7 @@ fn describe_resource(
         node_id: NodeId(1),
         static_configs: &settings.map(|(name, value)| (name.to_string(), value.to_string())).into(),
         described_settings: &node_settings(),
+        topic_config_keys: &Default::default(),
         loggers: None,
         authorizer: ClientAuthorizer::allow_all(),
     };
@@ -323,6 +324,7 @@ fn the_size_of_a_describe_response_is_limited() {
         node_id: NodeId(1),
         static_configs: &Default::default(),
         described_settings: &[],
+        topic_config_keys: &Default::default(),
         loggers: None,
         authorizer: ClientAuthorizer::allow_all(),
     };

@@ -106,15 +106,19 @@ fn a_panicking_plugin_costs_one_request_and_changes_nothing() {
         ("create policy", create_topics_request(&[("b", 1), ("panic", 1)])),
         ("alter policy", alter_configs_request(&["next-1", "a"])),
     ];
+    let soft_state = |cluster: &Cluster| {
+        let soft = cluster.node.soft_state();
+        (soft.managers.clone(), soft.mutation_quota.clone(), soft.token_secrets.clone())
+    };
     for (count, (case, request)) in (1..).zip(requests) {
         let image = cluster.image().clone();
-        let (soft, end) = (cluster.node.soft_state().clone(), cluster.node.end());
+        let (soft, end) = (soft_state(&cluster), cluster.node.end());
         let refused = cluster.try_send_request::<CreateTopicsResponse>(request);
         assert_eq!(refused.unwrap_err(), CommandError::Failed, "{case}");
         assert_eq!(cluster.node.errors().len(), count, "{case}");
         assert_eq!(cluster.node.end(), end, "{case}");
         assert_eq!(*cluster.image(), image, "{case}");
-        assert_eq!(*cluster.node.soft_state(), soft, "sessions and quotas after {case}");
+        assert_eq!(soft_state(&cluster), soft, "sessions and quotas after {case}");
         let next = cluster.create_topic(placed_topic(&format!("next-{count}"), 1, 1));
         assert!(next.error_code.is_none(), "after {case}: {next:?}");
     }

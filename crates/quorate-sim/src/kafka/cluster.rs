@@ -254,6 +254,7 @@ fn controller_config(
     let mut settings = node_configs::controller_config(&quorum, vfs)?;
     settings.broker_session_timeout = spec.session_timeout;
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
+    settings.plugins = spec.plugins.clone();
 
     let controller = KafkaController::new(settings);
     let incarnation = IncarnationId(rng.uuid());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_engine::EngineConfig;
+use quorate_kafka::Plugins;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::Retention;
 use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet};
@@ -49,6 +50,8 @@ pub struct ClusterSpec {
     pub timing: Timing,
     /// The limits of the controllers' engines.
     pub engine: EngineConfig,
+    /// The placer, the policies and the manager of the controllers.
+    pub plugins: Plugins,
     /// The number of racks over which the brokers are spread; 0 for none.
     pub rack_count: i32,
     /// `controller.quorum.election.timeout.ms`
@@ -112,6 +115,7 @@ impl ClusterSpec {
                 connect_timeout: ms(500),
             },
             engine: EngineConfig::default(),
+            plugins: Plugins::default(),
             rack_count: 0,
             election_timeout: ms(150) * slower,
             fetch_timeout: ms(300) * slower,

@@ -135,6 +135,7 @@ fn describe_broker_configs(
         node_id: router.node,
         static_configs: &router.static_configs,
         described_settings: &router.config.described_settings,
+        topic_config_keys: &router.config.topic_config_keys,
         loggers: None,
         authorizer: request.authorizer(),
     };

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use quorate_broker::cache::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
-use quorate_kafka::configs::NodeSetting;
+use quorate_kafka::configs::{NodeSetting, TopicConfigKeys};
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_protocol::messages::ApiKey;
 use quorate_sasl::SaslConfig;
@@ -63,6 +63,8 @@ pub struct RouterConfig {
     pub token_key: Option<Secret>,
     /// The broker's settings as DescribeConfigs returns them.
     pub described_settings: Vec<NodeSetting>,
+    /// The keys of topics that DescribeConfigs knows. It hides the values of others.
+    pub topic_config_keys: TopicConfigKeys,
 }
 
 impl RouterConfig {

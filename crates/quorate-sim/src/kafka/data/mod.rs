@@ -18,14 +18,18 @@
 //!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements the
 //! trait for the example broker.
+//!
+//! [`run_with_manager`] adds your manager to the controllers, with your requests and your invariants.
 
 mod brokers;
 mod clients;
 mod faults;
 mod invariants;
+mod manager_workload;
 mod replication;
 mod run;
 mod simulation;
 
+pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::Replication;
-pub use self::run::{DataRunOptions, DataRunReport, run};
+pub use self::run::{DataRunOptions, DataRunReport, run, run_with_manager};

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
+use quorate_kafka::Plugins;
 use quorate_metadata::PartitionId;
 use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -12,6 +13,7 @@ use quorate_types::{DirectoryId, MonoTime, Rng, catch_panic};
 use serde::Serialize;
 
 use super::Replication;
+use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::simulation::{DataEvent, DataSimulation};
 use crate::event_counts::EventCounts;
 use crate::history::RunHistory;
@@ -68,10 +70,30 @@ pub struct DataRunReport {
 
 /// Runs one seed with brokers whose records `R` replicates.
 pub fn run<R: Replication>(seed: u64, options: DataRunOptions) -> DataRunReport {
+    run_seed::<R>(seed, options, Plugins::default(), None)
+}
+
+/// The same with a manager in the controllers, which gets the requests of `workload` throughout. The active
+/// controller is also killed and cut off. A panic of the manager, or a tick that exceeds a batch, is a violation.
+pub fn run_with_manager<R: Replication>(
+    seed: u64,
+    options: DataRunOptions,
+    workload: impl ManagerWorkload + 'static,
+) -> DataRunReport {
+    run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)))
+}
+
+fn run_seed<R: Replication>(
+    seed: u64,
+    options: DataRunOptions,
+    plugins: Plugins,
+    workload: Option<Box<dyn AnyWorkload>>,
+) -> DataRunReport {
     let mut rng = Rng::new(seed);
-    let spec = random_spec(&mut rng);
+    let spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
     let nodes = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     let mut simulation = DataSimulation::<R>::new(nodes);
+    simulation.workload = workload;
 
     let violation = match catch_panic(|| simulation.run_history(options.steps)) {
         Ok(result) => result.err(),
@@ -116,6 +138,7 @@ impl<R: Replication> DataSimulation<R> {
         self.create_topic()?;
         self.start_clients();
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
+        self.call_manager()?;
 
         // Some faults overlap, and others last until sessions have expired. Faults that pile up leave no
         // partition writable, so most runs end them now and then.
@@ -133,6 +156,7 @@ impl<R: Replication> DataSimulation<R> {
                 let pause = self.nodes.rng.duration(Duration::from_millis(1), session_timeout);
                 self.run_for(pause)?;
             }
+            self.inject_manager_fault();
             self.inject_random_fault()?;
         }
         self.run_for(self.nodes.cluster.spec.session_timeout)?;

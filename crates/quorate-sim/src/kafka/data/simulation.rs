@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::batch::UserBatch;
-use quorate_protocol::messages::{FetchRequest, FetchResponse};
+use quorate_protocol::messages::{CallManagerRequest, FetchRequest, FetchResponse};
 use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::Replication;
 use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
 use super::invariants::{DataInvariants, ReplicaLog};
+use super::manager_workload::AnyWorkload;
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
@@ -54,6 +55,8 @@ pub(super) enum DataEvent {
     },
     Consume,
     CheckLogs,
+    CallManager,
+    RepeatManagerCall(CallManagerRequest),
 }
 
 pub(super) struct DataSimulation<R: Replication> {
@@ -64,6 +67,7 @@ pub(super) struct DataSimulation<R: Replication> {
     /// The longest pause of a client or of a follower without new records.
     pub(super) pause_max: Duration,
     pub(super) invariants: DataInvariants,
+    pub(super) workload: Option<Box<dyn AnyWorkload>>,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
     pub(super) is_expansion_hidden: bool,
     /// The number of requests that were sent to controllers.
@@ -84,6 +88,7 @@ impl<R: Replication> DataSimulation<R> {
             producers: Vec::new(),
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
             invariants: DataInvariants::default(),
+            workload: None,
             is_expansion_hidden: false,
             admin_requests: 0,
             checked_end: Offset::ZERO,
@@ -145,6 +150,10 @@ impl<R: Replication> DataSimulation<R> {
 
     fn on_metadata_committed(&mut self) -> CheckResult {
         let image = self.image().clone();
+        if let Some(workload) = &mut self.workload {
+            workload.check_image(&image)?;
+        }
+
         for change in self.invariants.on_metadata(&image)? {
             let (id, partition) = (change.id, &change.partition);
             self.nodes.note(None, || format!("partition {}: {partition:?}", id.index));
@@ -173,6 +182,8 @@ impl<R: Replication> DataSimulation<R> {
                 self.on_produce(producer, turn, to, batch)
             }
             DataEvent::Consume => return self.consume(),
+            DataEvent::CallManager => return self.call_manager(),
+            DataEvent::RepeatManagerCall(message) => return self.send_to_controller(message),
             DataEvent::CheckLogs => {
                 self.schedule(CHECK_INTERVAL, DataEvent::CheckLogs);
                 return self.check_all_logs();

@@ -4,7 +4,8 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_broker::replicas::ReplicaStorageConfig;
+use quorate_kafka::{ControllerConfig, KafkaController, Plugins};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::controller::ControllerNode;
 use quorate_node::io::{Address, Now};
@@ -16,6 +17,7 @@ use quorate_storage::{LogConfig, MetaProperties, RecoveredState};
 use quorate_types::{IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
 
 use super::address;
+use super::storage::{STORAGE_DIRECTORY, StorageFactory};
 use crate::kafka::node_configs;
 use crate::kafka::process::KafkaProcess;
 use crate::machine::DIRECTORY;
@@ -36,8 +38,15 @@ pub struct MachineConfig {
     pub log_config: LogConfig,
     /// `metadata.max.idle.interval.ms`; `None` for no NoOp records.
     pub noop_interval: Option<Duration>,
-    /// Creates a controller. It may change the configuration first, for example to add plugins.
+    /// `broker.session.timeout.ms`
+    pub session_timeout: Duration,
+    /// `broker.heartbeat.interval.ms`
+    pub heartbeat_interval: Duration,
+    /// The placer, the policies and the manager of a controller.
+    pub plugins: Plugins,
+    /// Creates a controller. It may change the configuration first.
     pub controller_factory: Box<dyn Fn(ControllerConfig) -> KafkaController>,
+    pub(super) storage_factory: Option<StorageFactory>,
     pub(super) address: Address,
     is_controller: bool,
 }
@@ -52,7 +61,11 @@ impl MachineConfig {
             snapshot_config: SnapshotConfig::default(),
             log_config: LogConfig::default(),
             noop_interval: Some(Duration::from_millis(500)),
+            session_timeout: Duration::from_secs(9),
+            heartbeat_interval: Duration::from_secs(2),
+            plugins: Plugins::default(),
             controller_factory: Box::new(KafkaController::new),
+            storage_factory: None,
             address: address(id),
             is_controller,
         }
@@ -77,6 +90,9 @@ impl MachineConfig {
         if self.is_controller {
             let mut settings = node_configs::controller_config(&quorum, vfs)?;
             settings.max_idle_interval = self.noop_interval;
+            settings.broker_session_timeout = self.session_timeout;
+            settings.broker_heartbeat_interval = self.heartbeat_interval;
+            settings.plugins = self.plugins.clone();
             let controller = (self.controller_factory)(settings);
 
             let config = node_configs::controller_node_config(quorum, controller, incarnation);
@@ -87,7 +103,15 @@ impl MachineConfig {
         let address = self.address.clone();
         let mut config = node_configs::broker_node_config(quorum, address, incarnation, vfs)?;
         config.lifecycle.controlled_shutdown_timeout = Duration::from_secs(5);
-        let node = BrokerNode::new(config, state, rng.fork(), now)?;
+        config.lifecycle.heartbeat_interval = self.heartbeat_interval;
+
+        let node = if self.storage_factory.is_some() {
+            let directory = properties.directory.ok_or("meta.properties has no directory id")?;
+            let storage = ReplicaStorageConfig::new(vec![(directory, STORAGE_DIRECTORY.into())]);
+            BrokerNode::with_storage(config, storage, state, rng.fork(), now)?
+        } else {
+            BrokerNode::new(config, state, rng.fork(), now)?
+        };
         Ok(KafkaProcess::Broker(Box::new(node)))
     }
 

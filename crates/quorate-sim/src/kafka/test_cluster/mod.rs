@@ -23,11 +23,17 @@
 //! cluster.start(active);
 //! assert!(cluster.run_until(Duration::from_secs(5), |cluster| cluster.has_topic(active, "orders")));
 //! ```
+//!
+//! To test your own manager and storage, begin with [`TestCluster::formatted`], and use
+//! [`set_plugins`](TestCluster::set_plugins), [`set_storage`](TestCluster::set_storage) and
+//! [`call_manager`](TestCluster::call_manager).
 
 mod client;
 mod config;
 mod inspection;
+mod manager;
 mod nodes;
+mod storage;
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,7 +42,7 @@ use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 use quorate_node::io::Address;
 use quorate_protocol::messages::ApiKey;
-use quorate_storage::vfs::MemVfs;
+use quorate_storage::vfs::{Crash, MemVfs};
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{DirectoryId, MonoTime, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
 
@@ -44,6 +50,8 @@ pub use self::client::{CLIENT_ID, RESPONSE_TIMEOUT};
 pub use self::config::MachineConfig;
 pub use self::inspection::NodeActivity;
 use self::nodes::{TestNode, TestNodes};
+pub use self::storage::STORAGE_DIRECTORY;
+use self::storage::new_storage_disk;
 use super::spec::{ClusterSpec, PORT};
 use crate::cpu_costs::CpuCosts;
 use crate::disk::{DiskHealth, SimDisk};
@@ -131,6 +139,13 @@ impl TestCluster {
     /// The voters of a dynamic quorum and brokers, which have just started. Their ids are those of [`controller`] and
     /// [`broker`].
     pub fn new(controller_count: i32, broker_count: i32) -> TestCluster {
+        let mut cluster = TestCluster::formatted(controller_count, broker_count);
+        cluster.start_all();
+        cluster
+    }
+
+    /// A [new](Self::new) cluster that has not started yet, so that it can be configured first.
+    pub fn formatted(controller_count: i32, broker_count: i32) -> TestCluster {
         assert!(controller(controller_count) < broker(1), "there are ids for ten controllers");
         let mut cluster = TestCluster::empty();
         let controllers: Vec<NodeId> = (1..=controller_count).map(controller).collect();
@@ -156,10 +171,6 @@ impl TestCluster {
             cluster.add_machine(id, disk, is_controller);
             cluster.config(id).bootstrap_servers =
                 controllers.iter().copied().map(address).collect();
-        }
-
-        for id in cluster.ids() {
-            cluster.start(id);
         }
         cluster
     }
@@ -194,6 +205,15 @@ impl TestCluster {
         &mut self.simulation.cluster.node_mut(id).config
     }
 
+    /// Sets the session timeout of all machines from their next start on. Brokers send six heartbeats in that time.
+    pub fn set_session_timeout(&mut self, timeout: Duration) {
+        for id in self.ids() {
+            let config = self.config(id);
+            config.session_timeout = timeout;
+            config.heartbeat_interval = timeout / 6;
+        }
+    }
+
     /// Changes the address that a machine advertises after its next start. Its old address still leads to it.
     pub fn set_address(&mut self, id: NodeId, address: Address) {
         self.add_address(id, address.clone());
@@ -211,6 +231,15 @@ impl TestCluster {
     /// If the node does not start.
     pub fn start(&mut self, id: NodeId) {
         expect_no_violation(self.try_start(id));
+    }
+
+    /// Starts all nodes that are not running.
+    pub fn start_all(&mut self) {
+        for id in self.ids() {
+            if !self.is_running(id) {
+                self.start(id);
+            }
+        }
     }
 
     /// Like [`start`](Self::start).
@@ -240,6 +269,7 @@ impl TestCluster {
         self.simulation.set_disk_health(id, DiskHealth::Hanging);
         self.simulation.crash(id, CrashKind::Killed);
         self.simulation.set_disk_health(id, health);
+        self.simulation.cluster.node_mut(id).storage = None;
     }
 
     /// Turns a machine off, which loses a part of its unsynced data. Its peers never learn that their connections are
@@ -247,6 +277,22 @@ impl TestCluster {
     pub fn lose_power(&mut self, id: NodeId) {
         self.simulation.crash(id, CrashKind::PowerLoss);
         self.simulation.net.forget_connections(id);
+
+        let node = self.simulation.cluster.node_mut(id);
+        node.storage = None;
+        node.storage_disk.crash(Crash::LoseUnsynced);
+    }
+
+    /// Blocks the network between a machine and all others, including the test. Its node keeps running.
+    pub fn cut_off(&mut self, id: NodeId) {
+        self.simulation.isolate(id);
+        self.simulation.net.block(id, CLIENT_ID);
+        self.simulation.net.block(CLIENT_ID, id);
+    }
+
+    /// Reconnects all machines that are [cut off](Self::cut_off).
+    pub fn heal_network(&mut self) {
+        self.simulation.heal_network();
     }
 
     /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses its state, so
@@ -254,6 +300,7 @@ impl TestCluster {
     pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
         self.kill(id);
         self.simulation.replace_disk(id, disk);
+        self.simulation.cluster.node_mut(id).storage_disk = new_storage_disk();
         if self.machine(id).role == MachineRole::Controller {
             self.simulation.invariants.exceed_raft();
         }
@@ -291,13 +338,14 @@ impl TestCluster {
 
     /// Lets time pass.
     pub fn run_for(&mut self, time: Duration) {
-        expect_no_violation(self.simulation.run_for(time));
+        self.run_until(time, |_| false);
     }
 
     /// Lets time pass until a condition holds, at most `within`. Returns whether it holds.
     pub fn run_until(&mut self, within: Duration, holds: impl Fn(&TestCluster) -> bool) -> bool {
         let until = self.now() + within;
         while !holds(self) {
+            expect_no_violation(self.serve_storages());
             let has_stepped = expect_no_violation(self.simulation.step(until));
             if !has_stepped {
                 self.simulation.now = until;

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_broker::replicas::ReplicaStorage;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, NodeFailure, NodeOutput, Now};
@@ -14,6 +16,7 @@ use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, RecoveredState};
 use quorate_types::{NodeId, ReplicaKey, Rng};
 
+use super::storage::{DueBrokers, new_storage_disk};
 use super::{FRAME_DELAY, MachineConfig, NodeActivity, address};
 use crate::cluster::SimulatedCluster;
 use crate::kafka::process::KafkaProcess;
@@ -29,6 +32,9 @@ pub(super) struct TestNode {
     pub(super) events: Vec<KafkaEvent>,
     pub(super) published: Option<PublishedMetadata>,
     pub(super) failure: Option<NodeFailure>,
+    /// The storage of the running broker.
+    pub(super) storage: Option<Box<dyn ReplicaStorage>>,
+    pub(super) storage_disk: MemVfs,
 }
 
 impl TestNode {
@@ -39,6 +45,8 @@ impl TestNode {
             events: Vec::new(),
             published: None,
             failure: None,
+            storage: None,
+            storage_disk: new_storage_disk(),
         }
     }
 }
@@ -52,6 +60,7 @@ pub(super) struct TestNodes {
     pub(super) recording: Option<Vec<(NodeId, NodeActivity)>>,
     pub(super) dropped_api: Option<ApiKey>,
     pub(super) allows_faults: bool,
+    pub(super) due_brokers: DueBrokers,
     /// The source of the nodes' seeds. The generator of the simulation advances with every frame, so with that one an
     /// additional request would change all later elections.
     pub(super) rng: Rng,
@@ -66,6 +75,7 @@ impl TestNodes {
             recording: None,
             dropped_api: None,
             allows_faults: false,
+            due_brokers: DueBrokers::default(),
             rng,
         }
     }
@@ -112,9 +122,25 @@ impl SimulatedCluster for TestNodes {
     ) -> Result<KafkaProcess, Box<dyn Error>> {
         let (vfs, recovered) = disk.ok_or("a node has a disk")?;
         let mut rng = self.rng.fork();
+        let waker = self.due_brokers.waker(id);
         let node = self.node_mut(id);
         node.recovered_state = Some(recovered.clone());
-        node.config.new_process(vfs, recovered, &mut rng, now)
+        let mut process = node.config.new_process(vfs, recovered, &mut rng, now)?;
+
+        if let KafkaProcess::Broker(broker) = &mut process
+            && let Some(new_storage) = &node.config.storage_factory
+        {
+            broker.set_waker(waker);
+            node.storage = Some(new_storage(id, Arc::new(node.storage_disk.clone())));
+        }
+        Ok(process)
+    }
+
+    fn on_outputs_executed(simulation: &mut Simulation<Self>, id: NodeId) -> CheckResult {
+        if simulation.cluster.node(id).storage.is_some() {
+            simulation.cluster.due_brokers.driven.insert(id);
+        }
+        Ok(())
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: KafkaEvent) -> CheckResult {

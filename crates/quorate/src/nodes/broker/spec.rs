@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_broker::MetadataCacheConfig;
 use quorate_broker::replicas::ReplicaStorage;
+use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::io::Address;
@@ -186,6 +187,17 @@ impl BrokerSpec {
         let (min, max) = versions.into_inner();
         // A known API can also be named by its key.
         self.router.served_apis.insert(ApiKey::from_code(api.code()), VersionRange { min, max });
+        self
+    }
+
+    /// Describes a configuration of your own that topics can have; without the key its values are hidden. Controllers
+    /// get the same key from [`Plugins::with_topic_config`](quorate_kafka::Plugins::with_topic_config).
+    ///
+    /// # Panics
+    /// See [`TopicConfigKeys::add`](quorate_kafka::configs::TopicConfigKeys::add).
+    #[track_caller]
+    pub fn topic_config(mut self, key: ConfigKey) -> BrokerSpec {
+        self.router.topic_config_keys.add(key);
         self
     }
 

@@ -1,0 +1,38 @@
+//! The keys that the configuration of a topic can have: Kafka's and those of a user.
+
+use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
+
+/// Kafka's keys of topics, and any that were [added](Self::add).
+#[derive(Debug, Clone, Default)]
+pub struct TopicConfigKeys {
+    added: Vec<ConfigKey>,
+}
+
+impl TopicConfigKeys {
+    /// Adds a key of your own. Give its name a prefix, so that no later release of Kafka has it.
+    ///
+    /// # Panics
+    /// If the name is taken, or the key does not accept its own default. Also if it is a password: the
+    /// configuration of a topic is stored and described in plain text.
+    #[track_caller]
+    pub fn add(&mut self, key: ConfigKey) {
+        let name = key.name;
+        assert!(self.get(name).is_none(), "topics already have the configuration {name}");
+        assert!(key.config_type != ConfigType::Password, "{name}: topics cannot have passwords");
+        if let Some(Err(error)) = key.default.map(|default| key.parse(default)) {
+            panic!("the default of {name} is invalid: {error}");
+        }
+
+        self.added.push(key);
+    }
+
+    /// The key with that name.
+    pub fn get(&self, name: &str) -> Option<&ConfigKey> {
+        config_key(Scope::Topic, name).or_else(|| self.added.iter().find(|key| key.name == name))
+    }
+
+    /// Kafka's keys, then the added ones.
+    pub fn iter(&self) -> impl Iterator<Item = &ConfigKey> {
+        config_keys(Scope::Topic).iter().chain(&self.added)
+    }
+}

@@ -1,0 +1,93 @@
+//! Runs a user's manager for a request or a tick. The engine contains its panics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_controller::ApiError;
+use quorate_engine::EarlyReturn;
+use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
+use quorate_types::ErrorCode;
+
+use super::messages::check_payload_size;
+use super::{RawManager, Tx};
+use crate::command::RequestContext;
+use crate::controller::{KafkaController, Proposal};
+use crate::policy::policy_error;
+
+/// Tasks run before requests, so a tick that is always due would starve them.
+const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// A manager among the plugins.
+#[derive(Clone)]
+pub(crate) struct InstalledManager {
+    manager: Arc<dyn RawManager>,
+    /// It is read in advance. The engine asks for it when a leadership begins, and a panic then would end that.
+    pub(crate) tick_interval: Duration,
+}
+
+impl InstalledManager {
+    pub(crate) fn new(manager: impl RawManager) -> InstalledManager {
+        let tick_interval = manager.tick_interval_raw().max(TICK_INTERVAL_MIN);
+        InstalledManager { manager: Arc::new(manager), tick_interval }
+    }
+}
+
+/// Handles CallManager.
+pub(crate) fn handle_call(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+    request: &CallManagerRequest,
+    context: &RequestContext,
+) -> CallManagerResponse {
+    match call_manager(controller, proposal, &request.payload, context) {
+        Ok(payload) => CallManagerResponse { payload, ..Default::default() },
+        Err(error) => {
+            // The manager may have pushed records before it failed.
+            proposal.set_dry_run();
+            let ApiError { code, message } = policy_error(error);
+            // The constructor limits the length of the message, and a manager can bypass it.
+            let error_message = message.and_then(|message| ApiError::new(code, message).message);
+            CallManagerResponse { error_code: code, error_message, ..Default::default() }
+        }
+    }
+}
+
+fn call_manager(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+    request: &Bytes,
+    context: &RequestContext,
+) -> Result<Bytes, ApiError> {
+    let Some(installed) = &controller.config().plugins.manager else {
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, "the controller has no manager"));
+    };
+    check_payload_size("request", request)?;
+
+    let mut tx = Tx::new(controller, proposal, Some(&context.principal));
+    let response = installed.manager.handle_raw(&mut tx, request);
+    tx.check_entry_bytes()?;
+
+    // The records are not appended yet, so a client that is refused here knows that nothing has changed.
+    let response = response?;
+    check_payload_size("response", &response)?;
+    Ok(response)
+}
+
+/// Runs the periodic task, and returns the delay of its next run.
+pub(crate) fn run_tick(
+    controller: &KafkaController,
+    proposal: &mut Proposal<'_>,
+) -> Result<Option<Duration>, EarlyReturn> {
+    let Some(installed) = &controller.config().plugins.manager else {
+        return Ok(None);
+    };
+    proposal.soft_state_mut().user_state.on_tick_started();
+
+    let mut tx = Tx::new(controller, proposal, None);
+    let result = installed.manager.tick_raw(&mut tx);
+    match tx.check_entry_bytes().and(result) {
+        Ok(()) => Ok(Some(installed.tick_interval)),
+        Err(error) => Err(proposal.abandon(error)),
+    }
+}

@@ -1,0 +1,196 @@
+//! Runs a user's manager in a unit test, without a node.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use quorate_controller::ApiError;
+use quorate_controller::records::feature_level_record;
+use quorate_engine::{CommandError, EngineError, SingleNode};
+use quorate_metadata::{Features, InvalidRecord, MetadataImage};
+use quorate_protocol::messages::broker_registration::{Feature, Listener};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+use quorate_types::{NodeId, Offset, Rng};
+
+use super::{Manager, Plugins, decode_response, encode_request};
+use crate::authorizer::Principal;
+use crate::command::{
+    Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
+};
+use crate::config::ControllerConfig;
+use crate::controller::KafkaController;
+
+const CLUSTER_ID: &str = "harness";
+
+/// Longer than the virtual time of any test, so that brokers need no heartbeats.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// Kafka's controller with a manager, in memory; the [module](super) has an example.
+///
+/// Records are committed at once, time passes only on request, and brokers stay alive until they are
+/// [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For crashes and partitions,
+/// use the simulator `quorate-sim`.
+pub struct ManagerHarness<M> {
+    node: SingleNode<KafkaController>,
+    principal: Principal,
+    manager: PhantomData<fn(M)>,
+}
+
+impl<M: Manager> ManagerHarness<M> {
+    /// A cluster whose brokers 1 to `broker_count` are unfenced.
+    pub fn new(manager: M, broker_count: i32) -> ManagerHarness<M> {
+        ManagerHarness::with_plugins(Plugins::default().with_manager(manager), broker_count)
+    }
+
+    /// The same with plugins, whose manager is an `M`.
+    pub fn with_plugins(plugins: Plugins, broker_count: i32) -> ManagerHarness<M> {
+        let mut config = ControllerConfig::new(NodeId(0), CLUSTER_ID);
+        config.plugins = plugins;
+        config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+        config.broker_session_timeout = SESSION_TIMEOUT;
+        config.max_idle_interval = None;
+        config.leader_imbalance_check_interval = None;
+
+        let supported = config.feature_ranges().into_iter().map(|(name, range)| Feature {
+            name,
+            min_supported_version: range.min,
+            max_supported_version: range.max,
+            ..Default::default()
+        });
+        let features: Vec<Feature> = supported.collect();
+        let mut harness = ManagerHarness {
+            node: SingleNode::new(KafkaController::new(config), 1),
+            principal: Principal::anonymous(),
+            manager: PhantomData,
+        };
+
+        let mut rng = Rng::new(2);
+        for id in 1..=broker_count {
+            let (name, host) = ("PLAINTEXT".to_owned(), format!("broker-{id}"));
+            let registration = BrokerRegistrationRequest {
+                broker_id: id,
+                cluster_id: CLUSTER_ID.to_owned(),
+                incarnation_id: rng.uuid(),
+                listeners: vec![Listener { name, host, port: 9092, ..Default::default() }],
+                features: features.clone(),
+                log_dirs: vec![rng.uuid()],
+                ..Default::default()
+            };
+            harness.execute(registration).expect("a registration runs no plugin");
+            harness.unfence_broker(NodeId(id));
+        }
+        harness
+    }
+
+    /// Sends a request to the manager.
+    ///
+    /// # Errors
+    /// The error that a client would get.
+    pub fn call(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
+        match self.execute(encode_request::<M>(request, Duration::MAX)?) {
+            Ok(ControllerResponse::CallManager(response)) => decode_response::<M>(response),
+            Ok(other) => unreachable!("{other:?} is the response to another request"),
+            Err(error) => Err(command_api_error(error, None)),
+        }
+    }
+
+    /// Sends a request as a client does whose first response was lost with the active controller. Returns the
+    /// response to the repetition.
+    ///
+    /// # Errors
+    /// If the first request is refused.
+    ///
+    /// # Panics
+    /// If the manager refuses the repetition, or changes the metadata again.
+    #[track_caller]
+    pub fn call_repeatedly(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
+        self.call(request)?;
+        self.fail_over();
+
+        let end = self.log_end();
+        let repeated = self.call(request);
+        if let Err(error) = &repeated {
+            panic!("the manager refuses the repetition of a request that it has accepted: {error}");
+        }
+        let written = self.node.records_from(end);
+        assert!(written.is_empty(), "the repetition of a request has written {written:?}");
+        repeated
+    }
+
+    /// Sends the following requests as this principal.
+    pub fn set_principal(&mut self, principal: Principal) {
+        self.principal = principal;
+    }
+
+    /// Lets time pass, and runs the ticks that become due.
+    pub fn advance_time(&mut self, time: Duration) {
+        self.node.advance_time(time);
+    }
+
+    /// Begins a new leadership. The metadata stays, and the leader state is dropped.
+    pub fn fail_over(&mut self) {
+        self.node.fail_over();
+    }
+
+    /// Fences a broker as if it had failed. Its partitions get other leaders.
+    ///
+    /// # Panics
+    /// If there is no such broker.
+    pub fn fence_broker(&mut self, id: NodeId) {
+        self.send_heartbeat(id, true);
+    }
+
+    /// Unfences a broker. It does not rejoin the ISRs, since nothing is replicated here.
+    ///
+    /// # Panics
+    /// If there is no such broker.
+    pub fn unfence_broker(&mut self, id: NodeId) {
+        self.send_heartbeat(id, false);
+    }
+
+    /// The committed metadata.
+    pub fn image(&self) -> &MetadataImage {
+        self.node.state()
+    }
+
+    /// The end of the log. It does not move while nothing changes.
+    pub fn log_end(&self) -> Offset {
+        self.node.end()
+    }
+
+    /// What a controller would have logged: panics and failed ticks.
+    pub fn errors(&self) -> &[EngineError<InvalidRecord>] {
+        self.node.errors()
+    }
+
+    fn send_heartbeat(&mut self, id: NodeId, want_fence: bool) {
+        let broker = self.image().broker(id).unwrap_or_else(|| panic!("there is no broker {id}"));
+        let heartbeat = BrokerHeartbeatRequest {
+            broker_id: id.0,
+            broker_epoch: broker.epoch.0,
+            current_metadata_offset: self.log_end().0 - 1,
+            want_fence,
+            ..Default::default()
+        };
+        self.execute(heartbeat).expect("a heartbeat runs no plugin");
+    }
+
+    fn execute(
+        &mut self,
+        request: impl Into<ControllerRequest>,
+    ) -> Result<ControllerResponse, CommandError> {
+        let request = request.into();
+        let version = request.api_key().versions().map_or(0, |versions| versions.max);
+        let context = RequestContext {
+            principal: self.principal.clone(),
+            ..RequestContext::anonymous(version, self.node.now())
+        };
+        self.node.execute(Command { context, request })
+    }
+}
+
+impl<M> fmt::Debug for ManagerHarness<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ManagerHarness").field("log_end", &self.node.end()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,337 @@
+//! The reads and changes of one request or tick of a user's manager.
+
+use std::borrow::Borrow;
+use std::fmt;
+
+use quorate_controller::records::version_0_record;
+use quorate_controller::replication::check_new_topic_name;
+use quorate_controller::{ApiError, ItemError};
+use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
+use quorate_placement::ReplicaPlacer;
+use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
+use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate_protocol::records::TableEntryRecord;
+use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
+use serde_core::Serialize;
+use serde_core::de::DeserializeOwned;
+
+use super::messages::TABLES_DISABLED;
+use crate::authorizer::Principal;
+use crate::configs::{ConfigChange, ResourceExistence, check_config_changes};
+use crate::controller::{KafkaController, Proposal};
+use crate::{features, topics};
+
+/// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
+/// half of a batch to other records.
+pub const TX_ENTRY_BYTES_MAX: usize = 4 << 20;
+
+/// A topic to create.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TopicSpec(CreatableTopic);
+
+impl TopicSpec {
+    /// A topic with that many partitions, and that many replicas of each.
+    pub fn new(name: impl Into<String>, partitions: i32, replication_factor: i16) -> TopicSpec {
+        TopicSpec(CreatableTopic {
+            name: name.into(),
+            num_partitions: partitions,
+            replication_factor,
+            ..Default::default()
+        })
+    }
+
+    /// Sets one of Kafka's configurations or of [your own](crate::Plugins::with_topic_config).
+    #[must_use]
+    pub fn with_config(mut self, key: impl Into<String>, value: impl Into<String>) -> TopicSpec {
+        let (name, value) = (key.into(), Some(value.into()));
+        self.0.configs.push(CreatableTopicConfig { name, value, ..Default::default() });
+        self
+    }
+}
+
+/// One request or tick of a [`Manager`](super::Manager). It sees its own changes at once. Others see all of them or
+/// none.
+///
+/// A method that returns an error has changed nothing, so the manager can go on. But once the changes exceed a
+/// limit, all of them are dropped, whatever the manager returns.
+pub struct Tx<'a> {
+    controller: &'a KafkaController,
+    proposal: Proposal<'a>,
+    principal: Option<&'a Principal>,
+    /// The size of the entries so far, including one that was refused for it.
+    entry_bytes: usize,
+}
+
+/// The circumstances.
+impl<'a> Tx<'a> {
+    pub(super) fn new(
+        controller: &'a KafkaController,
+        proposal: &'a mut Proposal<'_>,
+        principal: Option<&'a Principal>,
+    ) -> Tx<'a> {
+        Tx { controller, proposal: proposal.reborrow(), principal, entry_bytes: 0 }
+    }
+
+    /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you change.
+    pub fn image(&self) -> &MetadataImage {
+        self.proposal.state()
+    }
+
+    /// The client that has sent the request; `None` in a tick.
+    pub fn principal(&self) -> Option<&Principal> {
+        self.principal
+    }
+
+    /// The monotonic time. It means nothing on another controller, so keep it only in the leader state.
+    pub fn now(&self) -> MonoTime {
+        self.proposal.now()
+    }
+
+    /// The time of this controller's clock, which can jump.
+    pub fn wall_time(&self) -> WallTime {
+        self.proposal.wall_time()
+    }
+
+    /// When this controller became active. The leader state knows nothing of the time before.
+    pub fn active_since(&self) -> MonoTime {
+        self.proposal.soft_state().user_state.active_since
+    }
+
+    /// A random generator, which a simulation can replay. It is not for secrets.
+    pub fn rng(&mut self) -> &mut Rng {
+        self.proposal.rng()
+    }
+
+    /// A value in the memory of the active controller, such as the loads that workers report. There is one of each
+    /// type. It starts as the default in every leadership, and never reaches the log.
+    ///
+    /// Its changes stay even if the request fails or panics. So change it after everything that can fail.
+    pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
+        self.proposal.soft_state_mut().user_state.value()
+    }
+
+    /// How many more records fit in the batch. An entry, a topic, a configuration and a partition take one each, and
+    /// `min.insync.replicas` takes two.
+    pub fn remaining_records(&self) -> usize {
+        self.proposal.remaining_batch_records()
+    }
+}
+
+/// Tables. To list a table, pass the [image](Tx::image) to [`Table::iter`].
+impl Tx<'_> {
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// If the key cannot be encoded, or the stored value cannot be decoded.
+    pub fn get<K, V, Q>(&self, table: Table<K, V>, key: &Q) -> Result<Option<V>, ApiError>
+    where
+        K: Serialize + DeserializeOwned + Ord + Borrow<Q>,
+        V: Serialize + DeserializeOwned,
+        Q: Serialize + ?Sized,
+    {
+        Ok(table.get(self.image(), key)?)
+    }
+
+    /// Sets the value of a key, which then belongs to no topic. It writes nothing if that changes nothing.
+    ///
+    /// # Errors
+    /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
+    pub fn put<K, V, Q>(&mut self, table: Table<K, V>, key: &Q, value: &V) -> Result<(), ApiError>
+    where
+        K: Serialize + DeserializeOwned + Ord + Borrow<Q>,
+        V: Serialize + DeserializeOwned,
+        Q: Serialize + ?Sized,
+    {
+        self.write_entry(table.put_record(None, key, value)?)
+    }
+
+    /// Like [`put`](Self::put), for an entry that is deleted together with `topic`.
+    ///
+    /// # Errors
+    /// Also if the topic does not exist.
+    pub fn put_for_topic<K, V, Q>(
+        &mut self,
+        table: Table<K, V>,
+        topic: TopicId,
+        key: &Q,
+        value: &V,
+    ) -> Result<(), ApiError>
+    where
+        K: Serialize + DeserializeOwned + Ord + Borrow<Q>,
+        V: Serialize + DeserializeOwned,
+        Q: Serialize + ?Sized,
+    {
+        if self.image().topics().by_id(topic).is_none() {
+            let message = format!("There is no topic with the id {topic}.");
+            return Err(ApiError::new(ErrorCode::UnknownTopicId, message));
+        }
+        self.write_entry(table.put_record(Some(topic), key, value)?)
+    }
+
+    /// Removes a key. It writes nothing if the key does not exist.
+    ///
+    /// # Errors
+    /// If the key cannot be encoded.
+    pub fn remove<K, V, Q>(&mut self, table: Table<K, V>, key: &Q) -> Result<(), ApiError>
+    where
+        K: Serialize + DeserializeOwned + Ord + Borrow<Q>,
+        V: Serialize + DeserializeOwned,
+        Q: Serialize + ?Sized,
+    {
+        self.write_entry(table.remove_record(key)?)
+    }
+
+    fn write_entry(&mut self, record: TableEntryRecord) -> Result<(), ApiError> {
+        // A tick that reconciles would otherwise fill the log with the same entries.
+        let current = self.image().tables().get(&record.table, &record.key);
+        let topic = record.topic_id.non_zero().map(TopicId);
+        if current.map(|it| (it.topic, &it.bytes)) == record.value.as_ref().map(|it| (topic, it)) {
+            return Ok(());
+        }
+
+        features::check_tables_enabled(self.controller.config(), self.image())
+            .map_err(|error| ApiError::new(TABLES_DISABLED, error.to_string()))?;
+
+        // The log would refuse the batch only after all entries have taken memory.
+        let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
+        self.entry_bytes += record.table.len() + record.key.len() + value_bytes;
+        self.check_entry_bytes()?;
+
+        self.proposal.push(version_0_record(record)).map_err(|halt| to_api_error(halt.into()))
+    }
+
+    /// Fails from the first entry on that has exceeded the limit.
+    pub(super) fn check_entry_bytes(&self) -> Result<(), ApiError> {
+        if self.entry_bytes > TX_ENTRY_BYTES_MAX {
+            let message = format!(
+                "the entries of one request or tick exceed {TX_ENTRY_BYTES_MAX} bytes; write them in \
+                 several"
+            );
+            return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+        }
+        Ok(())
+    }
+}
+
+/// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's ACLs on topics and
+/// its mutation quota do not apply.
+impl Tx<'_> {
+    /// Creates a topic whose replicas `placer` chooses, and returns its id.
+    ///
+    /// # Errors
+    /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
+    /// Also if the name, a number, a configuration or the placer's result is invalid, or a policy rejects the topic.
+    pub fn create_topic(
+        &mut self,
+        topic: &TopicSpec,
+        placer: &dyn ReplicaPlacer,
+    ) -> Result<TopicId, ApiError> {
+        check_new_topic_name(self.image(), &topic.0.name)?;
+        let (plan, _) = topics::plan_topic(self.controller, &mut self.proposal, &topic.0, placer)?;
+
+        let written = self.controller.replication().write_topic(&mut self.proposal, plan);
+        written.map_err(|halt| to_api_error(halt.into()))
+    }
+
+    /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
+    ///
+    /// # Errors
+    /// If the topic does not exist or has more, there are too few brokers, or the placer's result is invalid.
+    pub fn add_partitions(
+        &mut self,
+        topic: &str,
+        total: i32,
+        placer: &dyn ReplicaPlacer,
+    ) -> Result<(), ApiError> {
+        if usize::try_from(total) == Ok(self.topic(topic)?.partition_count()) {
+            return Ok(());
+        }
+
+        let request = CreatePartitionsTopic {
+            name: topic.to_owned(),
+            count: total,
+            assignments: None,
+            ..Default::default()
+        };
+        let replication = self.controller.replication();
+        replication.create_partitions(&mut self.proposal, &request, placer).map_err(to_api_error)
+    }
+
+    /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if the topic has that
+    /// value.
+    ///
+    /// # Errors
+    /// If the topic does not exist, the key or the value is invalid, or a policy rejects the change.
+    pub fn set_topic_config(
+        &mut self,
+        topic: &str,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), ApiError> {
+        self.topic(topic)?;
+
+        let change = value.map_or(ConfigChange::Delete, |it| ConfigChange::Set(it.to_owned()));
+        let (resource, changes) = (ConfigResource::topic(topic), [(key.to_owned(), change)].into());
+        let existence = ResourceExistence::NotChecked;
+        check_config_changes(self.controller, self.image(), &resource, &changes, existence)?;
+
+        let replication = self.controller.replication();
+        replication.set_topic_config(&mut self.proposal, topic, key, value).map_err(to_api_error)
+    }
+
+    /// Starts to move a partition to `replicas`. The others are removed when the new ones are in sync.
+    ///
+    /// # Errors
+    /// If the partition does not exist, or the replicas are not distinct, registered brokers.
+    pub fn reassign(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        replicas: &[NodeId],
+    ) -> Result<(), ApiError> {
+        let target = ReassignablePartition {
+            partition_index: partition,
+            replicas: Some(replicas.iter().map(|id| id.0).collect()),
+            ..Default::default()
+        };
+        let replication = self.controller.replication();
+        replication.reassign_partition(&mut self.proposal, topic, &target).map_err(to_api_error)
+    }
+
+    /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
+    ///
+    /// # Errors
+    /// If it does not exist, or `delete.topic.enable` is off.
+    pub fn delete_topic(&mut self, topic: &str) -> Result<(), ApiError> {
+        if !self.controller.config().delete_topic_enable {
+            return Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled));
+        }
+
+        let id = self.topic(topic)?.id();
+        self.controller.replication().delete_topic(&mut self.proposal, id).map_err(to_api_error)
+    }
+
+    fn topic(&self, name: &str) -> Result<Topic<'_>, ApiError> {
+        self.image().topics().by_name(name).ok_or_else(|| {
+            let message = format!("The topic '{name}' does not exist.");
+            ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
+        })
+    }
+}
+
+impl fmt::Debug for Tx<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tx").field("principal", &self.principal).finish_non_exhaustive()
+    }
+}
+
+/// The error for the manager. A proposal that has failed remembers why, and the engine reports that reason.
+fn to_api_error(error: ItemError) -> ApiError {
+    match error {
+        ItemError::Api(error) => error,
+        ItemError::Aborted(_) => {
+            ApiError::new(ErrorCode::PolicyViolation, "the batch accepts no more records")
+        }
+    }
+}

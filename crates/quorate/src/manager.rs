@@ -1,0 +1,134 @@
+//! Your manager in our controller, and its client.
+//!
+//! Implement [`Manager`], and pass it to [`Plugins::with_manager`] on every controller. Test it with
+//! [`ManagerHarness`], and call it with [`ManagerClient`]. [`kafka::manager`](crate::kafka::manager) has an example,
+//! the rules and the limits.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use quorate_client::{Client, ClientError, ConnectionConfig};
+pub use quorate_kafka::manager::{
+    ApiError, ConfigKey, ConfigType, ErrorCode, Manager, ManagerHarness, Plugins, RawManager,
+    Table, TopicSpec, Tx, Validator,
+};
+use quorate_kafka::manager::{decode_response, encode_request, is_transient};
+use quorate_protocol::messages::CallManagerRequest;
+
+/// A client of the manager `M` in a cluster's controllers. Clones share their connections.
+///
+/// ```no_run
+/// # use quorate::manager::{ApiError, Manager, ManagerClient, Tx};
+/// # struct Search;
+/// # impl Manager for Search {
+/// #     type Request = String;
+/// #     type Response = bool;
+/// #     fn handle(&self, _: &mut Tx<'_>, _: String) -> Result<bool, ApiError> { Ok(true) }
+/// # }
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = ManagerClient::<Search>::new("10.0.0.1:9093,10.0.0.2:9093,10.0.0.3:9093")?;
+/// let response = client.call(&"books".to_owned()).await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct ManagerClient<M> {
+    client: Client,
+    timeout: Duration,
+    manager: PhantomData<fn(M)>,
+}
+
+impl<M: Manager> ManagerClient<M> {
+    /// A client of the controllers at `servers`: `host:port`, separated by commas. It connects at its first call.
+    ///
+    /// # Errors
+    /// If an address is invalid.
+    pub fn new(servers: &str) -> Result<ManagerClient<M>, ClientError> {
+        ManagerClient::with_config(servers, ConnectionConfig::default())
+    }
+
+    /// The same with TLS, credentials or timeouts. `request_timeout` limits each call with all its repetitions.
+    ///
+    /// # Errors
+    /// If an address is invalid.
+    pub fn with_config(
+        servers: &str,
+        config: ConnectionConfig,
+    ) -> Result<ManagerClient<M>, ClientError> {
+        let timeout = config.request_timeout;
+        let client = Client::connect_lazily(servers, config)?;
+        Ok(ManagerClient { client, timeout, manager: PhantomData })
+    }
+
+    /// Sends a request to the active controller, and returns the response once the changes are committed.
+    ///
+    /// The request is repeated while controllers are down or elect a leader, for 30 s by default. So the manager
+    /// can get it more than once.
+    ///
+    /// # Errors
+    /// See [`ManagerCallError`].
+    pub fn call(
+        &self,
+        request: &M::Request,
+    ) -> impl Future<Output = Result<M::Response, ManagerCallError>> + Send + use<'_, M> {
+        // The future does not hold the request, which need not be `Sync`.
+        let message = encode_request::<M>(request, self.timeout);
+        async move { self.send(&message.map_err(ManagerCallError::Refused)?).await }
+    }
+
+    async fn send(&self, message: &CallManagerRequest) -> Result<M::Response, ManagerCallError> {
+        let sending =
+            self.client.repeat_to_controller(message, |response| is_transient(response.error_code));
+        let response = sending.await?;
+
+        let code = response.error_code;
+        decode_response::<M>(response).map_err(|error| match code {
+            ErrorCode::None => ManagerCallError::InvalidResponse(error),
+            _ if is_transient(code) => {
+                ManagerCallError::Unavailable { timeout: self.timeout, error }
+            }
+            _ => ManagerCallError::Refused(error),
+        })
+    }
+}
+
+// Deriving these would require them of the manager.
+impl<M> Clone for ManagerClient<M> {
+    fn clone(&self) -> ManagerClient<M> {
+        ManagerClient { client: self.client.clone(), ..*self }
+    }
+}
+
+impl<M> fmt::Debug for ManagerClient<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ManagerClient").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+/// The reason why a call of a manager has no response.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ManagerCallError {
+    /// The manager or its controller has refused the request, or it could not be encoded. This attempt has changed
+    /// nothing; an earlier one whose response was lost may have.
+    #[error("{0}")]
+    Refused(ApiError),
+    /// Controllers responded, but none could handle the request in time. It may have taken effect.
+    #[error(
+        "no controller has handled the request within {timeout:?}, but it may have taken effect; the last \
+         response was {error}"
+    )]
+    Unavailable {
+        /// How long the request was repeated.
+        timeout: Duration,
+        /// The last response.
+        error: ApiError,
+    },
+    /// The request has taken effect, but its response does not fit the manager's type.
+    #[error("{0}")]
+    InvalidResponse(ApiError),
+    /// The login failed, the server has no manager, or no active controller responded in time. In the last case the
+    /// request may have taken effect.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
