@@ -142,7 +142,12 @@ mod tests {
     use std::path::PathBuf;
 
     use quorate::broker::replicas::conformance::check_replica_storage;
+    use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
+    use quorate::metadata::MetadataImage;
+    use quorate::placement::StripedPlacer;
     use quorate::storage::vfs::{Crash, MemVfs};
+    use quorate::types::Rng;
+    use quorate_sim::violation::{CheckResult, InvariantViolation};
 
     use super::*;
 
@@ -168,6 +173,65 @@ mod tests {
     #[test]
     fn a_seed_repeats_its_history() {
         assert_eq!(run(1).history_hash, run(1).history_hash);
+    }
+
+    const SCHEMAS: Table<String, String> = Table::new("schemas");
+
+    /// Creates a topic with a schema, or deletes it if it exists.
+    struct Toggle;
+
+    impl Manager for Toggle {
+        type Request = String;
+        type Response = ();
+
+        fn handle(&self, tx: &mut Tx<'_>, name: String) -> Result<(), ApiError> {
+            if tx.get(SCHEMAS, &name)?.is_some() {
+                return tx.delete_topic(&name);
+            }
+            let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2), &StripedPlacer)?;
+            tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())
+        }
+    }
+
+    struct Toggling {
+        schemas_max: usize,
+    }
+
+    impl data::ManagerWorkload for Toggling {
+        type Manager = Toggle;
+
+        fn plugins(&self) -> Plugins {
+            Plugins::default().with_manager(Toggle)
+        }
+
+        fn next_request(&mut self, rng: &mut Rng, _: &MetadataImage) -> String {
+            format!("collection-{}", rng.index(3))
+        }
+
+        fn check(&mut self, image: &MetadataImage) -> CheckResult {
+            let topics = image.topics().iter().filter(|it| it.name().starts_with("collection"));
+            let (topics, schemas) = (topics.count(), SCHEMAS.iter(image).count());
+            if topics != schemas || schemas > self.schemas_max {
+                let detail = format!("{topics} topics and {schemas} schemas");
+                return Err(InvariantViolation::new("the schemas are as expected", detail));
+            }
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_manager_runs_beside_the_records() {
+        let run = |seed, schemas_max| {
+            let options = DataRunOptions::default();
+            data::run_with_manager::<SimulatedReplicas>(seed, options, Toggling { schemas_max })
+        };
+        for seed in 1..=3 {
+            let report = run(seed, 3);
+            assert!(report.violation.is_none(), "{report}");
+        }
+
+        // The requests take effect, and the workload's invariant is checked.
+        assert_eq!(run(1, 0).violation.unwrap().detail, "1 topics and 1 schemas");
     }
 
     #[test]

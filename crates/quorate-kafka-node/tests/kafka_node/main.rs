@@ -9,6 +9,7 @@ mod extreme_values;
 mod fixtures;
 mod histories;
 mod malformed_requests;
+mod manager;
 mod membership;
 mod metrics;
 mod recordings;

@@ -14,6 +14,7 @@ mod features;
 mod kafka_4_3;
 mod large_requests;
 mod loggers;
+mod manager;
 mod multi_step_operations;
 mod mutation_quota;
 mod placement;

@@ -12,5 +12,6 @@ mod forged_requests;
 mod frames;
 mod leaders;
 mod lifecycle;
+mod manager;
 mod observer;
 mod tls;

@@ -9,6 +9,7 @@ use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
 use quorate_protocol::batch::{UserBatch, UserBatchHeader};
 use quorate_types::{IncarnationId, LeaderEpoch, NodeId, Offset};
 
+use super::run::TOPIC;
 use crate::violation::{CheckResult, InvariantViolation};
 
 const NOT_LOST: &str = "an acknowledged record is never lost";
@@ -121,7 +122,8 @@ impl DataInvariants {
         }
 
         let mut changes = Vec::new();
-        for topic in image.topics().iter() {
+        // The topics of a manager have other numbers of replicas and minimum ISRs, and no records.
+        if let Some(topic) = image.topics().by_name(TOPIC) {
             for (index, partition) in topic.partitions() {
                 let id = PartitionId::new(topic.id(), index);
                 let history = self.partitions.entry(id).or_default();

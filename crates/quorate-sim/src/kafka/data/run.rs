@@ -21,7 +21,7 @@ use crate::kafka::spec::ClusterSpec;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
-const TOPIC: &str = "records";
+pub(super) const TOPIC: &str = "records";
 /// How long the cluster may take to start, and to recover after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often that is checked.

@@ -1,0 +1,233 @@
+//! A user's manager in whole controllers, and a user's storage on their brokers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+
+use quorate_broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use quorate_kafka::manager::*;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::PartitionId;
+use quorate_node::events::NodeEvent;
+use quorate_placement::StripedPlacer;
+use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
+use quorate_types::{NodeId, Offset};
+
+use crate::fixtures::*;
+
+const SCHEMAS: Table<String, String> = Table::new("schemas");
+const NOTE: ConfigKey = ConfigKey::new("index.note", ConfigType::String);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request is a verb and a name. The response is the number of load reports of this leadership.
+struct Search;
+
+impl Manager for Search {
+    type Request = (String, String);
+    type Response = usize;
+
+    fn handle(&self, tx: &mut Tx<'_>, (verb, name): Self::Request) -> Result<usize, ApiError> {
+        match verb.as_str() {
+            "report" => *tx.leader_state::<usize>() += 1,
+            "create" if tx.get(SCHEMAS, &name)?.is_some() => {}
+            "create" => {
+                let topic = tx.create_topic(&TopicSpec::new(&name, 1, 3), &StripedPlacer)?;
+                tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())?;
+            }
+            // Only the log knows that these exceed the size of a batch.
+            "exceed" => {
+                for number in 0..300 {
+                    let topic = TopicSpec::new(format!("{name}-{number}"), 1, 1);
+                    tx.create_topic(
+                        &topic.with_config(NOTE.name, "x".repeat(30_000)),
+                        &StripedPlacer,
+                    )?;
+                }
+            }
+            "break ticks" => *tx.leader_state::<bool>() = true,
+            _ => panic!("a bug in the manager"),
+        }
+        Ok(*tx.leader_state())
+    }
+
+    fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        if *tx.leader_state::<bool>() {
+            return Err(ApiError::new(ErrorCode::InvalidRecord, "the tick is broken"));
+        }
+        Ok(())
+    }
+}
+
+fn formatted_cluster() -> TestCluster {
+    let mut cluster = TestCluster::formatted(3, 3);
+    cluster.set_plugins(Plugins::default().with_manager(Search).with_topic_config(NOTE));
+    cluster.set_session_timeout(SESSION_TIMEOUT);
+    cluster
+}
+
+fn running_cluster() -> (TestCluster, NodeId) {
+    let mut cluster = formatted_cluster();
+    cluster.start_all();
+    let active = cluster.wait_until_ready();
+    (cluster, active)
+}
+
+fn call(cluster: &mut TestCluster, verb: &str, name: &str) -> Result<usize, ApiError> {
+    cluster.call_manager::<Search>(&(verb.to_owned(), name.to_owned()))
+}
+
+fn offers_manager(cluster: &mut TestCluster, node: NodeId) -> bool {
+    match cluster.call(node, &ApiVersionsRequest::from_quorate().into()) {
+        Some(Response::ApiVersions(response)) => {
+            response.api_keys.iter().any(|api| api.api_key == ApiKey::CallManager.code())
+        }
+        other => panic!("{other:?} lists no APIs"),
+    }
+}
+
+#[test]
+fn only_controllers_with_a_manager_offer_its_api() {
+    let request = frame(0, 1, &CallManagerRequest::default().into());
+
+    let (mut cluster, active) = TestCluster::running(1, 0);
+    assert!(!offers_manager(&mut cluster, active));
+    assert!(cluster.frame_closes_connection(active, request.clone()));
+
+    let (mut cluster, active) = running_cluster();
+    assert!(offers_manager(&mut cluster, active));
+    assert!(!offers_manager(&mut cluster, broker(1)));
+    assert!(cluster.frame_closes_connection(broker(1), request));
+}
+
+#[test]
+fn entries_reach_all_nodes_with_their_topic_and_outlive_leaders() {
+    let (mut cluster, first) = running_cluster();
+    call(&mut cluster, "create", "a").unwrap();
+    assert_eq!(call(&mut cluster, "report", ""), Ok(1));
+
+    cluster.cut_off(first);
+    assert_eq!(call(&mut cluster, "create", "b"), Ok(0), "a new leader has no reports");
+    cluster.heal_network();
+    cluster.run_for(SESSION_TIMEOUT);
+
+    let second = cluster.wait_until_ready();
+    cluster.lose_power(second);
+    call(&mut cluster, "create", "c").unwrap();
+    cluster.start_all();
+
+    let has_all = cluster.run_until(TIMEOUT, |cluster| {
+        let images = cluster.ids().into_iter().filter_map(|id| cluster.image(id));
+        let complete = images.filter(|image| {
+            assert_eq!(image.topics().iter().count(), image.tables().len());
+            image.tables().len() == 3
+        });
+        complete.count() == 6
+    });
+    assert!(has_all);
+}
+
+#[test]
+fn load_reports_append_nothing_and_need_no_commit() {
+    let mut cluster = formatted_cluster();
+    cluster.ids().into_iter().for_each(|id| cluster.config(id).noop_interval = None);
+    cluster.start_all();
+    let active = cluster.wait_until_ready();
+    call(&mut cluster, "create", "a").unwrap();
+    cluster.run_for(SESSION_TIMEOUT);
+
+    let report = ("report".to_owned(), String::new());
+    let report = encode_request::<Search>(&report, TIMEOUT).unwrap().into();
+    let (end, start) = (cluster.published(active).unwrap().end, cluster.now());
+    let connections: Vec<_> = (0..300).map(|_| cluster.connect(active)).collect();
+    for conn in &connections {
+        cluster.send_request(*conn, 0, &report);
+    }
+    assert!(connections.iter().all(|conn| cluster.receive(*conn).is_some()));
+
+    // They share the rounds in which a majority confirms the leader.
+    assert!(cluster.now().since(start) < 20 * FRAME_DELAY, "{:?}", cluster.now().since(start));
+    assert_eq!(call(&mut cluster, "report", ""), Ok(301));
+    assert_eq!(cluster.published(active).unwrap().end, end);
+}
+
+#[test]
+fn mistakes_of_a_manager_neither_end_the_leadership_nor_stop_fencing() {
+    let (mut cluster, active) = running_cluster();
+    cluster.allow_faults();
+    cluster.take_events(active);
+    assert_eq!(call(&mut cluster, "report", ""), Ok(1));
+
+    assert_eq!(call(&mut cluster, "panic", "").unwrap_err().code, ErrorCode::UnknownServerError);
+    assert_eq!(call(&mut cluster, "exceed", "a").unwrap_err().code, ErrorCode::PolicyViolation);
+    call(&mut cluster, "break ticks", "").unwrap();
+    cluster.kill(broker(1));
+    cluster.run_for(2 * SESSION_TIMEOUT);
+
+    assert_eq!(call(&mut cluster, "report", ""), Ok(2), "it is the same leadership");
+    let image = cluster.image(active).unwrap();
+    assert!(image.broker(broker(1)).unwrap().fenced);
+    assert_eq!(image.topics().iter().count(), 0);
+
+    let logged = cluster.events(active).iter().filter_map(|event| match event {
+        KafkaEvent::Node(NodeEvent::Fault(text)) if text.contains("CallManager") => Some("request"),
+        KafkaEvent::Node(NodeEvent::Warning(text)) if text.contains("is broken") => Some("tick"),
+        _ => None,
+    });
+    assert_eq!(logged.collect::<Vec<_>>(), ["request", "tick", "tick", "tick"]);
+}
+
+/// Reports when it leads and when it is closed.
+struct ReportingStorage(NodeId, Sender<(NodeId, &'static str)>);
+
+impl ReplicaStorage for ReportingStorage {
+    fn recover(
+        &mut self,
+        _: &ReplicaDirectory,
+        _: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        Ok(Vec::new())
+    }
+
+    fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
+        if let ReplicaRole::Leader(isr) = &replica.role {
+            isr.start(Offset::ZERO, Offset::ZERO);
+            self.1.send((self.0, "leads")).unwrap();
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        self.1.send((self.0, "closed")).unwrap();
+        Ok(())
+    }
+}
+
+#[test]
+fn storages_follow_elections_after_a_partition_and_a_shutdown() {
+    let (sender, reports) = channel();
+    let mut cluster = formatted_cluster();
+    cluster.set_storage(move |id, _| Box::new(ReportingStorage(id, sender.clone())));
+    cluster.start_all();
+    cluster.wait_until_ready();
+    let run = |cluster: &mut TestCluster| {
+        cluster.run_for(SESSION_TIMEOUT + Duration::from_secs(1));
+        reports.try_iter().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
+    };
+
+    call(&mut cluster, "create", "a").unwrap();
+    let [(first, "leads")] = run(&mut cluster)[..] else { panic!("one broker leads") };
+
+    cluster.cut_off(first);
+    let [(second, "leads")] = run(&mut cluster)[..] else { panic!("its successor leads") };
+    assert_ne!(second, first);
+
+    cluster.stop(second);
+    let reports = run(&mut cluster);
+    assert!(!cluster.is_running(second) && reports.contains(&(second, "closed")), "{reports:?}");
+    assert!(reports.iter().any(|(id, _)| ![first, second].contains(id)), "{reports:?}");
+}

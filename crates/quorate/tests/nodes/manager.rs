@@ -1,0 +1,136 @@
+//! The client of a user's manager finds the active controller, logs in, and outlasts fail-overs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::client::{ClientError, ConnectionConfig};
+use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::manager::*;
+use quorate::metadata::{AclOperation, ResourceType};
+use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
+use quorate::storage::vfs::MemVfs;
+use quorate::types::{Endpoint, NodeId, Secret};
+use quorate::{ListenerSecurity, ListenerSpec};
+
+use crate::common::*;
+
+const OWNERS: Table<String, String> = Table::new("owners");
+
+/// Gives a name to the first principal that claims it, and responds with its owner.
+struct Claims;
+
+impl Manager for Claims {
+    type Request = String;
+    type Response = String;
+
+    fn handle(&self, tx: &mut Tx<'_>, name: String) -> Result<String, ApiError> {
+        let owner = tx.get(OWNERS, &name)?.unwrap_or_else(|| tx.principal().unwrap().name.clone());
+        tx.put(OWNERS, &name, &owner)?;
+        Ok(owner)
+    }
+}
+
+/// A client's idea of a manager with another type of response.
+struct Counts;
+
+impl Manager for Counts {
+    type Request = String;
+    type Response = u32;
+
+    fn handle(&self, _: &mut Tx<'_>, _: String) -> Result<u32, ApiError> {
+        Ok(0)
+    }
+}
+
+fn client<M: Manager>(servers: &str, login: Option<(&str, &str)>) -> ManagerClient<M> {
+    let credentials = login.map(|(user, secret)| Credentials::new(Mechanism::Plain, user, secret));
+    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(4 * TIMEOUT) };
+    ManagerClient::with_config(servers, config).unwrap()
+}
+
+#[test]
+fn a_call_waits_for_the_controllers_and_outlasts_a_fail_over() {
+    let mut cluster = TestCluster::new(3);
+    let servers = [1, 2, 3].map(|id| cluster.address(NodeId(id))).join(",");
+    let claims = client::<Claims>(&servers, None);
+    let early = claims.clone();
+    let first = cluster.runtime.spawn(async move { early.call(&"a".to_owned()).await });
+
+    let start = |id| {
+        let node = cluster.start_on_disk(id, Arc::new(MemVfs::new()), |spec| {
+            spec.settings.plugins = Plugins::default().with_manager(Claims);
+        });
+        (NodeId(id), node)
+    };
+    let mut nodes: BTreeMap<_, _> = (1..=3).map(start).collect();
+    assert_eq!(cluster.runtime.block_on(first).unwrap().unwrap(), "ANONYMOUS");
+
+    drop(nodes.remove(&cluster.set_config("1")));
+    cluster.runtime.block_on(claims.call(&"b".to_owned())).unwrap();
+    assert!(eventually(|| {
+        nodes
+            .values()
+            .all(|node| node.published().get().is_some_and(|it| it.image.tables().len() == 2))
+    }));
+
+    let counted = cluster.runtime.block_on(client::<Counts>(&servers, None).call(&"a".to_owned()));
+    assert!(matches!(counted, Err(ManagerCallError::InvalidResponse(_))), "{counted:?}");
+}
+
+#[test]
+fn a_client_needs_a_login_and_the_permission() {
+    let users = ["admin", "guest"].map(|user| (user.to_owned(), Secret::new("secret"))).into();
+    let mechanisms = [(Mechanism::Plain, MechanismConfig { users, session_lifetime: None })];
+    let sasl = SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO };
+    let mut cluster = TestCluster::new(1);
+    let port = bind_free_port().local_addr().unwrap().port();
+    let node = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
+        let endpoint = Endpoint { name: "USERS".into(), host: "127.0.0.1".into(), port };
+        let security = ListenerSecurity { tls: None, sasl: Some(sasl) };
+        spec.listeners.push(ListenerSpec { endpoint, security });
+        let super_users = [Principal::anonymous()].into();
+        spec.settings.authorizer =
+            Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false });
+        spec.settings.plugins = Plugins::default().with_manager(Claims);
+    });
+
+    let active = cluster.set_config("1");
+    let resource = (ResourceType::CLUSTER, "kafka-cluster");
+    let acl = allow_request("User:admin", AclOperation::ALTER, resource);
+    assert_eq!(cluster.client(active).send(&acl).unwrap().results[0].error_code, ErrorCode::None);
+    let claim = |login| {
+        let client = client::<Claims>(&format!("127.0.0.1:{port}"), Some(login));
+        cluster.runtime.block_on(client.call(&"a".to_owned()))
+    };
+
+    let error = claim(("admin", "wrong")).unwrap_err();
+    assert!(
+        matches!(error, ManagerCallError::Client(ClientError::Authentication { .. })),
+        "{error}"
+    );
+    let error = claim(("guest", "secret")).unwrap_err();
+    assert!(matches!(error, ManagerCallError::Refused(_)), "{error}");
+    assert!(error.to_string().contains("ALTER on the cluster is needed"), "{error}");
+    assert!(node.published().get().unwrap().image.tables().is_empty());
+
+    assert_eq!(claim(("admin", "secret")).unwrap(), "admin");
+}
+
+#[test]
+fn a_call_ends_at_its_timeout_if_no_controller_runs() {
+    let cluster = TestCluster::new(1);
+    let config = ConnectionConfig::with_timeout(Duration::from_millis(200));
+    let client = ManagerClient::<Claims>::with_config(&cluster.address(NodeId(1)), config).unwrap();
+    let error = cluster.runtime.block_on(client.call(&"a".to_owned())).unwrap_err();
+    assert!(matches!(error, ManagerCallError::Client(ClientError::ControllerTimedOut { .. })));
+}
+
+#[test]
+fn a_controller_without_a_manager_is_not_asked_again() {
+    let (cluster, _node) = start_single_controller(Default::default());
+    let client = client::<Claims>(&cluster.address(NodeId(1)), None);
+    let error = cluster.runtime.block_on(client.call(&"a".to_owned())).unwrap_err();
+    assert!(matches!(error, ManagerCallError::Client(ClientError::Unsupported { .. })), "{error}");
+    assert!(error.to_string().contains("controllers that have a manager"), "{error}");
+}
