@@ -5,13 +5,17 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Instant;
 
 use bytes::Bytes;
+use quorate::manager::{ConfigKey, ConfigType, Plugins, Validator};
 use quorate::protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
 use quorate::protocol::messages::describe_client_quotas::ComponentData;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate::protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
 use quorate::protocol::messages::{
     AlterClientQuotasRequest, DescribeAclsRequest, DescribeClientQuotasRequest,
     DescribeClusterRequest, DescribeConfigsRequest, DescribeTopicPartitionsRequest, FetchRequest,
-    FindCoordinatorRequest,
+    FindCoordinatorRequest, IncrementalAlterConfigsRequest,
 };
 use quorate::types::VersionRange;
 use quorate::{Routed, SessionError};
@@ -220,4 +224,44 @@ fn a_client_over_its_mutation_quota_waits_at_the_broker() {
     });
     client.send(&DescribeClusterRequest::default()).unwrap();
     assert!(Instant::now() >= throttled_until.unwrap());
+}
+
+#[test]
+fn a_users_topic_configuration_is_changed_and_described_through_a_broker() {
+    const ANALYZER: ConfigKey = ConfigKey::new("index.analyzer", ConfigType::String)
+        .with_default("standard")
+        .with_validator(Validator::OneOf(&["standard", "keyword"]));
+
+    let data = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::new(1);
+    let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
+        spec.settings.plugins = Plugins::default().with_topic_config(ANALYZER);
+    });
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()).topic_config(ANALYZER));
+    let client = client_of(&broker);
+    assert_eq!(create_topic(&client, "books", &[4]), ErrorCode::None);
+
+    let is_described_as = |value: &str| {
+        let (resource_type, resource_name) = (2, "books".to_owned());
+        let resource =
+            DescribeConfigsResource { resource_type, resource_name, ..Default::default() };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let configs = client.send(&request).unwrap().results.remove(0).configs;
+        configs.iter().any(|it| it.name == ANALYZER.name && it.value.as_deref() == Some(value))
+    };
+    let set = |value: &str| {
+        let (name, value) = (ANALYZER.name.to_owned(), Some(value.to_owned()));
+        let resources = vec![AlterConfigsResource {
+            resource_type: 2,
+            resource_name: "books".into(),
+            configs: vec![AlterableConfig { name, value, ..Default::default() }],
+            ..Default::default()
+        }];
+        let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
+        client.send(&request).unwrap().responses[0].error_code
+    };
+
+    assert!(eventually(|| is_described_as("standard")));
+    assert_eq!([set("other"), set("keyword")], [ErrorCode::InvalidConfig, ErrorCode::None]);
+    assert!(eventually(|| is_described_as("keyword")));
 }
