@@ -94,7 +94,7 @@ impl ControllerConfig {
 
     /// Whether this controller supports the feature for users' tables.
     pub fn supports_tables(&self) -> bool {
-        self.supported_features.contains_key(Features::TABLES)
+        self.plugins.has_manager() || self.supported_features.contains_key(Features::TABLES)
     }
 
     /// The ranges of all features that this controller supports and announces.

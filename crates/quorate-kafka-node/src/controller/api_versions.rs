@@ -52,9 +52,15 @@ pub const APIS: [ApiKey; 42] = [
     ApiKey::UnregisterController,
 ];
 
+/// The APIs of this controller. Without a manager it offers exactly Kafka's.
+fn offered_apis(config: &ControllerConfig) -> impl Iterator<Item = ApiKey> {
+    APIS.into_iter().chain(config.plugins.has_manager().then_some(ApiKey::CallManager))
+}
+
 /// Whether the listener accepts that version of the API.
-pub fn is_supported_api(api: ApiKey, version: i16) -> bool {
-    APIS.contains(&api) && api.versions().is_some_and(|range| range.contains(version))
+pub fn is_supported_api(config: &ControllerConfig, api: ApiKey, version: i16) -> bool {
+    offered_apis(config).any(|offered| offered == api)
+        && api.versions().is_some_and(|range| range.contains(version))
 }
 
 /// The response to ApiVersions: all APIs, and the features of `image`. `end` is the end of the
@@ -67,7 +73,7 @@ pub fn api_versions_response(
     end: Option<Offset>,
     kraft_version: KRaftVersion,
 ) -> ApiVersionsResponse {
-    let apis = APIS.iter().filter_map(|api| Some((api.code(), api.versions()?)));
+    let apis = offered_apis(config).filter_map(|api| Some((api.code(), api.versions()?)));
     let features = image.features();
     // A cluster without a metadata.version is at the lowest one.
     let minimum = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());

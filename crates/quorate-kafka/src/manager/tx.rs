@@ -20,7 +20,8 @@ use super::messages::TABLES_DISABLED;
 use crate::authorizer::Principal;
 use crate::configs::{ConfigChange, ResourceExistence, check_config_changes};
 use crate::controller::{KafkaController, Proposal};
-use crate::{features, topics};
+use crate::features::{TablesDisabled, check_tables_enabled};
+use crate::topics;
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
 /// half of a batch to other records.
@@ -190,8 +191,14 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        features::check_tables_enabled(self.controller.config(), self.image())
-            .map_err(|error| ApiError::new(TABLES_DISABLED, error.to_string()))?;
+        if let Err(reason) = check_tables_enabled(self.controller.config(), self.image()) {
+            let code = match reason {
+                TablesDisabled::OldMetadataVersion(_) => ErrorCode::UnsupportedVersion,
+                // The nodes of a new cluster are still registering, so the client should try again.
+                _ => TABLES_DISABLED,
+            };
+            return Err(ApiError::new(code, reason.to_string()));
+        }
 
         // The log would refuse the batch only after all entries have taken memory.
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
