@@ -9,6 +9,9 @@
 //! 3. The active controller finalizes it when every voter has registered, and all registered nodes
 //!    list it. While one of Kafka's nodes is registered, tables are refused and nothing else changes.
 //! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
+//!
+//! Controllers that are not voters count too, because they may still follow the log. So the
+//! registration of a retired controller must be removed or replaced first.
 
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
@@ -30,8 +33,11 @@ pub enum TablesDisabled {
     /// A registered node does not support tables.
     #[error(
         "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager, \
-         and every broker must be one of quorate's; start or replace that node, or unregister it",
-        feature = Features::TABLES
+         and every broker must be one of quorate's; start or replace that node, or unregister it. \
+         Unregistering a controller needs metadata.version {unregistration}; with an older one, \
+         start a controller with that id and the manager once",
+        feature = Features::TABLES,
+        unregistration = MetadataVersion::V4_4_IV2
     )]
     UnsupportedNode(FeatureSupportError),
     /// All registered nodes support tables.
