@@ -11,7 +11,8 @@ pub struct EngineConfig {
     pub queue_commands_max: usize,
     /// Commands and tasks in one round of [`Engine::process`](crate::Engine::process).
     pub round_commands_max: usize,
-    /// Records after which a round starts no further command.
+    /// Records after which a round starts no further task or command. For commands, the records of tasks do not
+    /// count.
     pub round_records_max: usize,
     /// Total [size](crate::CommandHandler::command_size) of commands after which a round starts no further one.
     pub round_bytes_max: usize,

@@ -82,6 +82,8 @@ struct RoundProgress<C: CommandHandler> {
     records_since_restore_point: Vec<C::Record>,
     jobs: usize,
     records: usize,
+    /// Those of the records that are from tasks which have ended.
+    task_records: usize,
     /// The total size of the commands.
     bytes: usize,
 }
@@ -114,6 +116,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             records_since_restore_point: Vec::new(),
             jobs: 0,
             records: 0,
+            task_records: 0,
             bytes: 0,
         };
         let result = self.run_jobs_of_round(&mut round);
@@ -171,8 +174,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         }
 
         // The caller drives the log on the same thread, so a long round would delay replication.
+        // The records of tasks do not count against commands: a task that has much to write in
+        // every round would starve them.
         if round.jobs >= self.config.round_commands_max
-            || round.records >= self.config.round_records_max
+            || round.records - round.task_records >= self.config.round_records_max
             || round.bytes >= self.config.round_bytes_max
             || self.pending_responses.len() >= self.config.pending_responses_max
         {
@@ -183,7 +188,11 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // steady stream of heartbeats must not delay it for ever.
         let can_run_task = self.queue.is_priority_empty(Priority::Heartbeat)
             || self.leader.is_task_overdue(self.now);
-        if can_run_task && let Some(task) = self.leader.take_due_task(self.now) {
+        let has_room_for_task = round.records < self.config.round_records_max;
+        if can_run_task
+            && has_room_for_task
+            && let Some(task) = self.leader.take_due_task(self.now)
+        {
             return Some(JobKind::Task(task));
         }
 
@@ -238,6 +247,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         match self.append_records(base, &proposal) {
             Ok(()) => {
+                if matches!(outcome, JobOutcome::TaskDone(_)) {
+                    round.task_records += proposal.records.len();
+                }
                 let finished = self.finish_job(base, job, outcome, &proposal);
                 round.records += proposal.records.len();
                 round.records_since_restore_point.extend(proposal.records);

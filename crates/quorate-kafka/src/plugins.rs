@@ -23,6 +23,7 @@ pub struct Plugins {
     pub(crate) create_topic_policy: Option<Arc<dyn CreateTopicPolicy>>,
     pub(crate) alter_config_policy: Option<Arc<dyn AlterConfigPolicy>>,
     pub(crate) manager: Option<InstalledManager>,
+    manager_acl_topic: Option<String>,
     topic_config_keys: TopicConfigKeys,
 }
 
@@ -33,6 +34,7 @@ impl Default for Plugins {
             create_topic_policy: None,
             alter_config_policy: None,
             manager: None,
+            manager_acl_topic: None,
             topic_config_keys: TopicConfigKeys::default(),
         }
     }
@@ -66,6 +68,13 @@ impl Plugins {
         Plugins { manager: Some(InstalledManager::new(manager)), ..self }
     }
 
+    /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the cluster, which makes
+    /// them administrators. The topic need not exist. ACLs for all topics, or for a prefix of the name, count too.
+    #[must_use]
+    pub fn with_manager_acl_topic(self, topic: impl Into<String>) -> Plugins {
+        Plugins { manager_acl_topic: Some(topic.into()), ..self }
+    }
+
     /// Lets topics have a configuration of your own. It is validated, described and changed like Kafka's, and placers
     /// see its value or its default. Brokers need the key too, or else they describe its values as sensitive.
     ///
@@ -81,6 +90,11 @@ impl Plugins {
     /// Whether there is a manager.
     pub fn has_manager(&self) -> bool {
         self.manager.is_some()
+    }
+
+    /// The [topic whose writers may call the manager](Self::with_manager_acl_topic).
+    pub fn manager_acl_topic(&self) -> Option<&str> {
+        self.manager_acl_topic.as_deref()
     }
 
     /// The keys that topics can have.

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_engine::{
-    CommandHandler, CommandId, EarlyReturn, EngineConfig, EngineError, EngineOutput, Priority,
-    Proposal, ReplicatedState, SingleNode,
+    CommandHandler, CommandId, EarlyReturn, Engine, EngineConfig, EngineError, EngineOutput,
+    MemoryLog, Priority, Proposal, ReplicatedState, SingleNode,
 };
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
 use crate::lease::{Command, TTL};
 use crate::test_node::{TestNode, acquire, look};
@@ -159,4 +159,67 @@ fn a_failed_task_is_reported_and_retried_later() {
     assert_eq!(node.errors().len(), 2, "not tried again");
     assert_eq!(*node.state(), 3);
     assert!(node.log().is_leader(), "resigned for a task");
+}
+
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Counts its commands. Its task always writes as many records as a round should have.
+struct BusyTask;
+
+impl ReplicatedState for BusyTask {
+    type State = u64;
+    type Record = u64;
+    type Error = Infallible;
+
+    fn apply(count: &mut u64, more: &u64, _at: Offset) -> Result<(), Infallible> {
+        *count += more;
+        Ok(())
+    }
+}
+
+impl CommandHandler for BusyTask {
+    type Command = ();
+    type Response = ();
+    type SoftState = ();
+    type Task = ();
+
+    fn new_soft_state(&self, _: &u64, _: MonoTime) {}
+
+    fn handle(&self, proposal: &mut Proposal<'_, Self>, (): &()) -> Result<(), EarlyReturn> {
+        proposal.push(1)
+    }
+
+    fn tasks(&self) -> Vec<((), Duration)> {
+        vec![((), BUSY_INTERVAL)]
+    }
+
+    fn run_task(
+        &self,
+        proposal: &mut Proposal<'_, Self>,
+        (): (),
+    ) -> Result<Option<Duration>, EarlyReturn> {
+        (0..EngineConfig::default().round_records_max).try_for_each(|_| proposal.push(0))?;
+        Ok(Some(BUSY_INTERVAL))
+    }
+}
+
+#[test]
+fn a_task_that_fills_every_round_does_not_starve_commands() {
+    let mut engine = Engine::new(BusyTask, Rng::new(1), EngineConfig::default());
+    let mut log = MemoryLog::new();
+    let (epoch, start) = log.become_leader();
+    engine.become_leader(epoch, start);
+    let mut now = MonoTime::ZERO;
+    engine.process(now, WallTime(0), &mut log);
+
+    // Each round takes as long as the interval, so the task is due in all of them.
+    for round in 1..=3 {
+        for id in 10 * round..10 * round + 10 {
+            engine.submit(CommandId(id), Priority::Admin, (), None);
+        }
+        now = now + BUSY_INTERVAL;
+        engine.process(now, WallTime(0), &mut log);
+        engine.update_high_watermark(log.end());
+        assert_eq!(*engine.state(), 10 * round);
+    }
 }

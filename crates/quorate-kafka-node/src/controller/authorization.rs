@@ -9,6 +9,7 @@ use quorate_kafka::authorizer::{
     acl_operation_name, cluster_authorization_error, required_cluster_operation,
 };
 use quorate_kafka::{ApiError, ControllerRequest, RequestContext};
+use quorate_metadata::AclOperation;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
@@ -39,8 +40,18 @@ impl ControllerNode {
                 return Ok(());
             };
             let needed = acl_operation_name(operation);
-            let reason = format!("it requires {needed} on the cluster");
-            (cluster_authorization_error(operation), reason)
+            let error = cluster_authorization_error(operation);
+
+            match self.config().plugins.manager_acl_topic().filter(|_| api == ApiKey::CallManager) {
+                Some(topic) if authorizer.allows_topic(AclOperation::WRITE, topic) => return Ok(()),
+                Some(topic) => {
+                    let reason = format!(
+                        "it requires WRITE on the topic {topic}, or {needed} on the cluster"
+                    );
+                    (ApiError::new(error.code, &reason), reason)
+                }
+                None => (error, format!("it requires {needed} on the cluster")),
+            }
         } else {
             let reason = "only super users are allowed until the metadata is loaded";
             // The client of a manager should try again, here or at the active controller.

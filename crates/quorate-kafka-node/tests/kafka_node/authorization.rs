@@ -1,7 +1,8 @@
 //! Authorization of requests to a controller, direct and forwarded by brokers.
 
 use bytes::Bytes;
-use quorate_kafka::{AuthorizerConfig, KafkaController};
+use quorate_kafka::manager::{RawManager, Tx};
+use quorate_kafka::{ApiError, AuthorizerConfig, KafkaController, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{Message, Sink, Writer};
@@ -10,6 +11,7 @@ use quorate_types::{ErrorCode, NodeId};
 
 use crate::fixtures::*;
 
+const WRITE: i8 = 4;
 const CREATE: i8 = 5;
 const ALTER: i8 = 7;
 const DESCRIBE: i8 = 8;
@@ -102,7 +104,7 @@ fn error_codes(response: &Response) -> Vec<ErrorCode> {
             RemoveRaftVoter DescribeQuorum DescribeCluster BrokerRegistration BrokerHeartbeat
             ControllerRegistration AlterPartition AssignReplicasToDirs AllocateProducerIds
             UnregisterBroker UnregisterController UpdateFeatures ElectLeaders AlterPartitionReassignments
-            ListPartitionReassignments DescribeAcls ApiVersions Envelope;
+            ListPartitionReassignments DescribeAcls ApiVersions Envelope CallManager;
         each: CreateAcls results DeleteAcls filter_results AlterUserScramCredentials results
             AlterClientQuotas entries CreateTopics topics DeleteTopics responses
             CreatePartitions results AlterConfigs responses IncrementalAlterConfigs responses
@@ -501,5 +503,42 @@ fn stock_brokers_get_the_responses_of_a_stock_controller() {
     for (request, response) in RECORDED_EXCHANGES {
         cluster.send(conn, bytes(request));
         assert_eq!(cluster.receive(conn), Some(bytes(response)));
+    }
+}
+
+struct Echo;
+
+impl RawManager for Echo {
+    fn handle_raw(&self, _: &mut Tx<'_>, request: &Bytes) -> Result<Bytes, ApiError> {
+        Ok(request.clone())
+    }
+}
+
+#[test]
+fn writers_of_a_chosen_topic_may_call_the_manager_and_nothing_else() {
+    let (mut cluster, id) = cluster_with_authorizer(1);
+    let on_topic = create_acls::AclCreation {
+        resource_type: 2,
+        resource_name: "api".into(),
+        ..acl("User:ANONYMOUS", "*", WRITE, 3)
+    };
+    create_acls(&mut cluster, id, vec![on_topic]);
+    set_authorizer(&mut cluster, id, &["User:admin"]);
+
+    let call = CallManagerRequest { timeout_ms: 5000, ..Default::default() }.into();
+    let refused = ErrorCode::ClusterAuthorizationFailed;
+    let plugins = Plugins::default().with_manager(Echo);
+    for (plugins, expected) in [
+        (plugins.clone(), refused),
+        (plugins.clone().with_manager_acl_topic("other"), refused),
+        (plugins.with_manager_acl_topic("api"), ErrorCode::None),
+    ] {
+        cluster.set_plugins(plugins);
+        cluster.start(id);
+        cluster.wait_until_ready();
+        assert_eq!(error_codes(&cluster.call(id, &call).unwrap()), [expected]);
+
+        let unregister = UnregisterBrokerRequest::default().into();
+        assert_eq!(error_codes(&cluster.call(id, &unregister).unwrap()), [refused]);
     }
 }

@@ -15,7 +15,7 @@ use crate::command::RequestContext;
 use crate::controller::{KafkaController, Proposal};
 use crate::policy::policy_error;
 
-/// Tasks run before requests, so a tick that is always due would starve them.
+/// Tasks run before requests. Without a pause, the tick would be due again in the same round, and fill it.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.

@@ -47,8 +47,9 @@
 //!   follow the published metadata, and remove the entry when the work is done.
 //! - **There are no hooks in the controller's own commands,** since a panic in one would stop fencing. `tick`
 //!   sees their results.
-//! - **Clients need ALTER on the cluster** if there is an authorizer. Finer rules are up to the manager, which
-//!   knows the [principal](Tx::principal).
+//! - **Clients need ALTER on the cluster** if there is an authorizer. That permission also lets them change
+//!   ACLs and passwords. So admit clients that are no administrators with [`Plugins::with_manager_acl_topic`]. Finer
+//!   rules for those are up to the manager, which knows the [principal](Tx::principal).
 //!
 //! # What a mistake costs
 //!
