@@ -96,12 +96,28 @@ mod tests {
     use crate::connection_pool::ConnIdAllocator;
     use crate::disk::{DiskJob, DiskWorker};
     use crate::io::{NodeInput, NodeOutput};
+    use crate::quorum::RequestInfo;
     use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent};
     use crate::replica::{CodecError, LoadedState, decode_batches};
     use crate::snapshots::{SnapshotConfig, SnapshotContent};
     use crate::startup;
+    use quorate_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+    use quorate_protocol::messages::{Request, Response};
+    use quorate_types::Uuid;
 
-    quorate_engine::log_tests!(SingleVoter::new());
+    quorate_engine::log_tests!(SingleVoter::new(1 << 20));
+
+    #[test]
+    fn a_read_that_outlasts_the_leadership_serves_no_records() {
+        let mut voter = SingleVoter::new(0);
+        voter.become_leader();
+        let read = voter.start_fetch();
+        assert!(voter.complete_fetch(read));
+
+        let read = voter.start_fetch();
+        voter.become_leader();
+        assert!(!voter.complete_fetch(read));
+    }
 
     /// A controller without a state, whose records are bytes.
     struct BytesController;
@@ -181,7 +197,7 @@ mod tests {
     }
 
     impl SingleVoter {
-        fn new() -> SingleVoter {
+        fn new(batch_cache_bytes: usize) -> SingleVoter {
             let vfs = Arc::new(MemVfs::new());
             let (log, recovered) =
                 MetadataLog::open(vfs, Path::new("/data"), LogConfig::default()).unwrap();
@@ -196,7 +212,7 @@ mod tests {
                 cluster_id: "cluster".to_owned(),
                 listener: "CONTROLLER".to_owned(),
                 bootstrap_servers: Vec::new(),
-                batch_cache_bytes: 1 << 20,
+                batch_cache_bytes,
                 snapshots: SnapshotConfig::default(),
             };
 
@@ -210,25 +226,65 @@ mod tests {
             }
         }
 
-        fn run_disk_jobs(&mut self) {
+        fn take_disk_jobs(&mut self) -> Vec<DiskJob> {
             let mut outputs = Vec::new();
+            self.quorum.drain_outputs(&mut outputs);
+            let jobs = outputs.into_iter().filter_map(|output| match output {
+                NodeOutput::Disk(job) => Some(job),
+                _ => None,
+            });
+            jobs.collect()
+        }
+
+        fn execute(&mut self, jobs: Vec<DiskJob>) {
+            for done in self.disk.execute_jobs(jobs) {
+                self.quorum.handle(self.now, NodeInput::Disk(done));
+            }
+        }
+
+        fn run_disk_jobs(&mut self) {
             loop {
-                self.quorum.drain_outputs(&mut outputs);
-                let jobs: Vec<DiskJob> = outputs
-                    .drain(..)
-                    .filter_map(|output| match output {
-                        NodeOutput::Disk(job) => Some(job),
-                        _ => None,
-                    })
-                    .collect();
+                let jobs = self.take_disk_jobs();
                 if jobs.is_empty() {
                     return;
                 }
+                self.execute(jobs);
+            }
+        }
 
-                for done in self.disk.execute_jobs(jobs) {
-                    self.quorum.handle(self.now, NodeInput::Disk(done));
+        /// An observer fetches the start of the log. Returns the read that the response waits for.
+        fn start_fetch(&mut self) -> Vec<DiskJob> {
+            let partition = FetchPartition {
+                current_leader_epoch: self.epoch.0,
+                last_fetched_epoch: 0,
+                ..Default::default()
+            };
+            let topic = FetchTopic {
+                topic_id: Uuid::METADATA_TOPIC,
+                partitions: vec![partition],
+                ..Default::default()
+            };
+            let request = FetchRequest { topics: vec![topic], ..Default::default() };
+
+            let info = RequestInfo { token: 1, version: 17, listener: "CONTROLLER".to_owned() };
+            self.quorum.handle_request(self.now, info, Request::Fetch(request));
+            self.take_disk_jobs()
+        }
+
+        /// Executes the read of a fetch. Returns whether the response has records.
+        fn complete_fetch(&mut self, read: Vec<DiskJob>) -> bool {
+            assert!(matches!(read[..], [DiskJob::Read { .. }]), "{read:?}");
+            self.execute(read);
+
+            while let Some(event) = self.quorum.poll() {
+                if let QuorumEvent::Response { response, .. } = event
+                    && let Response::Fetch(response) = *response
+                {
+                    let records = &response.responses[0].partitions[0].records;
+                    return records.as_ref().is_some_and(|records| !records.is_empty());
                 }
             }
+            panic!("the fetch has no response");
         }
     }
 

@@ -403,6 +403,9 @@ impl Response {
     ///
     /// `read_log` returns the batches in a range of the log. `read_snapshot` returns the bytes of a chunk and
     /// their number. `None` for a DescribeQuorum response, which no node requests.
+    ///
+    /// Call it before the next input of Raft. A driver that reads the log later must send no records if the node
+    /// has lost its leadership meanwhile: they may be those that replaced its own.
     pub fn into_peer_response<P>(
         self,
         read_log: impl FnOnce(Range<Offset>) -> Vec<RaftBatch<P>>,

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_protocol::batch::BatchView;
-use quorate_types::{Epoch, Offset};
+use quorate_types::Offset;
 
 use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
 use super::{CommittedRead, Quorum, QuorumEvent};
@@ -57,9 +57,11 @@ impl Quorum {
     ) {
         let read = self.disk_reads.finish_read(token);
         let batches = match result {
+            // A deposed leader may have read the records that replaced its own. They can be of an earlier
+            // epoch than its own, so the peer would append them to records that they do not follow (Log
+            // Matching, Raft, section 5.3). A truncation also makes a read fail.
+            _ if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
             Ok(batches) => batches,
-            // This node lost its leadership, and the log was truncated during the read.
-            Err(_) if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
             // The disk has lost written batches, so this node must stop.
             Err(error) => {
                 self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
@@ -75,8 +77,7 @@ impl Quorum {
 
         match read {
             Some(PendingRead::Fetch { request, response }) => {
-                let records = drop_later_epochs(batches, response.leadership.epoch);
-                self.complete_fetch(request, &response, &records);
+                self.complete_fetch(request, &response, &batches);
             }
             Some(PendingRead::Committed { from }) => {
                 self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
@@ -91,7 +92,7 @@ impl Quorum {
         self.start_queued_reads();
     }
 
-    /// Whether the log may have been truncated during the read, so that an error means nothing.
+    /// Whether the log may have been truncated during the read, so that its result means nothing.
     fn is_outdated_read(&self, read: &PendingRead) -> bool {
         let leads = self.raft.leader() == Some(self.config.raft.local.id);
         match read {
@@ -137,10 +138,4 @@ fn to_encoded_batch(view: BatchView) -> EncodedBatch {
         epoch: view.epoch(),
         bytes: view.into_bytes(),
     }
-}
-
-/// Drops the batches from the first later epoch on: the log may have been truncated and extended
-/// during the read. A response of the leader of `epoch` must hold only records of that leader's log.
-pub(super) fn drop_later_epochs(batches: Vec<EncodedBatch>, epoch: Epoch) -> Vec<EncodedBatch> {
-    batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect()
 }

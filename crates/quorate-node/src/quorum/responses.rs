@@ -14,7 +14,6 @@ use super::conversions::{
     METADATA_TOPIC, concat_batches, default_error_message, directory_to_wire, endpoints_to_wire,
     pick_endpoint,
 };
-use super::log_reads::drop_later_epochs;
 use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
@@ -142,7 +141,10 @@ impl Quorum {
         let limit = self.config.raft.max_fetch_bytes as usize;
         match self.batch_cache.read(range.start, range.end, limit) {
             Some(batches) => {
-                let records = drop_later_epochs(batches, response.leadership.epoch);
+                // A response of the leader of an epoch holds no records of a later one.
+                let epoch = response.leadership.epoch;
+                let records: Vec<_> =
+                    batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect();
                 self.complete_fetch(to, &response, &records);
             }
             None => {
