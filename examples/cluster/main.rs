@@ -2,9 +2,9 @@
 //! protocol. The brokers are those of `examples/broker`, which store records.
 //!
 //! ```text
-//! cargo run --release --example cluster              # runs until Ctrl-C
-//! cargo run --release --example cluster -- --tour    # demonstrates failovers and checks the results
-//! cargo run --release --example cluster -- --help
+//! cargo run --example cluster              # runs until Ctrl-C
+//! cargo run --example cluster -- --tour    # demonstrates failovers and checks the results
+//! cargo run --example cluster -- --help
 //! ```
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
 

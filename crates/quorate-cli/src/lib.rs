@@ -159,4 +159,6 @@ mod pages {
     struct ProjectReadme;
     #[doc = include_str!("../../../docs/placement.md")]
     struct Placement;
+    #[doc = include_str!("../../../docs/controller.md")]
+    struct OwnController;
 }

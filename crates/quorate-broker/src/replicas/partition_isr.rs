@@ -43,6 +43,14 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// So a follower is in sync whenever it is unfenced, not shutting down, and its directory works. It sends
 /// nothing to the leader, and only the controller removes it. Of the rules, 3 and 5 remain.
 ///
+/// **The store must fence old leaders.** A leader that is cut off does not learn of its successor, and no
+/// follower holds back its high watermark. So the store must reject writes with an older
+/// [leader epoch](Self::leader_epoch). A new leader first tells the store its epoch, and then reads the log
+/// end. It calls [`on_append`](Self::on_append) only for writes that the store has accepted.
+///
+/// No replica lacks records, so set `unclean.leader.election.enable` for such topics. Otherwise a partition
+/// whose replicas have all stopped waits for the last of them.
+///
 /// # Proposals
 /// | Proposal | Next | When |
 /// |---|---|---|
@@ -184,7 +192,8 @@ impl PartitionIsr {
     /// Replaces [`start`](Self::start) if all brokers can read everything that the leader writes, for example
     /// from an object store, or if the replicas have no data. See [Shared storage](Self#shared-storage).
     ///
-    /// Do not use it if followers keep copies: the controller would elect one that lacks records.
+    /// Do not use it if followers keep copies: the controller would elect one that lacks records. And the store
+    /// must reject the writes of older leader epochs.
     pub fn start_on_shared_storage(&mut self, log_end: Offset) {
         if self.phase != Phase::WaitingForStart {
             return;

@@ -323,6 +323,17 @@ fn links_lead_to_files_and_headings() {
     assert_none(&problems);
 }
 
+/// The code of this page is one program, so it cannot run as doctests. It is compiled and tested as an example.
+#[test]
+fn the_guide_to_managers_has_the_code_of_its_example() {
+    let page = tree::read(&tree::root().join("docs/manager.md"));
+    let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
+
+    let example = tree::read(&tree::root().join("examples/job_scheduler.rs"));
+    let (_header, code) = example.split_once("\n\n").unwrap();
+    assert!(blocks.collect::<Vec<_>>().join("\n") == code, "change both in the same way");
+}
+
 /// The first release removes this test; see `docs/releasing.md`.
 #[test]
 fn no_page_claims_that_the_crates_are_published() {

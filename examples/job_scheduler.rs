@@ -1,0 +1,256 @@
+//! A job scheduler on three processes: the program of `docs/manager.md`, which explains it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser;
+use quorate::broker::replicas::EmptyStorage;
+use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::metadata::MetadataImage;
+use quorate::types::NodeId;
+use quorate::{BrokerHandle, BrokerSpec, ControllerSpec, ObserverSpec};
+use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+/// The jobs by their names.
+const JOBS: Table<String, Job> = Table::new("jobs");
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Job {
+    seconds: u64,
+    state: State,
+    /// How often it has been given to a worker.
+    attempt: u32,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum State {
+    Waiting,
+    Running(Worker),
+    Done,
+}
+
+/// One process of a worker. The next process with that id has a higher epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Worker {
+    id: i32,
+    epoch: i64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Submit { name: String, seconds: u64 },
+    Finish { name: String, attempt: u32 },
+}
+
+struct Scheduler;
+
+impl Manager for Scheduler {
+    type Request = Request;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
+        match request {
+            Request::Submit { name, seconds } => match tx.get(JOBS, &name)? {
+                None => tx.put(JOBS, &name, &Job { seconds, state: State::Waiting, attempt: 0 }),
+                // The client has repeated its request.
+                Some(job) if job.seconds == seconds => Ok(()),
+                Some(_) => Err(ApiError::new(ErrorCode::InvalidRequest, "the name is taken")),
+            },
+            Request::Finish { name, attempt } => match tx.get(JOBS, &name)? {
+                Some(job) if job.attempt == attempt => {
+                    tx.put(JOBS, &name, &Job { state: State::Done, ..job })
+                }
+                // Another worker has the job by now.
+                _ => Ok(()),
+            },
+        }
+    }
+
+    /// Gives each idle worker a job that waits, or whose worker is gone.
+    fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        let active = tx.image().cluster().brokers().filter(|broker| broker.is_active());
+        let mut idle: BTreeSet<Worker> =
+            active.map(|broker| Worker { id: broker.id.0, epoch: broker.epoch.0 }).collect();
+
+        // `flatten` skips a job that this version cannot decode, so that it does not stop the others.
+        let mut unassigned = Vec::new();
+        for (name, job) in JOBS.iter(tx.image()).flatten() {
+            match job.state {
+                State::Running(worker) if idle.remove(&worker) => {}
+                State::Running(_) | State::Waiting => unassigned.push((name, job)),
+                State::Done => {}
+            }
+        }
+
+        for (worker, (name, job)) in idle.into_iter().zip(unassigned) {
+            let job = Job { state: State::Running(worker), attempt: job.attempt + 1, ..job };
+            tx.put(JOBS, &name, &job)?;
+        }
+        Ok(())
+    }
+
+    fn tick_interval(&self) -> Duration {
+        Duration::from_millis(100)
+    }
+}
+
+const CONTROLLERS: &str = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303";
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
+    let mut spec = ControllerSpec::from_addresses(id, directory.join("controller"), CONTROLLERS)?;
+    spec.settings.plugins = Plugins::default().with_manager(Scheduler);
+    spec.settings.broker_session_timeout = SESSION_TIMEOUT;
+    spec.settings.broker_heartbeat_interval = HEARTBEAT_INTERVAL;
+    let controller = spec.found_or_join().await?;
+
+    let mut spec = BrokerSpec::from_addresses(id, directory.join("worker"), CONTROLLERS)?;
+    spec.heartbeat_interval = HEARTBEAT_INTERVAL;
+    spec.shutdown_timeout = Duration::from_secs(5);
+    let worker = spec.storage(EmptyStorage).start().await?;
+
+    let client = ManagerClient::<Scheduler>::new(CONTROLLERS)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminate.recv() => {}
+        () = controller.stopped() => {}
+        () = worker.stopped() => {}
+        () = run_jobs(&worker, &client) => {}
+    }
+
+    // The worker needs a controller to sign off.
+    worker.shut_down().await?;
+    Ok(controller.shutdown()?)
+}
+
+/// The job of a worker, according to its copy of the metadata.
+fn job_of(worker: Worker, image: &MetadataImage) -> Option<(String, Job)> {
+    JOBS.iter(image).flatten().find(|(_, job)| job.state == State::Running(worker))
+}
+
+async fn run_jobs(broker: &BrokerHandle, client: &ManagerClient<Scheduler>) {
+    let mut finished = None;
+    loop {
+        sleep(Duration::from_millis(100)).await;
+        let Some(epoch) = broker.epoch() else { continue };
+        let worker = Worker { id: broker.node().0, epoch: epoch.0 };
+        let Some((name, job)) = job_of(worker, &broker.metadata().image) else { continue };
+
+        // The copy can be older than the last response.
+        if finished == Some((name.clone(), job.attempt)) {
+            continue;
+        }
+        println!("worker {} runs {name}", worker.id);
+        sleep(Duration::from_secs(job.seconds)).await;
+
+        let request = Request::Finish { name: name.clone(), attempt: job.attempt };
+        while let Err(error) = client.call(&request).await {
+            eprintln!("the end of {name} is not reported yet: {error}");
+            sleep(Duration::from_secs(1)).await;
+        }
+        finished = Some((name, job.attempt));
+    }
+}
+
+async fn watch() -> anyhow::Result<()> {
+    let mut observer = ObserverSpec::from_addresses(CONTROLLERS)?.start().await?;
+    while let Some(update) = observer.recv().await {
+        for change in update?.delta.table(JOBS) {
+            match change {
+                Ok(change) => println!("{} {:?}", change.key, change.after.map(|job| job.state)),
+                Err(error) => eprintln!("{error}"),
+            }
+        }
+    }
+    Ok(())
+}
+
+#[derive(Parser)]
+enum Args {
+    /// Runs controller and worker 1, 2 or 3
+    Node { id: i32, directory: PathBuf },
+    /// Adds a job that takes some seconds
+    Submit { name: String, seconds: u64 },
+    /// Prints all jobs, and then their changes
+    Watch,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    match Args::parse() {
+        Args::Node { id, directory } => run_node(NodeId(id), &directory).await,
+        Args::Submit { name, seconds } => {
+            let client = ManagerClient::<Scheduler>::new(CONTROLLERS)?;
+            Ok(client.call(&Request::Submit { name, seconds }).await?)
+        }
+        Args::Watch => watch().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::manager::ManagerHarness;
+    use quorate_sim::kafka::test_cluster::TestCluster;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn submit() -> Request {
+        Request::Submit { name: "backup".to_owned(), seconds: 60 }
+    }
+
+    fn finish(attempt: u32) -> Request {
+        Request::Finish { name: "backup".to_owned(), attempt }
+    }
+
+    fn job(image: &MetadataImage) -> Job {
+        JOBS.get(image, "backup").unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_repeated_request_does_not_start_a_job_again() {
+        let mut harness = ManagerHarness::new(Scheduler, 3);
+        harness.call_repeatedly(&submit()).unwrap();
+        harness.advance_time(SECOND);
+        harness.call_repeatedly(&finish(1)).unwrap();
+
+        harness.call(&submit()).unwrap();
+        assert_eq!(job(harness.image()).state, State::Done);
+    }
+
+    #[test]
+    fn a_job_outlives_its_worker_and_the_active_controller() {
+        let mut cluster = TestCluster::formatted(3, 3);
+        cluster.set_session_timeout(SESSION_TIMEOUT);
+        cluster.set_plugins(Plugins::default().with_manager(Scheduler));
+        cluster.set_storage(|_, _| Box::new(EmptyStorage));
+        cluster.start_all();
+        let active = cluster.wait_until_ready();
+
+        cluster.call_manager::<Scheduler>(&submit()).unwrap();
+        cluster.run_for(SECOND);
+        let State::Running(first) = job(cluster.image(active).unwrap()).state else { panic!() };
+
+        cluster.cut_off(NodeId(first.id));
+        cluster.kill(active);
+        cluster.run_for(10 * SECOND);
+        let active = cluster.active_controller().unwrap();
+        let State::Running(second) = job(cluster.image(active).unwrap()).state else { panic!() };
+        assert_ne!(first, second);
+
+        // Both workers run the job now, but only the second can finish it.
+        for worker in [first, second] {
+            let image = cluster.image(NodeId(worker.id)).unwrap();
+            let (_, its_job) = job_of(worker, image).unwrap();
+            cluster.call_manager::<Scheduler>(&finish(its_job.attempt)).unwrap();
+            let is_done = job(cluster.image(active).unwrap()).state == State::Done;
+            assert_eq!(is_done, worker == second);
+        }
+    }
+}
