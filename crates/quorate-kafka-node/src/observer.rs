@@ -17,7 +17,7 @@ use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, CodecError, decode_batches};
 use quorate_raft::{PersistentState, RecoveryError};
 use quorate_sasl::{Credentials, Nonces};
-use quorate_types::{MonoTime, OffsetAndEpoch, Rng};
+use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
 
 use crate::codec::KafkaCodec;
 use crate::delta_events::delta_events;
@@ -30,12 +30,24 @@ const LOAD_BYTES: usize = 4 * 1024 * 1024;
 /// The time limit for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// When the first image is published.
+#[derive(Clone, Copy)]
+enum FirstImage {
+    /// When the committed part of the local log is loaded, as on Kafka's brokers. That may be only the first fetch.
+    WhenLoaded,
+    /// When the leader's high watermark is known and reached.
+    WaitingForLeader,
+    /// At the first high watermark that the leader has reported. The newest one might never be reached.
+    At(Offset),
+}
+
 /// An observer of the quorum. It does no I/O itself.
 pub struct ObserverNode {
     quorum: Quorum,
     loader: Loader,
     /// The snapshot that is being loaded.
     snapshot_loader: Option<SnapshotLoader>,
+    first_image: FirstImage,
     /// The newest image.
     pub(crate) published_image: MetadataImage,
     events: VecDeque<KafkaEvent>,
@@ -43,7 +55,7 @@ pub struct ObserverNode {
 }
 
 impl ObserverNode {
-    /// Creates an observer from its recovered state.
+    /// Creates an observer from its recovered state. Its first image has everything that was committed before.
     ///
     /// # Errors
     /// If the recovered state does not fit the configuration.
@@ -54,7 +66,8 @@ impl ObserverNode {
         now: Now,
     ) -> Result<ObserverNode, RecoveryError> {
         let conn_ids = ConnIdAllocator::default();
-        ObserverNode::with_conn_ids(config, recovered, rng, now, conn_ids)
+        let node = ObserverNode::with_conn_ids(config, recovered, rng, now, conn_ids)?;
+        Ok(ObserverNode { first_image: FirstImage::WaitingForLeader, ..node })
     }
 
     /// The same as a part of a node with other outbound connections.
@@ -69,6 +82,7 @@ impl ObserverNode {
             quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,
             loader: Loader::new(),
             snapshot_loader: None,
+            first_image: FirstImage::WhenLoaded,
             published_image: MetadataImage::default(),
             events: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -171,7 +185,24 @@ impl ObserverNode {
         Ok(())
     }
 
+    fn can_publish(&mut self) -> bool {
+        if let FirstImage::WaitingForLeader = self.first_image
+            && let Some(end) = self.quorum.raft().leader_high_watermark()
+        {
+            self.first_image = FirstImage::At(end);
+        }
+
+        match self.first_image {
+            FirstImage::WhenLoaded => true,
+            FirstImage::WaitingForLeader => false,
+            FirstImage::At(end) => self.loader.end() >= end,
+        }
+    }
+
     fn publish_image(&mut self, now: Now) -> bool {
+        if !self.can_publish() {
+            return false;
+        }
         let Some((image, end)) = self.loader.poll_image() else {
             return false;
         };

@@ -194,7 +194,14 @@ impl ObserverSpec {
             match self.discover_cluster_id().await {
                 Err(error) if error.is_temporary() => {
                     if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
-                        tracing::warn!("{waiter}: waits for the controllers: {error}");
+                        // The advice of that error is for a missing permission.
+                        let reason = match error {
+                            ObserverError::ClusterId { address, error } => {
+                                format!("{address} is starting or knows no leader ({error})")
+                            }
+                            error => error.to_string(),
+                        };
+                        tracing::warn!("{waiter}: waits for the controllers: {reason}");
                     }
                     attempts = attempts.wrapping_add(1);
                     tokio::time::sleep(RETRY_INTERVAL).await;

@@ -9,7 +9,7 @@ use quorate::metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate::runtime::StartError;
 use quorate::storage::StorageError;
 use quorate::storage::vfs::OsVfs;
-use quorate::types::NodeId;
+use quorate::types::{ErrorCode, NodeId};
 use quorate::{Observer, ObserverError, ObserverSpec};
 
 fn config_value(image: &MetadataImage) -> Option<&str> {
@@ -165,4 +165,18 @@ fn the_error_for_a_brokers_address_names_the_controllers() {
         cluster.address(active)
     );
     assert!(error.to_string().ends_with(&expected), "{error}");
+}
+
+#[test]
+fn the_first_update_is_complete_although_the_log_takes_several_fetches() {
+    let (cluster, _controller) = start_single_controller(Default::default());
+    let client = cluster.client(NodeId(1));
+    let value = |number: usize| format!("{number:030000}");
+    for number in 1..=100 {
+        assert_eq!(set_config(&client, &value(number)).unwrap(), ErrorCode::None);
+    }
+
+    let first = Observer::follow(&cluster.address(NodeId(1))).unwrap().next().unwrap().unwrap();
+    let found = first.image().configs().cluster_config("log.retention.ms");
+    assert_eq!(found.map(|it| it.trim_start_matches('0')), Some("100"));
 }
