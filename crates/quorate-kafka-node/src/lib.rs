@@ -103,4 +103,5 @@ pub mod delta_events;
 pub mod events;
 pub mod metrics;
 pub mod observer;
+pub mod recovery;
 pub mod startup;

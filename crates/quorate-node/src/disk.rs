@@ -16,7 +16,8 @@ use quorate_raft::{DiskSeq, ElectionState};
 use quorate_storage::vfs::replace_file;
 use quorate_storage::{MetadataLog, PartialSnapshot, QuorumState, Retention, StorageError};
 use quorate_types::{
-    EpochStart, KRaftVersion, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet, WallTime,
+    EpochStart, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, ReplicaKey, VoterSet,
+    WallTime,
 };
 
 use crate::background::BackgroundWorker;
@@ -179,6 +180,8 @@ pub enum DiskDone {
         version: KRaftVersion,
         /// The starts of the epochs in the snapshot, if its header lists them.
         epochs: Vec<EpochStart>,
+        /// The recoveries that its header lists.
+        recoveries: Vec<RecoveryPoint>,
     },
     /// Batches were read.
     Read {
@@ -484,6 +487,7 @@ impl DiskWorker {
             voters,
             version,
             epochs: header.epochs,
+            recoveries: header.recoveries,
         }))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::messages::ApiKey;
-pub use quorate_types::{Address, InvalidAddress};
+pub use quorate_types::{Address, InvalidAddress, OffsetAndEpoch};
 use quorate_types::{Epoch, MonoTime, WallTime};
 
 use crate::disk::{DiskDone, DiskJob};
@@ -196,6 +196,21 @@ pub enum NodeFailure {
         leader_epoch: Epoch,
         /// The evidence.
         conflict: HistoryConflict,
+    },
+    /// A peer belongs to a quorum that has replaced the one of this controller. A restart does not help.
+    #[error(
+        "the quorum was recovered without this controller: the log at {peer} continues at {start}, and \
+         this directory, whose log ends at {end}, is from before that; this controller stops and has not \
+         changed its log; never start this directory again, because old controllers that reach only \
+         each other elect a second leader; to join, format a new directory without voters"
+    )]
+    QuorumRecovered {
+        /// The address of the peer.
+        peer: Address,
+        /// The start of the recovered log.
+        start: OffsetAndEpoch,
+        /// The end of the log of this controller.
+        end: OffsetAndEpoch,
     },
     /// Any other error, such as a failed write or a committed record that cannot be applied.
     #[error("{0}")]

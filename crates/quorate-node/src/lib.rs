@@ -17,6 +17,7 @@
 //!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
 //! - [`events`] and [`metrics`] are those that all nodes have.
 //! - [`founding`] decides whether a node with an empty directory founds a cluster, joins one, or waits.
+//! - [`recovery`] continues a log whose quorum is lost.
 //! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
 //!
 //! # Example
@@ -73,6 +74,7 @@ pub mod io;
 pub mod metrics;
 pub mod quorum;
 mod quorum_log;
+pub mod recovery;
 pub mod replica;
 pub mod responder;
 mod snapshot_files;

@@ -28,7 +28,9 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use quorate_types::{ControlRecord, Epoch, EpochStart, KRaftVersion, Offset, VoterSet, WallTime};
+use quorate_types::{
+    ControlRecord, Epoch, EpochStart, KRaftVersion, Offset, RecoveryPoint, VoterSet, WallTime,
+};
 
 use crate::batch::{self, BatchError, BatchView};
 
@@ -43,6 +45,8 @@ pub struct SnapshotHeader {
     /// The starts of the latest epochs in the snapshot, ascending. They identify the history of a log
     /// whose records are deleted. Kafka skips this tagged field, and its own snapshots have none.
     pub epochs: Vec<EpochStart>,
+    /// The recoveries of the log after the loss of its quorum, the oldest first. Kafka skips them too.
+    pub recoveries: Vec<RecoveryPoint>,
 }
 
 /// The errors of reading and writing snapshots.
@@ -87,6 +91,7 @@ impl SnapshotWriter {
         let mut records = vec![ControlRecord::SnapshotHeader {
             last_contained_log_timestamp: header.last_contained_log_timestamp,
             epochs: header.epochs.clone(),
+            recoveries: header.recoveries.clone(),
         }];
         if let Some((version, voters)) = &header.quorum {
             records.push(ControlRecord::KRaftVersion(*version));
@@ -221,7 +226,11 @@ impl SnapshotReader {
 
     fn parse_header(&self, records: &[ControlRecord]) -> Result<SnapshotHeader, SnapshotError> {
         let [
-            ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained, epochs },
+            ControlRecord::SnapshotHeader {
+                last_contained_log_timestamp: last_contained,
+                epochs,
+                recoveries,
+            },
             quorum @ ..,
         ] = records
         else {
@@ -245,6 +254,7 @@ impl SnapshotReader {
             last_contained_log_timestamp: *last_contained,
             quorum,
             epochs: epochs.clone(),
+            recoveries: recoveries.clone(),
         })
     }
 

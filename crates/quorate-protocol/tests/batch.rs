@@ -245,6 +245,7 @@ fn any_control() -> impl Strategy<Value = ControlRecord> {
         any::<i64>().prop_map(|at| ControlRecord::SnapshotHeader {
             last_contained_log_timestamp: WallTime(at),
             epochs: Vec::new(),
+            recoveries: Vec::new(),
         }),
         (0..9, prop::collection::vec((0..9).prop_map(NodeId), 0..9)).prop_map(
             |(leader, voters)| {

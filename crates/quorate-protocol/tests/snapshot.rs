@@ -126,6 +126,7 @@ fn a_quorum_without_recorded_voters_round_trips() {
         last_contained_log_timestamp: WallTime(1),
         quorum: Some((KRaftVersion::DYNAMIC, VoterSet::default())),
         epochs: Vec::new(),
+        recoveries: Vec::new(),
     };
     let (writer, header_batch) = SnapshotWriter::new(Epoch(1), &header, WallTime(1)).unwrap();
     let batch = split_batches(header_batch.clone()).next().unwrap().unwrap();

@@ -90,6 +90,7 @@ pub fn format(vfs: &dyn Vfs, log_dir: &Path, spec: &FormatSpec) -> Result<(), St
             last_contained_log_timestamp: spec.at,
             quorum: Some((KRaftVersion::DYNAMIC, voters.clone())),
             epochs: Vec::new(),
+            recoveries: Vec::new(),
         };
         write_checkpoint(vfs, &path, &header, &[], spec.at)?;
         vfs.set_read_only(&path).context("change permissions of", &path)?;

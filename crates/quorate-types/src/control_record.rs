@@ -1,6 +1,6 @@
 //! The data of control records, the part of the log that Raft itself reads.
 
-use crate::{EpochStart, NodeId, VoterSet, WallTime};
+use crate::{EpochStart, NodeId, RecoveryPoint, VoterSet, WallTime};
 
 /// The version of the quorum's protocol (feature `kraft.version`): 0 with static voters, 1 with the
 /// voter set in the log (KIP-853).
@@ -38,6 +38,8 @@ pub enum ControlRecord {
         last_contained_log_timestamp: WallTime,
         /// The starts of the epochs that the snapshot contains. Empty in Kafka's snapshots.
         epochs: Vec<EpochStart>,
+        /// The recoveries of the log. Empty in Kafka's snapshots.
+        recoveries: Vec<RecoveryPoint>,
     },
     /// The last record of a snapshot file. A file without it is incomplete.
     SnapshotFooter,

@@ -1,6 +1,6 @@
 //! The identity of a log: the first batches of its epochs.
 
-use crate::{Epoch, Offset};
+use crate::{Epoch, Offset, RecoveryPoint};
 
 /// The first batch of an epoch, which contains the `LeaderChange` record.
 ///
@@ -38,11 +38,22 @@ pub struct EpochHistory {
     /// Ascending. No epoch of the log between the first and the last one is missing.
     starts: Vec<EpochStart>,
     committed_end: Offset,
+    recoveries: Vec<RecoveryPoint>,
 }
 
 impl EpochHistory {
     /// The number of epochs that are kept. Each takes 16 bytes in a snapshot.
     pub const EPOCHS_MAX: usize = 1_000;
+
+    /// The history in the header of a snapshot.
+    pub fn of_snapshot(epochs: &[EpochStart], recoveries: &[RecoveryPoint]) -> EpochHistory {
+        EpochHistory { recoveries: recoveries.to_vec(), ..epochs.iter().copied().collect() }
+    }
+
+    /// The recoveries of the log after the loss of its quorum, the oldest first.
+    pub fn recoveries(&self) -> &[RecoveryPoint] {
+        &self.recoveries
+    }
 
     /// Adds the next epoch of the log. Ignores an epoch that does not start after the last one.
     pub fn add_epoch(&mut self, start: EpochStart) {

@@ -22,6 +22,7 @@ mod error;
 mod id;
 mod offset;
 mod panic;
+mod recovery_point;
 mod rng;
 mod scram;
 mod secret;
@@ -42,6 +43,7 @@ pub use id::{
 };
 pub use offset::{Epoch, Offset, OffsetAndEpoch};
 pub use panic::{Panic, catch_panic, silence_caught_panics};
+pub use recovery_point::RecoveryPoint;
 pub use rng::Rng;
 pub use scram::{ScramCredential, ScramMechanism};
 pub use secret::Secret;

@@ -21,10 +21,10 @@ use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest,
     DescribeClusterResponse, DescribeConfigsRequest, DescribeConfigsResponse, EnvelopeRequest,
-    IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Request, RequestHeader,
-    Response, UpdateFeaturesRequest,
+    FetchRequest, IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Request,
+    RequestHeader, Response, UpdateFeaturesRequest,
 };
-use quorate_types::{ErrorCode, NodeId, catch_panic};
+use quorate_types::{ErrorCode, NodeId, Offset, catch_panic};
 
 use super::authorization::error_response;
 use super::caller;
@@ -287,10 +287,27 @@ impl ControllerNode {
         request: Request,
         listener: String,
     ) {
+        if let Request::Fetch(fetch) = &request {
+            self.report_fetcher_registration(fetch);
+        }
+
         let token = self.next_request_id();
         let info = RequestInfo { token, version: to.api_version(), listener };
         self.quorum_requests.insert(token, to);
         self.replica.quorum.handle_request(now, info, request);
+    }
+
+    /// Tells a recovered quorum when the broker that fetches has registered. Its epoch is that offset.
+    fn report_fetcher_registration(&mut self, fetch: &FetchRequest) {
+        if self.replica.quorum.recoveries().is_empty() {
+            return;
+        }
+
+        // One of the two fields is −1, depending on the version.
+        let id = NodeId(fetch.replica_id.max(fetch.replica_state.replica_id));
+        if let Some(broker) = self.published_image.broker(id) {
+            self.replica.quorum.set_registration_offset(id, Offset(broker.epoch.0));
+        }
     }
 
     /// Responds with what `handler` returns; a panic in it fails this request only.

@@ -406,6 +406,7 @@ fn begin() -> SnapshotStep {
         last_contained_log_timestamp: WallTime(5),
         quorum: Some((KRaftVersion::DYNAMIC, VoterSet::default())),
         epochs: Vec::new(),
+        recoveries: Vec::new(),
     };
     let image = MetadataImage::default();
     SnapshotStep::Begin(

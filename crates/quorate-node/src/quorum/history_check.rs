@@ -118,6 +118,12 @@ impl HistoryChecks {
         id.0 >= FIRST_CHECK_ID
     }
 
+    /// An id for requests that are not Raft's.
+    pub(super) fn next_id(&mut self) -> OutboundId {
+        self.started_count += 1;
+        OutboundId(FIRST_CHECK_ID + self.started_count - 1)
+    }
+
     /// This log gets records from elsewhere, which the verified leader was not compared with.
     pub(super) fn forget_verified_leader(&mut self) {
         self.verified_leader = None;
@@ -244,9 +250,7 @@ impl Quorum {
         leader_epoch: Epoch,
         pending_fetch: Option<PeerRequest>,
     ) {
-        let id = OutboundId(FIRST_CHECK_ID + self.history_checks.started_count);
-        self.history_checks.started_count += 1;
-
+        let id = self.history_checks.next_id();
         let check = Check {
             peer,
             leader_epoch,

@@ -7,6 +7,7 @@
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
 //! - No fetch is sent to a leader before its log is known to be of the same history (`history_check.rs`).
+//! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
 
 mod conversions;
 mod disk_reads;
@@ -17,6 +18,7 @@ mod metrics;
 mod outbound_requests;
 mod peer_connections;
 mod peer_errors;
+mod recovered_log;
 mod request_messages;
 mod requests;
 mod responses;
@@ -41,6 +43,7 @@ use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 use self::history_check::HistoryChecks;
 pub use self::history_conflict::HistoryConflict;
 use self::peer_errors::PeerErrors;
+use self::recovered_log::RecoveryChecks;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
@@ -134,6 +137,7 @@ pub struct Quorum {
     batch_cache: BatchCache,
     epoch_history: EpochHistory,
     history_checks: HistoryChecks,
+    recovery_checks: RecoveryChecks,
     outbound_requests: BTreeMap<OutboundId, outbound_requests::OutboundRequest>,
     /// The ids of nodes by their addresses.
     node_ids: BTreeMap<Address, NodeId>,
@@ -184,6 +188,7 @@ impl Quorum {
             batch_cache: BatchCache::new(end, config.batch_cache_bytes),
             epoch_history,
             history_checks: HistoryChecks::default(),
+            recovery_checks: RecoveryChecks::default(),
             counts: QuorumCounts::new(raft.role(), now.mono),
             raft,
             snapshot_scheduler: snapshots,
@@ -361,8 +366,8 @@ impl Quorum {
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
 
-            DiskDone::Installed { upto, id, size, voters, version, epochs } => {
-                self.epoch_history = epochs.into_iter().collect();
+            DiskDone::Installed { upto, id, size, voters, version, epochs, recoveries } => {
+                self.epoch_history = EpochHistory::of_snapshot(&epochs, &recoveries);
                 self.batch_cache.reset(id.offset);
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);

@@ -12,6 +12,7 @@ use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, 
 
 use super::conversions::{pick_endpoint, port_from_wire, single_item};
 use super::history_check::HistoryChecks;
+use super::recovered_log::PeerLog;
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::OutboundError;
 use crate::io::{Address, Now};
@@ -103,8 +104,12 @@ impl Quorum {
             return;
         };
 
+        let mut peer_log = PeerLog::default();
         let result = match result {
-            Ok(response) => self.peer_response_from_wire(&sent, response),
+            Ok(mut response) => {
+                peer_log = PeerLog::of_response(&mut response);
+                self.peer_response_from_wire(&sent, response)
+            }
             Err(OutboundError::TimedOut) => Err(RpcError::TimedOut),
             Err(OutboundError::Disconnected) => Err(RpcError::Disconnected),
             Err(OutboundError::Unsupported) => Err(RpcError::Unsupported),
@@ -116,6 +121,14 @@ impl Quorum {
         {
             self.events.push_back(QuorumEvent::Warning(text));
         }
+
+        let result = match &sent.to {
+            Some(peer) => self.check_response_origin(now, request, peer, &peer_log, result),
+            None => Some(result),
+        };
+        let Some(result) = result else {
+            return;
+        };
 
         if sent.is_check {
             return self.on_check_response(now, request, result);

@@ -88,6 +88,10 @@ impl Quorum {
 
         match checked {
             Ok(body) => {
+                if let Some(refusal) = self.refuse_old_request(now, &body) {
+                    return self.queue_response(token, refusal);
+                }
+
                 let from = RequestId(token);
                 let is_observer_fetch = match &body {
                     rpc::Request::Fetch(fetch) => {
@@ -118,7 +122,8 @@ impl Quorum {
         self.pending_requests.get(&request).is_some_and(|pending| pending.is_observer_fetch)
     }
 
-    pub(super) fn queue_response(&mut self, token: u64, response: Response) {
+    pub(super) fn queue_response(&mut self, token: u64, mut response: Response) {
+        self.add_recovery_tag(&mut response);
         self.events.push_back(QuorumEvent::Response { token, response: Box::new(response) });
     }
 

@@ -65,6 +65,7 @@ impl Quorum {
             last_contained_log_timestamp: last_append_time,
             quorum,
             epochs: self.epoch_history.starts_before(id.offset).to_vec(),
+            recoveries: self.recoveries().to_vec(),
         };
 
         let content = content(state, &header, id);

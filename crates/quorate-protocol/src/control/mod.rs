@@ -5,6 +5,7 @@
 
 mod epoch_starts;
 mod records;
+mod recovery_points;
 
 pub use records::{
     KRaftVersionFeature, KRaftVersionRecord, LeaderChangeMessage, LeaderChangeVoter,
@@ -54,10 +55,17 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
         ControlRecord::LeaderChange { leader, voters, granting } => {
             (LEADER_CHANGE, leader_change_message(*leader, voters, granting).to_bytes(VERSION)?)
         }
-        ControlRecord::SnapshotHeader { last_contained_log_timestamp: last_contained, epochs } => {
+        ControlRecord::SnapshotHeader {
+            last_contained_log_timestamp: last_contained,
+            epochs,
+            recoveries,
+        } => {
             let header = SnapshotHeaderRecord {
                 last_contained_log_timestamp: last_contained.0,
-                unknown_tags: epoch_starts::to_tags(epochs),
+                unknown_tags: recovery_points::add_to_tags(
+                    epoch_starts::to_tags(epochs),
+                    recoveries,
+                ),
                 ..SnapshotHeaderRecord::default()
             };
             (SNAPSHOT_HEADER, header.to_bytes(VERSION)?)
@@ -110,6 +118,7 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
             ControlRecord::SnapshotHeader {
                 last_contained_log_timestamp: WallTime(body.last_contained_log_timestamp),
                 epochs: epoch_starts::from_tags(&body.unknown_tags),
+                recoveries: recovery_points::from_tags(&body.unknown_tags),
             }
         }
         SNAPSHOT_FOOTER => {
@@ -212,7 +221,7 @@ fn decode_voter_set(body: VotersRecord, reader: &Reader<'_>) -> Result<VoterSet,
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Epoch, EpochStart, Offset};
+    use quorate_types::{Epoch, EpochStart, Offset, OffsetAndEpoch, RecoveryPoint};
 
     use super::*;
 
@@ -244,6 +253,16 @@ mod tests {
                     offset: Offset(1 << 40),
                     checksum: u32::MAX,
                 }],
+                recoveries: vec![
+                    RecoveryPoint::default(),
+                    RecoveryPoint {
+                        start: OffsetAndEpoch::new(1 << 39, 2),
+                        source: OffsetAndEpoch::new(9, 1),
+                        is_from_backup: true,
+                        old_voters: vec![NodeId(1), NodeId(7)],
+                        replaced_epochs: Epoch(4)..Epoch(6),
+                    },
+                ],
             },
             ControlRecord::SnapshotFooter,
         ];

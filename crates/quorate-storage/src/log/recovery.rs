@@ -178,7 +178,7 @@ impl Recovery<'_> {
         self.control_records.clear();
 
         self.history = match &self.snapshot {
-            Some((_, header)) => header.epochs.iter().copied().collect(),
+            Some((_, header)) => EpochHistory::of_snapshot(&header.epochs, &header.recoveries),
             None => EpochHistory::default(),
         };
     }

@@ -123,6 +123,7 @@ pub fn snapshot_content(epoch: i32, voters: Option<VoterSet>) -> Bytes {
         last_contained_log_timestamp: WallTime(77),
         quorum: voters.map(|voters| (KRaftVersion::DYNAMIC, voters)),
         epochs: Vec::new(),
+        recoveries: Vec::new(),
     };
     let (mut writer, header) = SnapshotWriter::new(Epoch(epoch), &header, WallTime(80)).unwrap();
     let data = writer.encode_data_batch(WallTime(80), &[Bytes::from_static(b"state")]).unwrap();

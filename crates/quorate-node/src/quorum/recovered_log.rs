@@ -1,0 +1,362 @@
+//! Keeps a [recovered](crate::recovery) quorum apart from the logs and controllers of the lost one.
+//!
+//! A log from before the recovery can only be replaced by a snapshot. That is refused in these cases:
+//!
+//! | The fetcher | Reason |
+//! |---|---|
+//! | is an old voter | Its directory must not be used again. |
+//! | has a newer log than the source | The records may be acknowledged, and this may be their last copy. |
+//! | has not restarted since a recovery from a backup | A running broker deletes the topics that vanish. |
+//! | is in a larger epoch | It may have followed old voters, and the leader would take their epoch. |
+//!
+//! Old voters are far behind in their epoch, and no response tells them the new one. They can still learn it,
+//! from a broker or from a request that reaches their address, and then elect a leader of a larger epoch. So a
+//! recovered node believes an epoch only from a peer that is shown to have the recovered log:
+//!
+//! - Vote and Fetch name the end of the sender's log.
+//! - BeginQuorumEpoch names the directory of the receiver, which is new. Static voters have no such proof.
+//! - EndQuorumEpoch only saves time, so it is refused unless it comes from the known leader.
+//! - A Fetch response names the start of the sender's log. Any other response with news waits for one.
+//!
+//! Errors carry the start of the recovered log in a tagged field, on which an old controller stops. Only a
+//! response has that effect, so it takes as much to forge as the evidence of a history check. Nothing here
+//! applies to a log that was never recovered, except for that field.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_protocol::codec::{RawTaggedField, UnknownTags};
+use quorate_protocol::messages::{
+    BeginQuorumEpochResponse, EndQuorumEpochResponse, FetchResponse, FetchSnapshotResponse,
+    Response, UpdateRaftVoterResponse, VoteResponse,
+};
+use quorate_raft::rpc::{self, PeerResponse};
+use quorate_raft::{OutboundId, RaftInput, Role, RpcError};
+use quorate_types::{
+    Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, RecoveryPoint,
+};
+
+use super::outbound_requests::PeerRequest;
+use super::{Quorum, QuorumEvent};
+use crate::io::{Address, NodeFailure, Now};
+use crate::recovery::is_replaceable;
+
+/// Kafka's nodes repeat a request after this error, with a backoff and without a log line. It is the error of
+/// the whole response, which then names no epoch.
+const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
+
+/// The tagged field of a response with the offset (`int64`) and epoch (`int32`) of the last recovery.
+const RECOVERY_TAG: u32 = 10_002;
+
+/// The time between two warnings about one node.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of nodes that are warned about in that time. Their ids come from the network.
+const WARNED_NODES_MAX: usize = 100;
+
+type PeerResult = Result<PeerResponse<Bytes>, RpcError>;
+
+/// The state of the checks in this module.
+#[derive(Debug, Default)]
+pub(super) struct RecoveryChecks {
+    /// When the next warning about a node is due.
+    next_warnings: BTreeMap<NodeId, MonoTime>,
+    /// The responses that wait for a probe of their sender, by the id of the probe.
+    unconfirmed: BTreeMap<OutboundId, (OutboundId, PeerResult)>,
+    /// The offsets at which the current processes of replicas have registered.
+    registrations: BTreeMap<NodeId, Offset>,
+}
+
+/// What a response shows about the log of its sender.
+#[derive(Debug, Default)]
+pub(super) struct PeerLog {
+    start: Option<Offset>,
+    last_recovery: Option<OffsetAndEpoch>,
+}
+
+impl PeerLog {
+    pub(super) fn of_response(response: &mut Response) -> PeerLog {
+        let start = match response {
+            Response::Fetch(fetch) => {
+                let partition = fetch.responses.first().and_then(|topic| topic.partitions.first());
+                partition.and_then(|partition| Offset::from_wire(partition.log_start_offset))
+            }
+            _ => None,
+        };
+
+        let decode = |tags: &mut UnknownTags| {
+            let field = tags.as_slice().iter().find(|field| field.tag == RECOVERY_TAG)?;
+            let mut bytes = &field.data[..];
+            Some(OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?))
+        };
+        PeerLog { start, last_recovery: tags_of_error(response).and_then(decode) }
+    }
+}
+
+/// Requests of peers.
+impl Quorum {
+    /// The recoveries of this log, the oldest first.
+    pub fn recoveries(&self) -> &[RecoveryPoint] {
+        self.epoch_history.recoveries()
+    }
+
+    /// The current process of a replica has registered with the committed record at that offset. It has
+    /// started after all recoveries before that record, so their snapshots may replace its log.
+    pub fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
+        self.recovery_checks.registrations.insert(replica, offset);
+    }
+
+    /// The response that refuses a request from before a recovery; `None` if Raft may handle it.
+    pub(super) fn refuse_old_request(
+        &mut self,
+        now: Now,
+        request: &rpc::Request,
+    ) -> Option<Response> {
+        macro_rules! refusal {
+            ($response:ident) => {
+                Some(Response::from($response { error_code: REFUSAL, ..Default::default() }))
+            };
+        }
+        let first_epoch = self.recoveries().last()?.start.epoch;
+
+        match request {
+            rpc::Request::Fetch(fetch) => {
+                let id = fetch.replica?.id;
+                let warning = self.reason_to_refuse_fetch(now, id, fetch)?;
+                self.warn_about(now, id, warning);
+                refusal!(FetchResponse)
+            }
+            rpc::Request::FetchSnapshot(fetch) => {
+                let (id, point) = (fetch.replica?.id, self.first_recovery_after(fetch.id)?);
+                point.old_voters.contains(&id).then_some(())?;
+                refusal!(FetchSnapshotResponse)
+            }
+            rpc::Request::Vote(vote) => {
+                let (id, point) = (vote.candidate.id, self.first_recovery_after(vote.last)?);
+                self.warn_about(now, id, old_controller_warning(id, vote.last, point));
+                refusal!(VoteResponse)
+            }
+            rpc::Request::BeginQuorumEpoch(begin)
+                if begin.epoch < first_epoch || !self.is_for_this_directory(begin) =>
+            {
+                refusal!(BeginQuorumEpochResponse)
+            }
+            rpc::Request::EndQuorumEpoch(end)
+                if end.epoch < first_epoch || self.is_news(end.epoch, Some(end.leader)) =>
+            {
+                refusal!(EndQuorumEpochResponse)
+            }
+            rpc::Request::UpdateVoter(update) if update.epoch < first_epoch => {
+                refusal!(UpdateRaftVoterResponse)
+            }
+            _ => None,
+        }
+    }
+
+    /// The warning about a fetch that is refused; see the table of the [module](self).
+    fn reason_to_refuse_fetch(
+        &self,
+        now: Now,
+        id: NodeId,
+        fetch: &rpc::FetchRequest,
+    ) -> Option<String> {
+        let end = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
+        let point = self.first_recovery_after(end)?;
+        if point.old_voters.contains(&id) {
+            return Some(old_controller_warning(id, end, point));
+        }
+
+        // Raft rejects these fetches, and names the leader. A broker needs that to register. It also saves
+        // the epoch, which tells the next recovery from its directory about this one.
+        if self.raft.role() != Role::Leader || fetch.epoch < self.raft.epoch() {
+            return None;
+        }
+
+        let registration = self.recovery_checks.registrations.get(&id);
+        let has_restarted = registration.is_some_and(|offset| *offset >= point.start.offset);
+        let is_newer = point.lacks_records_of(end);
+        let can_recover_again = is_newer && is_replaceable(point.start.epoch, now.wall);
+        let source = point.source;
+
+        let reason = if point.is_from_backup && !has_restarted {
+            format!(
+                "has not been restarted since the recovery from a backup that ends at {source}, and would \
+                 delete the topics that the backup lacks"
+            )
+        } else if !point.is_from_backup && is_newer {
+            format!("has a newer log than the source of the recovery, which ends at {source}")
+        } else if fetch.epoch > self.raft.epoch() {
+            format!("is in epoch {}, which it may have from old controllers", fetch.epoch)
+        } else {
+            return None;
+        };
+
+        let give_up = "stop that broker, delete its __cluster_metadata-0, and start it";
+        let advice = if can_recover_again {
+            format!(
+                "stop the controllers, and recover again with that broker's directory as a source, and \
+                 with that of this controller as another; or, to give up its newer records, {give_up}"
+            )
+        } else {
+            give_up.to_owned()
+        };
+        Some(format!(
+            "broker {id} {reason}; it gets no metadata, and its log ends at {end}; {advice}"
+        ))
+    }
+
+    /// The recovery that a log with that end would have to follow first.
+    fn first_recovery_after(&self, end: OffsetAndEpoch) -> Option<&RecoveryPoint> {
+        self.recoveries().iter().find(|point| point.is_after(end))
+    }
+
+    /// Whether the leader knows the directory of this node, which no old voter set contains.
+    fn is_for_this_directory(&self, begin: &rpc::BeginQuorumEpochRequest) -> bool {
+        let directory = begin.voter.and_then(|voter| voter.directory);
+        self.raft.kraft_version() == KRaftVersion::STATIC
+            || directory == self.config.raft.local.directory
+    }
+
+    /// Whether Raft would take a larger epoch or another leader from this report.
+    fn is_news(&self, epoch: Epoch, leader: Option<NodeId>) -> bool {
+        let is_other_leader = leader.is_some() && leader != self.raft.leader();
+        epoch > self.raft.epoch() || (epoch == self.raft.epoch() && is_other_leader)
+    }
+
+    fn warn_about(&mut self, now: Now, id: NodeId, warning: String) {
+        let next_warnings = &mut self.recovery_checks.next_warnings;
+        next_warnings.retain(|_, due| *due > now.mono);
+        if next_warnings.contains_key(&id) || next_warnings.len() >= WARNED_NODES_MAX {
+            return;
+        }
+
+        next_warnings.insert(id, now.mono + WARNING_INTERVAL);
+        self.events.push_back(QuorumEvent::Warning(warning));
+    }
+
+    /// Adds the last recovery to a response that may be the first one to an old controller.
+    pub(super) fn add_recovery_tag(&self, response: &mut Response) {
+        let Some(point) = self.recoveries().last() else {
+            return;
+        };
+        if let Some(tags) = tags_of_error(response) {
+            let mut data = BytesMut::new();
+            data.put_i64(point.start.offset.0);
+            data.put_i32(point.start.epoch.0);
+            tags.insert(RawTaggedField { tag: RECOVERY_TAG, data: data.freeze() });
+        }
+    }
+}
+
+/// Responses of peers.
+impl Quorum {
+    /// Returns the result of a request as this node may use it, or `None` if it has been taken care of.
+    pub(super) fn check_response_origin(
+        &mut self,
+        now: Now,
+        request: OutboundId,
+        peer: &Address,
+        peer_log: &PeerLog,
+        result: PeerResult,
+    ) -> Option<PeerResult> {
+        if let Some(start) = peer_log.last_recovery
+            && self.on_peer_recovered(now, peer, start, &result)
+        {
+            return Some(Err(RpcError::Refused(REFUSAL)));
+        }
+        let Some(first_offset) = self.recoveries().last().map(|point| point.start.offset) else {
+            return Some(result);
+        };
+        let has_recovered_log = peer_log.start >= Some(first_offset);
+        let filter = |result| if has_recovered_log { result } else { Err(RpcError::Disconnected) };
+
+        if let Some((call, held)) = self.recovery_checks.unconfirmed.remove(&request) {
+            self.step_raft(now, RaftInput::Response { call, result: filter(held) });
+            return None;
+        }
+
+        let leadership = result.as_ref().ok().and_then(PeerResponse::leadership);
+        let has_news = leadership.is_some_and(|it| self.is_news(it.epoch, it.leader));
+        match &result {
+            Ok(PeerResponse::Fetch(_)) => Some(filter(result)),
+            // The history check passes such a response to Raft's fetch, which can do without it.
+            Ok(PeerResponse::FetchSnapshot(_)) if has_news => Some(Err(RpcError::Disconnected)),
+            _ if has_news => {
+                let probe = self.send_log_probe(now, peer);
+                self.recovery_checks.unconfirmed.insert(probe, (request, result));
+                None
+            }
+            _ => Some(result),
+        }
+    }
+
+    /// The peer's log was recovered at `start`. Returns whether this node stops because of that.
+    fn on_peer_recovered(
+        &mut self,
+        now: Now,
+        peer: &Address,
+        start: OffsetAndEpoch,
+        result: &PeerResult,
+    ) -> bool {
+        let end = self.raft.end_offset_and_epoch();
+        if !(RecoveryPoint { start, ..RecoveryPoint::default() }).is_after(end) {
+            return false;
+        }
+
+        if self.config.raft.is_controller {
+            let failure = NodeFailure::QuorumRecovered { peer: peer.clone(), start, end };
+            self.events.push_back(QuorumEvent::Fatal(failure));
+            return true;
+        }
+        if matches!(result, Err(RpcError::Refused(REFUSAL))) {
+            let warning = format!(
+                "the quorum at {peer} was recovered after the loss of its controllers, and does not \
+                 replace the log of this node, which ends at {end}; its own log says what to do"
+            );
+            self.warn_about(now, self.config.raft.local.id, warning);
+        }
+        false
+    }
+
+    /// Sends a fetch that the peer rejects at once, with the start of its log.
+    fn send_log_probe(&mut self, now: Now, peer: &Address) -> OutboundId {
+        let id = self.history_checks.next_id();
+        let body = rpc::Request::Fetch(rpc::FetchRequest {
+            replica: None,
+            epoch: Epoch(0),
+            offset: Offset::ZERO,
+            last_epoch: Epoch(0),
+            max_wait_ms: 0,
+            high_watermark: Offset(-1),
+        });
+        let timeout = self.config.raft.request_timeout;
+        self.send_to_peer(now, PeerRequest { id, to: peer.clone(), body, timeout });
+        id
+    }
+}
+
+fn old_controller_warning(id: NodeId, end: OffsetAndEpoch, point: &RecoveryPoint) -> String {
+    let source = point.source;
+    format!(
+        "controller {id} runs with a directory from before the recovery, and is refused; its log ends \
+         at {end}, and the source of the recovery at {source}; stop it, and never start that directory \
+         again; it can join with a new one"
+    )
+}
+
+/// The tagged fields of a response with an error, if an old controller can get it first.
+fn tags_of_error(response: &mut Response) -> Option<&mut UnknownTags> {
+    let (has_error, tags) = match response {
+        Response::Fetch(it) => {
+            let mut partitions = it.responses.iter().flat_map(|topic| &topic.partitions);
+            let has_error = partitions.any(|partition| !partition.error_code.is_none());
+            (has_error || it.error_code == REFUSAL, &mut it.unknown_tags)
+        }
+        Response::Vote(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
+        Response::BeginQuorumEpoch(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
+        Response::EndQuorumEpoch(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
+        _ => return None,
+    };
+    has_error.then_some(tags)
+}

@@ -1,0 +1,63 @@
+//! Continues a log whose quorum is lost, from any surviving copy.
+//!
+//! A recovery writes one snapshot into an empty directory. It has the state of the chosen source and the new
+//! voters. Its header has a [`RecoveryPoint`](quorate_types::RecoveryPoint), which all later snapshots repeat.
+//!
+//! 1. Summarize each surviving log as a [`SourceSummary`].
+//! 2. [`RecoveryPlan::new`] chooses the source, and the offset and epoch at which the log continues.
+//! 3. Encode the state with [`RecoveryPlan::snapshot_header`]. Raise its own counters by the
+//!    [`RecoveryMargins`].
+//! 4. [`write_directory`] writes it.
+//!
+//! No record of an old log is ever continued: its node loads the snapshot, which replaces all of its state.
+//! So two histories are not mixed, also on Kafka's brokers, which compare nothing. The quorum decides who gets
+//! the snapshot (`quorum/recovered_log.rs`).
+
+mod directory;
+mod plan;
+
+use std::path::PathBuf;
+
+use quorate_storage::StorageError;
+use quorate_types::Epoch;
+
+pub use self::directory::{check_target, write_directory};
+pub(crate) use self::plan::is_replaceable;
+pub use self::plan::{RecoveryMargins, RecoveryPlan, SourceSummary};
+use crate::replica::CodecError;
+
+/// The reason why a log cannot be recovered.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// No source has a record.
+    #[error("no source contains any records; use the directory of another node, or a backup")]
+    NoRecords,
+    /// The next epoch or offset would be one that nodes do not accept.
+    #[error(
+        "the log cannot continue in epoch {epoch}, which is out of range; check the clock of this \
+         machine, and leave out a source with an implausible epoch or offset"
+    )]
+    OutOfRange {
+        /// The epoch.
+        epoch: Epoch,
+    },
+    /// The target holds data.
+    #[error(
+        "{} holds data ({name}); a recovery writes only into an empty directory; move the directory \
+         aside, and keep it as a source",
+        .directory.display()
+    )]
+    NotEmpty {
+        /// The log directory.
+        directory: PathBuf,
+        /// The name of a file or directory in it.
+        name: String,
+    },
+    /// A file cannot be written, or another process uses the target ([`StorageError::Locked`]).
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The state cannot be encoded.
+    #[error("the recovered state cannot be written: {0}")]
+    Codec(#[from] CodecError),
+}

@@ -1,0 +1,326 @@
+//! Chooses the source of a recovery, and the offset and epoch at which its log continues.
+//!
+//! **The source** is the newest log, as in an election (Raft, section 5.4.1). There is one exception. A
+//! recovery may have missed the newest log, whose node it then refuses, while other nodes follow it. Their
+//! logs are newer now, but lack its records. So during its first day a recovery is *replaced* by one from
+//! such a log. Later it is not: a forgotten directory must not undo the work of months.
+//!
+//! **The new epoch** exceeds all epochs of the sources by a margin, because nodes that are no sources may be
+//! further. It is also at least the number of seconds since 2025. So it exceeds the epochs of an earlier
+//! recovery that no source knows, such as one from the same backup. All other margins grow with it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use quorate_protocol::snapshot::SnapshotHeader;
+use quorate_types::{
+    Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, VoterSet, WallTime,
+};
+
+use super::RecoverError;
+
+/// The start of 2025, in seconds since 1970.
+const CLOCK_START_SECONDS: i64 = 1_735_689_600;
+
+/// How long a recovery can be replaced, in seconds and so in epochs.
+const REPLACEABLE_SECONDS: i64 = 24 * 60 * 60;
+
+/// The offsets that a recovery skips for each epoch.
+const OFFSETS_PER_EPOCH: i64 = 100_000;
+
+/// An epoch that is this far beyond a log is taken for that of a recovery. Elections do not get there.
+const RECOVERY_DISTANCE: i32 = RecoveryMargins::MIN.epochs / 2;
+
+/// Nodes follow no larger epoch unless they are close to it already.
+const EPOCH_MAX: i32 = i32::MAX / 2;
+
+/// Nodes accept offsets up to twice this one.
+const OFFSET_MAX: i64 = i64::MAX / 4;
+
+/// The number of recoveries that a log remembers.
+const RECOVERIES_MAX: usize = 100;
+
+/// A surviving copy of the log.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SourceSummary {
+    /// The end of the log, with its uncommitted records.
+    pub end: OffsetAndEpoch,
+    /// The epoch in `quorum-state`; 0 without that file.
+    pub quorum_epoch: Epoch,
+    /// Whether it is a backup, and not the directory of a node.
+    pub is_backup: bool,
+    /// The voters at the end of the log.
+    pub voters: Vec<NodeId>,
+    /// The recoveries in the newest snapshot that lists any. Kafka's own snapshots list none.
+    pub recoveries: Vec<RecoveryPoint>,
+}
+
+/// How far a recovery raises counters, so that no value of the lost records is used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecoveryMargins {
+    /// For the epochs of the quorum, and those in the state, such as leader and partition epochs.
+    pub epochs: i32,
+    /// For the offsets of the log, and so for broker epochs.
+    pub offsets: i64,
+    /// For producer ids.
+    pub producer_ids: i64,
+}
+
+impl RecoveryMargins {
+    /// The smallest margins.
+    pub const MIN: RecoveryMargins =
+        RecoveryMargins { epochs: 1_000, offsets: 100_000_000, producer_ids: 100_000_000 };
+}
+
+/// The decisions of a recovery.
+///
+/// ```
+/// use quorate_node::recovery::{RecoveryPlan, SourceSummary};
+/// use quorate_types::{Epoch, OffsetAndEpoch, WallTime};
+///
+/// let log = |offset| SourceSummary { end: OffsetAndEpoch::new(offset, 5), ..SourceSummary::default() };
+/// let plan = RecoveryPlan::new(&[log(90), log(95)], WallTime(0))?;
+/// assert_eq!((plan.chosen, plan.point.start.epoch), (1, Epoch(1_005)));
+/// # Ok::<(), quorate_node::recovery::RecoverError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveryPlan {
+    /// The index of the source whose state is recovered.
+    pub chosen: usize,
+    /// The index of the newest source that has followed a recovery which this one replaces.
+    pub replaced: Option<usize>,
+    /// That recovery, if `replaced` is set.
+    pub replaced_point: Option<RecoveryPoint>,
+    /// This recovery.
+    pub point: RecoveryPoint,
+    /// The margins over the chosen source.
+    pub margins: RecoveryMargins,
+    /// The time of this recovery.
+    pub time: WallTime,
+    /// The recoveries that the chosen source has followed.
+    earlier_points: Vec<RecoveryPoint>,
+}
+
+/// The source of a recovery, and the earlier recovery that it replaces.
+struct Choice<'a> {
+    chosen: usize,
+    replaced: Option<(usize, &'a RecoveryPoint)>,
+    /// No epoch of the replaced recovery is smaller.
+    first_replaced_epoch: Option<Epoch>,
+}
+
+impl RecoveryPlan {
+    /// Plans a recovery from sources of one cluster.
+    ///
+    /// # Errors
+    /// [`RecoverError::NoRecords`], [`RecoverError::OutOfRange`]
+    pub fn new(sources: &[SourceSummary], now: WallTime) -> Result<RecoveryPlan, RecoverError> {
+        let epochs = sources.iter().map(|source| source.end.epoch.max(source.quorum_epoch));
+        let seen_epoch = epochs.max().unwrap_or_default();
+        let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
+
+        let epoch = i64::from(seen_epoch.0) + i64::from(RecoveryMargins::MIN.epochs);
+        let epoch = Epoch(i32::try_from(epoch.max(clock_epoch(now))).unwrap_or(i32::MAX));
+        if epoch.0 > EPOCH_MAX || seen_offset.0 > OFFSET_MAX {
+            return Err(RecoverError::OutOfRange { epoch });
+        }
+        let offset = (seen_offset + RecoveryMargins::MIN.offsets)
+            .max(Offset(i64::from(epoch.0) * OFFSETS_PER_EPOCH));
+
+        let choice = choose_source(sources, seen_epoch, now)?;
+        let source = &sources[choice.chosen];
+
+        // The replaced quorum may have held elections since a source last heard of it.
+        let replaced_epochs = match choice.first_replaced_epoch {
+            Some(first) => first..Epoch(seen_epoch.0 + RECOVERY_DISTANCE),
+            None => Range::default(),
+        };
+        let replaced_voters = choice.replaced.iter().flat_map(|(index, _)| &sources[*index].voters);
+        let old_voters: BTreeSet<NodeId> =
+            source.voters.iter().chain(replaced_voters).copied().collect();
+
+        let offsets = offset - source.end.offset;
+        let forgotten = source.recoveries.len().saturating_sub(RECOVERIES_MAX - 1);
+        Ok(RecoveryPlan {
+            chosen: choice.chosen,
+            replaced: choice.replaced.map(|(index, _)| index),
+            replaced_point: choice.replaced.map(|(_, point)| point.clone()),
+            point: RecoveryPoint {
+                start: OffsetAndEpoch { offset, epoch },
+                source: source.end,
+                is_from_backup: source.is_backup,
+                old_voters: old_voters.into_iter().collect(),
+                replaced_epochs,
+            },
+            margins: RecoveryMargins {
+                epochs: epoch.0 - source.end.epoch.0,
+                offsets,
+                producer_ids: offsets,
+            },
+            time: now,
+            earlier_points: source.recoveries[forgotten..].to_vec(),
+        })
+    }
+
+    /// Whether an earlier recovery is replaced. Without [`replaced`](Self::replaced) no source has its
+    /// state, and all changes since then are lost.
+    pub fn replaces_recovery(&self) -> bool {
+        !self.point.replaced_epochs.is_empty()
+    }
+
+    /// The header of the snapshot, with the voters of a dynamic quorum, or `None` for a static one.
+    pub fn snapshot_header(&self, voters: Option<VoterSet>) -> SnapshotHeader {
+        SnapshotHeader {
+            last_contained_log_timestamp: self.time,
+            quorum: voters.map(|voters| (KRaftVersion::DYNAMIC, voters)),
+            // The followers of a replaced recovery would take the old epochs for another history and
+            // stop. No log is continued, so there is nothing to compare.
+            epochs: Vec::new(),
+            recoveries: self.earlier_points.iter().chain([&self.point]).cloned().collect(),
+        }
+    }
+}
+
+/// Whether a recovery in that epoch is recent enough to be replaced.
+pub(crate) fn is_replaceable(epoch: Epoch, now: WallTime) -> bool {
+    clock_epoch(now) - i64::from(epoch.0) <= REPLACEABLE_SECONDS
+}
+
+/// The smallest epoch of a recovery at that time.
+fn clock_epoch(now: WallTime) -> i64 {
+    now.0 / 1_000 - CLOCK_START_SECONDS
+}
+
+fn choose_source(
+    sources: &[SourceSummary],
+    seen_epoch: Epoch,
+    now: WallTime,
+) -> Result<Choice<'_>, RecoverError> {
+    let has_records = |end: OffsetAndEpoch| end.offset > Offset::ZERO && end.epoch >= Epoch(0);
+    let newest = newest_source(sources, has_records).ok_or(RecoverError::NoRecords)?;
+    let end = sources[newest].end;
+
+    // The newest log follows a recent recovery that has missed the records of another source.
+    let points = sources.iter().flat_map(|source| &source.recoveries);
+    let followed = points.filter(|point| !point.is_after(end)).max_by_key(|point| point.start);
+    if let Some(point) = followed
+        && is_replaceable(point.start.epoch, now)
+        && let Some(missed) = newest_source(sources, |end| point.lacks_records_of(end))
+    {
+        // That recovery may have replaced another one, which still has followers.
+        let earlier = Some(&point.replaced_epochs).filter(|epochs| !epochs.is_empty());
+        let first = earlier.map_or(point.start.epoch, |epochs| epochs.start);
+        return Ok(Choice {
+            chosen: missed,
+            replaced: Some((newest, point)),
+            first_replaced_epoch: Some(first.max(sources[missed].end.epoch.next())),
+        });
+    }
+
+    // A node that a recovery refuses has only learned its epoch.
+    let distant = Epoch(end.epoch.0 + RECOVERY_DISTANCE);
+    let has_met_recovery = seen_epoch >= distant && is_replaceable(seen_epoch, now);
+    let first_replaced_epoch = has_met_recovery.then_some(distant);
+    Ok(Choice { chosen: newest, replaced: None, first_replaced_epoch })
+}
+
+/// The newest of the sources whose ends pass the filter. A directory is preferred to an equal backup,
+/// because brokers can go on after it.
+fn newest_source(
+    sources: &[SourceSummary],
+    filter: impl Fn(OffsetAndEpoch) -> bool,
+) -> Option<usize> {
+    let candidates = sources.iter().enumerate().rev().filter(|(_, source)| filter(source.end));
+    candidates.max_by_key(|(_, source)| (source.end, !source.is_backup)).map(|(index, _)| index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+    const NOW: WallTime = WallTime(1_800_000_000_000);
+
+    fn log(offset: i64, epoch: i32) -> SourceSummary {
+        let end = OffsetAndEpoch::new(offset, epoch);
+        SourceSummary { end, quorum_epoch: end.epoch, ..SourceSummary::default() }
+    }
+
+    fn plan(sources: &[SourceSummary], hours: i64) -> RecoveryPlan {
+        RecoveryPlan::new(sources, WallTime(NOW.0 + hours * HOUR_MS)).unwrap()
+    }
+
+    /// A log that has followed the recovery for some time.
+    fn follower_of(plan: &RecoveryPlan) -> SourceSummary {
+        let start = plan.point.start;
+        let recoveries = plan.snapshot_header(None).recoveries;
+        SourceSummary { recoveries, ..log(start.offset.0 + 5_000, start.epoch.0 + 3) }
+    }
+
+    #[test]
+    fn the_newest_log_is_chosen_and_a_directory_before_an_equal_backup() {
+        let backup = SourceSummary { is_backup: true, ..log(90, 6) };
+        let plan = plan(&[log(99, 5), backup, log(90, 6), log(0, 0)], 0);
+        assert_eq!((plan.chosen, plan.replaces_recovery()), (2, false));
+    }
+
+    #[test]
+    fn a_second_recovery_from_the_same_backup_is_beyond_the_first_but_does_not_replace_it() {
+        let backup = [SourceSummary { is_backup: true, ..log(90, 6) }];
+        let (first, second) = (plan(&backup, 0), plan(&backup, 1));
+        assert!(second.point.lacks_records_of(follower_of(&first).end));
+        assert!(second.point.start.offset > follower_of(&first).end.offset);
+        assert!(second.margins.epochs > first.margins.epochs);
+        assert!(second.margins.producer_ids > first.margins.producer_ids);
+    }
+
+    #[test]
+    fn a_missed_log_replaces_a_recovery_only_during_its_first_day() {
+        let first = plan(&[log(90, 5)], 0);
+        let sources = [follower_of(&first), log(95, 5), log(90, 5)];
+
+        let second = plan(&sources, 0);
+        assert_eq!((second.chosen, second.replaced), (1, Some(0)));
+        assert!(second.point.is_after(sources[0].end));
+        assert!(!second.point.lacks_records_of(sources[0].end));
+        assert!(second.point.lacks_records_of(OffsetAndEpoch::new(96, 6)));
+
+        let late = plan(&sources, 25);
+        assert_eq!((late.chosen, late.replaces_recovery()), (0, false));
+        assert_eq!(late.snapshot_header(None).recoveries, [first.point, late.point]);
+    }
+
+    #[test]
+    fn a_refused_log_alone_replaces_the_recovery_whose_epoch_it_has_learned() {
+        let first = plan(&[log(90, 5)], 0);
+        let refused = [SourceSummary { quorum_epoch: first.point.start.epoch, ..log(95, 5) }];
+
+        let second = plan(&refused, 0);
+        assert!(second.point.is_after(follower_of(&first).end));
+        assert!(!second.point.lacks_records_of(follower_of(&first).end));
+        assert!(plan(&refused, 25).point.lacks_records_of(follower_of(&first).end));
+    }
+
+    #[test]
+    fn a_third_recovery_replaces_both_earlier_ones() {
+        let first = plan(&[log(90, 5)], 0);
+        let second = plan(&[follower_of(&first), log(95, 5)], 0);
+        let third = plan(&[follower_of(&first), follower_of(&second), log(97, 5)], 0);
+
+        assert_eq!((third.chosen, third.replaced), (2, Some(1)));
+        for earlier in [first, second] {
+            assert!(!third.point.lacks_records_of(follower_of(&earlier).end));
+        }
+    }
+
+    #[test]
+    fn sources_without_records_or_with_implausible_numbers_are_refused() {
+        let error = |sources: &[SourceSummary], now| RecoveryPlan::new(sources, now).unwrap_err();
+        assert!(matches!(error(&[], NOW), RecoverError::NoRecords));
+        assert!(matches!(error(&[log(0, 0)], NOW), RecoverError::NoRecords));
+        assert!(matches!(error(&[log(1, i32::MAX)], NOW), RecoverError::OutOfRange { .. }));
+        assert!(matches!(error(&[log(i64::MAX, 1)], NOW), RecoverError::OutOfRange { .. }));
+        assert!(matches!(error(&[log(1, 1)], WallTime(i64::MAX)), RecoverError::OutOfRange { .. }));
+    }
+}

@@ -1,0 +1,52 @@
+//! The place where a log continues after its quorum was lost.
+
+use std::ops::Range;
+
+use crate::{Epoch, NodeId, Offset, OffsetAndEpoch};
+
+/// A recovery after the loss of a majority: a snapshot with the state of a surviving log and new voters.
+///
+/// The headers of that snapshot and of all later ones list it. So every node of the recovered quorum can
+/// tell the logs from before the recovery, and knows which of them the snapshot may replace.
+///
+/// ```
+/// use quorate_types::{OffsetAndEpoch, RecoveryPoint};
+///
+/// let point = RecoveryPoint {
+///     start: OffsetAndEpoch::new(100_500_000, 1_005),
+///     source: OffsetAndEpoch::new(90, 5),
+///     ..RecoveryPoint::default()
+/// };
+/// assert!(point.is_after(OffsetAndEpoch::new(95, 5)));
+/// assert!(point.lacks_records_of(OffsetAndEpoch::new(95, 5)));
+/// assert!(!point.lacks_records_of(OffsetAndEpoch::new(80, 5)));
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RecoveryPoint {
+    /// The id of the snapshot. Its offset and epoch are far beyond those of all earlier logs.
+    pub start: OffsetAndEpoch,
+    /// The end of the log whose state the snapshot contains.
+    pub source: OffsetAndEpoch,
+    /// Whether that log is a backup. Any number of later changes may be missing then.
+    pub is_from_backup: bool,
+    /// The voters of the lost quorum, as far as they are known.
+    pub old_voters: Vec<NodeId>,
+    /// The epochs of earlier recoveries that began with an older source, and that this one replaces.
+    pub replaced_epochs: Range<Epoch>,
+}
+
+impl RecoveryPoint {
+    /// Whether a log with that end has records, and was written before this recovery.
+    ///
+    /// The epoch alone does not show that: old controllers can learn the new epoch and continue in it.
+    pub fn is_after(&self, end: OffsetAndEpoch) -> bool {
+        end.offset > Offset::ZERO
+            && (end.offset < self.start.offset || end.epoch < self.start.epoch)
+    }
+
+    /// Whether a log from before this recovery is newer than the source, so that the snapshot would take
+    /// records from it. The records of a replaced recovery are given up on purpose.
+    pub fn lacks_records_of(&self, end: OffsetAndEpoch) -> bool {
+        self.is_after(end) && end > self.source && !self.replaced_epochs.contains(&end.epoch)
+    }
+}
