@@ -155,6 +155,14 @@ pub enum StorageError {
         /// The file.
         path: PathBuf,
     },
+    /// A file is damaged, or no backup at all.
+    #[error("{} is not a valid backup: {problem}", .path.display())]
+    InvalidBackup {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it, and what to do.
+        problem: &'static str,
+    },
     /// A small text file cannot be parsed.
     #[error("{}: {error}; {}", .path.display(), .error.recovery_hint())]
     Parse {

@@ -15,6 +15,7 @@
 //! - [`LogFiles`] reads the files of any log, also while a node is running on them.
 //! - [`QuorumState`] and [`MetaProperties`] are small files.
 //! - [`format()`] formats a directory.
+//! - [`BackupWriter`] writes a backup. [`LogSource`] reads one, or a directory that has survived.
 //!
 //! Of these, only [`LogFiles`] is available without the default feature `write`.
 //!
@@ -49,6 +50,8 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(feature = "write"), allow(dead_code, reason = "helpers of the writing modules"))]
 
+#[cfg(feature = "write")]
+mod backup;
 mod batch_reader;
 mod error;
 pub mod file_names;
@@ -68,6 +71,8 @@ mod recovered_state;
 mod snapshot_file;
 pub mod vfs;
 
+#[cfg(feature = "write")]
+pub use backup::{BackupInfo, BackupWriter, LogSource};
 pub use batch_reader::BatchReader;
 pub use error::{ParseError, StorageError};
 #[cfg(feature = "write")]

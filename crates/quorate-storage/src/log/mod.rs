@@ -17,4 +17,5 @@ mod vote_marker;
 pub use config::LogConfig;
 pub use metadata_log::MetadataLog;
 pub use reader::LogReader;
+pub(crate) use recovery::{RepairAction, plan_recovery};
 pub use retention::{Retention, RetentionCleaner};
