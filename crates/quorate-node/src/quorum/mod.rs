@@ -22,6 +22,7 @@ mod recovered_log;
 mod request_messages;
 mod requests;
 mod responses;
+mod silent_peers;
 mod snapshot_verifier;
 mod snapshots;
 
@@ -44,6 +45,7 @@ use self::history_check::HistoryChecks;
 pub use self::history_conflict::HistoryConflict;
 use self::peer_errors::PeerErrors;
 use self::recovered_log::RecoveryChecks;
+use self::silent_peers::SilentPeers;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
@@ -142,6 +144,7 @@ pub struct Quorum {
     /// The ids of nodes by their addresses.
     node_ids: BTreeMap<Address, NodeId>,
     peer_errors: PeerErrors,
+    silent_peers: SilentPeers,
     /// The conflict with another process that has been reported.
     identity_conflict: Option<IdentityConflict>,
     /// Checks the snapshot that is being fetched.
@@ -196,6 +199,7 @@ impl Quorum {
             outbound_requests: BTreeMap::new(),
             node_ids: BTreeMap::new(),
             peer_errors: PeerErrors::default(),
+            silent_peers: SilentPeers::default(),
             identity_conflict: None,
             snapshot_verifier: SnapshotVerifier::default(),
             pending_requests: BTreeMap::new(),
@@ -404,6 +408,7 @@ impl Quorum {
 
     /// This node leads or has received a response of a leader. Reports the deferred progress.
     fn on_leader_contact(&mut self) {
+        self.silent_peers.clear();
         if self.has_contacted_leader {
             return;
         }

@@ -104,6 +104,10 @@ impl Quorum {
             return;
         };
 
+        if let Some(to) = &sent.to {
+            self.report_silent_peer(now, to, result.as_ref().err());
+        }
+
         let mut peer_log = PeerLog::default();
         let result = match result {
             Ok(mut response) => {
