@@ -1,32 +1,29 @@
 //! Backups: the whole state of a service in one file.
 //!
-//! A backup is a snapshot in the format of the log's own snapshots. Its first record contains the name of the service
-//! and the offset at which the log continues, so offsets never repeat. It contains neither voters nor the id of
-//! a deployment. The replicas that are restored from it found a new deployment, so no directory of an earlier one can
-//! mix with them, not even one that was restored from the same file.
+//! A backup has the format of those of controllers ([`BackupWriter`]), and is restored by the same code
+//! ([`write_directory`]). It contains the name of the service, and a snapshot at whose end the log continues, so offsets
+//! never repeat. It contains neither voters nor the id of a deployment. The replicas that are restored from it found a
+//! new deployment, so no directory of an earlier one can mix with them, not even one that was restored from the same file.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use quorate_node::recovery::{RecoverError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
 use quorate_runtime::{Clock, os_seeded_rng};
-use quorate_storage::vfs::{OpenMode, OsVfs, Vfs, replace_file};
+use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{
-    LogFiles, MetaProperties, MetadataLog, QuorumState, RecoveredState, SnapshotFile, StorageError,
-    file_names,
+    BackupWriter, BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names,
 };
-use quorate_types::{DirectoryId, KRaftVersion, NodeId, Offset, OffsetAndEpoch};
+use quorate_types::{DirectoryId, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
 use crate::directory::{is_of_service, restored_cluster_id};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
-
-/// Combines the CRCs of batches so that their order matters: the 64-bit prime of FNV.
-const CHECKSUM_MULTIPLIER: u64 = 0x0100_0000_01b3;
 
 /// The reason why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
@@ -35,21 +32,13 @@ pub enum BackupError {
     /// The state cannot be read from the service.
     #[error("the state cannot be read: {0}")]
     Read(#[from] RequestError),
-    /// A file cannot be read or written.
-    #[error("{path}: {error}")]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause.
-        error: io::Error,
-    },
-    /// The files of a replica or the backup are damaged, incomplete, or belong to another service.
+    /// A file cannot be read or written, is damaged or incomplete, or belongs to another service.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The file is a snapshot, but not a backup.
-    #[error("{path} is not a backup")]
+    /// The path is a directory, or a backup without a snapshot, which no service writes.
+    #[error("{path} is not the backup of a service")]
     NotABackup {
-        /// The file.
+        /// The path.
         path: PathBuf,
     },
     /// The backup belongs to another service.
@@ -73,12 +62,6 @@ pub enum BackupError {
     },
 }
 
-/// Adds the path to an error.
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
-    let path = path.to_owned();
-    |error| BackupError::Io { path, error }
-}
-
 /// Writes a state into a file, which becomes visible when it is complete.
 pub(crate) fn write_backup<S: StateMachine>(
     full: FullState<S>,
@@ -87,37 +70,15 @@ pub(crate) fn write_backup<S: StateMachine>(
 ) -> Result<(), BackupError> {
     let now = Clock::new().now().wall;
     let header = SnapshotHeader { last_contained_log_timestamp: now, ..SnapshotHeader::default() };
-    let first = LogRecord::Backup { end: end.offset.0, service: S::name().to_owned() };
-    let mut content = SnapshotEncoder::new(Some(first), full, &header, end.epoch, now)
-        .map_err(BackupError::Record)?;
+    let mut content =
+        SnapshotEncoder::new(full, &header, end.epoch, now).map_err(BackupError::Record)?;
 
-    // Another backup to the same path may be running.
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{:016x}.tmp", os_seeded_rng().next_u64()));
-    let temporary = PathBuf::from(temporary);
-    let written = write_batches(&mut content, &temporary)
-        .and_then(|()| OsVfs.rename(&temporary, path).map_err(io_error(path)));
-    if written.is_err() {
-        // It may not even exist.
-        let _ = fs::remove_file(&temporary);
-        return written;
-    }
-    sync_parent(path)
-}
-
-fn write_batches(content: &mut SnapshotEncoder, path: &Path) -> Result<(), BackupError> {
-    let file = OsVfs.open(path, OpenMode::Truncate).map_err(io_error(path))?;
-    let mut size = 0;
+    let mut writer = BackupWriter::create(&OsVfs, path, Some(end), os_seeded_rng().next_u64())?;
     while let Some(batch) = content.next_batch().map_err(BackupError::Record)? {
-        file.write_at(size, &batch).map_err(io_error(path))?;
-        size += batch.len() as u64;
+        writer.append_snapshot(&batch)?;
     }
-    file.sync().map_err(io_error(path))
-}
-
-fn sync_parent(path: &Path) -> Result<(), BackupError> {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    OsVfs.sync_dir(parent).map_err(io_error(parent))
+    writer.finish(S::name(), now)?;
+    Ok(())
 }
 
 /// Writes a backup from the directory of a replica that is not running, for example of the only one that is left. It
@@ -153,23 +114,18 @@ pub fn backup_from_directory<S: StateMachine>(
         lock => lock,
     };
 
-    let recovered = MetadataLog::verify(&OsVfs, directory)?;
-    let full = load_state::<S>(directory, &recovered)?;
-    let end = OffsetAndEpoch { offset: recovered.end, epoch: recovered.last_epoch() };
-    write_backup(full, end, path.as_ref())?;
-    Ok(end)
+    let source = LogSource::open(&OsVfs, directory)?;
+    write_backup(load_state::<S>(&source)?, source.end(), path.as_ref())?;
+    Ok(source.end())
 }
 
 /// Loads the last snapshot of a log, and the records after it.
-fn load_state<S: StateMachine>(
-    directory: &Path,
-    recovered: &RecoveredState,
-) -> Result<FullState<S>, BackupError> {
-    let files = LogFiles::list(&OsVfs, directory)?;
+fn load_state<S: StateMachine>(source: &LogSource) -> Result<FullState<S>, BackupError> {
+    let files = LogFiles::list(source.vfs(), source.dir())?;
     let mut full = FullState::<S>::default();
     let mut next = Offset::ZERO;
 
-    if let Some(id) = recovered.latest_snapshot() {
+    if let Some(id) = source.state().latest_snapshot() {
         let mut records = RecordDecoder::default();
         for entry in files.open_snapshot(id)?.entries() {
             if let SnapshotEntry::Data(batch) = entry? {
@@ -183,7 +139,7 @@ fn load_state<S: StateMachine>(
     for base in files.segments() {
         let mut segment = files.open_segment(*base)?;
         while let Some((_, batch)) = segment.next_batch()? {
-            if batch.base_offset() < next || batch.end_offset() > recovered.end {
+            if batch.base_offset() < next {
                 continue;
             }
             next = batch.end_offset();
@@ -208,7 +164,7 @@ fn apply_records<S: StateMachine>(
 
 /// Creates the directory of replica `id` from a backup. Do that for the replicas in the peers, with the same backup,
 /// and then start them with [`Service::start`](crate::Service::start) as always. Requests that were completed before the
-/// backup are remembered.
+/// backup are remembered. An interrupted call can be repeated.
 ///
 /// Restore no others: replicas that use [`Service::join`](crate::Service::join) start with empty directories. If the
 /// peers are a single replica, call [`found_alone`](crate::found_alone) before its start.
@@ -223,92 +179,49 @@ pub fn restore<S: StateMachine>(
     id: i32,
     directory: impl AsRef<Path>,
 ) -> Result<(), BackupError> {
-    let (backup, directory) = (backup.as_ref(), directory.as_ref());
-    let (end, checksum) = verify_backup::<S>(backup)?;
-    let is_used = match fs::read_dir(directory) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        Err(error) => return Err(io_error(directory)(error)),
-    };
-    if is_used {
-        let directory = directory.to_owned();
-        return Err(BackupError::NotEmpty { directory });
+    let path = backup.as_ref();
+    let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
+    let source = LogSource::open(&OsVfs, path)?;
+    let info = source.backup().ok_or_else(not_a_backup)?;
+    if source.cluster_id() != S::name() {
+        return Err(BackupError::OtherService {
+            path: path.to_owned(),
+            found: source.cluster_id().to_owned(),
+            expected: S::name().to_owned(),
+        });
     }
-    let restored = create_replica_directory::<S>(backup, end, checksum, id, directory);
-    if restored.is_err() {
-        // The directory was empty, so it can be used again.
-        let _ = fs::remove_dir_all(directory.join(file_names::METADATA_PARTITION_DIR));
+    if source.state().latest_snapshot() != Some(source.end()) {
+        return Err(not_a_backup());
     }
-    restored
-}
 
-fn create_replica_directory<S: StateMachine>(
-    backup: &Path,
-    end: OffsetAndEpoch,
-    checksum: u64,
-    id: i32,
-    directory: &Path,
-) -> Result<(), BackupError> {
-    let log = directory.join(file_names::METADATA_PARTITION_DIR);
-    OsVfs.create_dir_all(&log).map_err(io_error(&log))?;
+    // A replica would stop at a record that this version cannot read.
+    load_state::<S>(&source)?;
 
-    // A replica does not start with this file and without `meta.properties`, which is written last.
-    let state = QuorumState { epoch: end.epoch, ..QuorumState::default() };
-    let path = log.join(file_names::QUORUM_STATE);
-    replace_file(&OsVfs, &path, &state.encode(KRaftVersion::STATIC)).map_err(io_error(&path))?;
-
-    let path = log.join(file_names::snapshot_file_name(end));
-    let mut original = fs::File::open(backup).map_err(io_error(backup))?;
-    let mut copy = fs::File::create_new(&path).map_err(io_error(&path))?;
-    io::copy(&mut original, &mut copy).map_err(io_error(&path))?;
-    copy.sync_all().map_err(io_error(&path))?;
-    OsVfs.set_read_only(&path).map_err(io_error(&path))?;
-
-    // The log continues here.
-    let path = LogFiles::list(&OsVfs, directory)?.segment_path(end.offset);
-    OsVfs.open(&path, OpenMode::Write).map_err(io_error(&path))?;
-    OsVfs.sync_dir(&log).map_err(io_error(&log))?;
-
+    let snapshot = LogFiles::list(source.vfs(), source.dir())?.open_snapshot(source.end())?;
+    let mut content = StoredSnapshot(BatchReader::open(source.vfs(), snapshot.path())?);
     let properties = MetaProperties {
-        cluster_id: Some(restored_cluster_id::<S>(checksum)),
+        cluster_id: Some(restored_cluster_id::<S>(info.checksum)),
         node: Some(NodeId(id)),
         directory: Some(DirectoryId(os_seeded_rng().uuid())),
     };
-    properties.write(&OsVfs, directory, Clock::new().now().wall)?;
-    sync_parent(directory)
+    let (directory, now) = (directory.as_ref(), Clock::new().now().wall);
+    let written =
+        write_directory(&OsVfs, directory, &properties, source.end(), &mut content, now, &mut drop);
+
+    written.map_err(|error| match error {
+        RecoverError::NotEmpty { directory, .. } => BackupError::NotEmpty { directory },
+        RecoverError::Storage(error) => BackupError::Storage(error),
+        error => BackupError::Record(CodecError::new(error)),
+    })
 }
 
-/// Reads a whole backup. Returns the end of the log that it replaces, and a checksum that tells it from other backups.
-fn verify_backup<S: StateMachine>(path: &Path) -> Result<(OffsetAndEpoch, u64), BackupError> {
-    let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
-    let (mut end, mut checksum) = (None, 0u64);
-    let file = SnapshotFile::open(&OsVfs, path.to_owned(), OffsetAndEpoch::default())?;
-    let mut records = RecordDecoder::default();
+/// The snapshot in a backup. It is copied and not encoded again, so all replicas get the same bytes.
+#[derive(Debug)]
+struct StoredSnapshot(BatchReader);
 
-    for entry in file.entries() {
-        let SnapshotEntry::Data(batch) = entry? else {
-            continue;
-        };
-        // The batches have been checked against their CRCs, which also cover the time of the backup.
-        checksum = checksum.wrapping_mul(CHECKSUM_MULTIPLIER) ^ u64::from(batch.header().crc);
-        for record in records.decode::<S>(&batch) {
-            match record.map_err(BackupError::Record)? {
-                LogRecord::Backup { service, .. } if service != S::name() => {
-                    return Err(BackupError::OtherService {
-                        path: path.to_owned(),
-                        found: service,
-                        expected: S::name().to_owned(),
-                    });
-                }
-                LogRecord::Backup { end: offset, .. } => {
-                    end = Some(OffsetAndEpoch::new(offset, batch.epoch().0));
-                }
-                _ if end.is_none() => return Err(not_a_backup()),
-                _ => {}
-            }
-        }
+impl SnapshotContent for StoredSnapshot {
+    fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError> {
+        let batch = self.0.next_batch().map_err(CodecError::new)?;
+        Ok(batch.map(|(_, batch)| batch.into_bytes()))
     }
-
-    records.finish().map_err(BackupError::Record)?;
-    Ok((end.ok_or_else(not_a_backup)?, checksum))
 }

@@ -139,8 +139,8 @@ pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng) -> String {
 }
 
 /// The `cluster.id` of a directory that is restored from the backup with this checksum.
-pub(crate) fn restored_cluster_id<S: StateMachine>(checksum: u64) -> String {
-    format!("{}.{RESTORED_PREFIX}{checksum:016x}", S::name())
+pub(crate) fn restored_cluster_id<S: StateMachine>(checksum: u32) -> String {
+    format!("{}.{RESTORED_PREFIX}{checksum:08x}", S::name())
 }
 
 /// Whether a `cluster.id` is one of this service, of any version.

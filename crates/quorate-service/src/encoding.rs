@@ -46,7 +46,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         id: OffsetAndEpoch,
         now: WallTime,
     ) -> Result<Box<dyn SnapshotContent>, CodecError> {
-        Ok(Box::new(SnapshotEncoder::new(None, full, header, id.epoch, now)?))
+        Ok(Box::new(SnapshotEncoder::new(full, header, id.epoch, now)?))
     }
 
     fn load_snapshot_chunk(
@@ -99,7 +99,6 @@ impl<S: StateMachine> Codec for ServiceController<S> {
 
 const CHANGE: u8 = 0;
 const COMPLETED: u8 = 1;
-const BACKUP: u8 = 2;
 const COMPLETED_WITHOUT_EFFECT: u8 = 10;
 const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
@@ -125,12 +124,6 @@ fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<B
             bytes.put_i64(*at_ms);
             bytes.put_slice(response);
         }
-
-        LogRecord::Backup { end, service } => {
-            bytes.put_u8(BACKUP);
-            bytes.put_i64(*end);
-            bytes.put_slice(service.as_bytes());
-        }
     }
     Ok(bytes.into())
 }
@@ -151,10 +144,6 @@ fn decode_log_record<S: StateMachine>(
                 },
             })
         }
-        BACKUP => Ok(LogRecord::Backup {
-            end: value.try_get_i64()?,
-            service: String::from_utf8(value.to_vec())?,
-        }),
         kind => Err(format!("unknown kind {kind}").into()),
     }
 }
@@ -269,9 +258,8 @@ impl fmt::Debug for SnapshotEncoder {
 }
 
 impl SnapshotEncoder {
-    /// A snapshot of the state. `first_record` comes before the records of the state.
+    /// A snapshot of the state.
     pub(crate) fn new<S: StateMachine>(
-        first_record: Option<LogRecord<S::Record>>,
         full: FullState<S>,
         header: &SnapshotHeader,
         epoch: Epoch,
@@ -283,8 +271,7 @@ impl SnapshotEncoder {
         let completed = full.completed_requests.into_iter().map(|(request, completion, at_ms)| {
             LogRecord::Completed { request, at_ms, completion }
         });
-        let records =
-            first_record.into_iter().chain(changes.map(LogRecord::Change)).chain(completed);
+        let records = changes.map(LogRecord::Change).chain(completed);
         let values = records.flat_map(|record| {
             let (encoded, error) = match encode_log_record::<S>(&record) {
                 Ok(encoded) => (Some(encoded), None),

@@ -227,9 +227,6 @@ pub(crate) enum LogRecord<R> {
     Change(R),
     /// A request that led to the records before it, and its response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
-    /// The first record of a backup: the name of the service, and the offset after the last record that the
-    /// backup contains.
-    Backup { end: i64, service: String },
 }
 
 /// The replicated state of a service and the requests that it has completed.
@@ -245,7 +242,6 @@ impl<S: StateMachine> FullState<S> {
             LogRecord::Completed { request, completion, at_ms } => {
                 self.completed_requests.add(*request, completion, *at_ms)
             }
-            LogRecord::Backup { .. } => {}
         }
     }
 }
