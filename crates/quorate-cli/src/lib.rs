@@ -33,6 +33,7 @@ mod format;
 mod info;
 mod json;
 mod output;
+mod recover;
 mod remote;
 mod show_settings;
 mod snapshot;
@@ -66,6 +67,8 @@ enum Command {
     Quorum(remote::quorum::Quorum),
     Topics(remote::topics::Topics),
     Rebalance(remote::rebalance::Rebalance),
+    Backup(remote::backup::Backup),
+    Recover(recover::Recover),
     Dump(dump::Dump),
     Snapshot(snapshot::Snapshot),
     Settings(show_settings::ShowSettingKeys),
@@ -106,6 +109,8 @@ pub fn run(plugins: Plugins) -> ExitCode {
         Command::Quorum(quorum) => quorum.run(),
         Command::Topics(topics) => topics.run(),
         Command::Rebalance(rebalance) => rebalance.run(),
+        Command::Backup(backup) => backup.run(),
+        Command::Recover(recover) => recover.run(),
         Command::Dump(dump) => dump.run(),
         Command::Snapshot(snapshot) => snapshot.run(),
         Command::Settings(show) => show.run(),

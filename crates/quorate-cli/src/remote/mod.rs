@@ -5,6 +5,7 @@
 //! a controller instead of a broker, are reported at once.
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
+pub mod backup;
 pub mod quorum;
 pub mod rebalance;
 pub mod topics;

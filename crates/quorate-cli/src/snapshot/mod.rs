@@ -2,10 +2,11 @@
 
 mod report;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quorate::metadata::directory::StoredMetadata;
+use quorate::storage::LogSource;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::Offset;
 
@@ -29,7 +30,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct ShowSnapshot {
-    /// A log directory, or the metadata log directory in it.
+    /// A log directory, the metadata log directory in it, or a backup.
     dir: PathBuf,
     /// Show the metadata as of this offset.
     #[arg(long, value_name = "OFFSET")]
@@ -44,7 +45,11 @@ impl Snapshot {
     pub fn run(&self) -> anyhow::Result<bool> {
         let Command::Show(show) = &self.command;
         let end = Offset(show.at.unwrap_or(i64::MAX));
-        let found = StoredMetadata::read_until(&OsVfs, &show.dir, end)?;
+        let found = if LogSource::is_backup(&OsVfs, &show.dir) {
+            read_backup(&show.dir, end)?
+        } else {
+            StoredMetadata::read_until(&OsVfs, &show.dir, end)?
+        };
         if show.json {
             output::print_json(&report::snapshot_json(&found));
         } else {
@@ -55,4 +60,12 @@ impl Snapshot {
         }
         Ok(found.problems.is_empty())
     }
+}
+
+/// The metadata in a backup, up to an offset.
+fn read_backup(path: &Path, end: Offset) -> anyhow::Result<StoredMetadata> {
+    let backup = LogSource::open(&OsVfs, path)?;
+    let mut found = StoredMetadata::read_until(backup.vfs(), backup.dir(), end)?;
+    found.dir = path.to_path_buf();
+    Ok(found)
 }

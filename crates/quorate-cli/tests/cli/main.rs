@@ -9,6 +9,7 @@ mod format;
 mod metrics;
 mod process;
 mod process_cluster;
+mod recover;
 mod snapshot;
 
 use std::path::PathBuf;

@@ -1,0 +1,220 @@
+//! `quorate recover`: writes a quorum of one controller that continues the history of a lost one.
+//!
+//! 1. Read and verify the sources. They must be of one cluster and one history (`sources.rs`).
+//! 2. Let [`RecoveryPlan`] choose among them, and print what that means (`report.rs`).
+//! 3. Check that the directories of the configuration are empty, and that no old controller runs (`old_controllers.rs`).
+//! 4. With `--execute`, write the directories. `meta.properties` of the metadata log comes last, so nothing starts from
+//!    an interrupted run.
+
+mod old_controllers;
+mod report;
+mod sources;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use bytesize::ByteSize;
+use clap::Args;
+use quorate::client::ConnectionConfig;
+use quorate::kafka_node::recovery::recovered_snapshot;
+use quorate::node::recovery::{RecoveryPlan, check_target, write_directory};
+use quorate::runtime::{Clock, os_seeded_rng};
+use quorate::settings::{ControllerSettings, SecuritySettings, Settings, parse_address, voter_at};
+use quorate::storage::vfs::{OsVfs, Vfs};
+use quorate::storage::{MetaProperties, file_names};
+use quorate::types::{Address, DirectoryId, Voter, VoterSet};
+
+use self::sources::SurvivingLog;
+use crate::output;
+
+/// The bytes between two lines about the progress.
+const PROGRESS_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Rebuild a quorum that has lost its majority, or whose addresses have all changed.
+///
+/// Shows what each source holds, which one is taken, and what may be missing. With --execute it writes a
+/// quorum of this one controller into the empty directories of its configuration. Format the other
+/// controllers with --no-initial-controllers, and add them with `quorate quorum add`.
+///
+/// All old controllers must be stopped, and their directories must never be started again.
+#[derive(Debug, Args)]
+pub struct Recover {
+    /// The configuration of the controller to recover.
+    #[arg(short, long, value_name = "FILE")]
+    config: PathBuf,
+    /// The log directory of a controller or of a broker, which may be running, or a backup. It is only
+    /// read. Name all that are left.
+    #[arg(long, value_name = "PATH", required = true, num_args = 1..)]
+    from: Vec<PathBuf>,
+    /// Write the directories. Without it nothing is changed.
+    #[arg(long)]
+    execute: bool,
+    /// An old address that accepts connections although no controller runs there, such as that of a proxy;
+    /// can be repeated.
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
+    assume_stopped: Vec<Address>,
+    /// How long to wait for each old controller, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    timeout: u64,
+}
+
+impl Recover {
+    /// Prints the plan, and executes it if that was requested.
+    pub fn run(&self) -> anyhow::Result<bool> {
+        let settings = Settings::load_file(&self.config, &[])?;
+        settings.warnings().iter().for_each(output::print_error);
+        let controller = ControllerSettings::new(&settings)?;
+        self.check_configuration(&controller)?;
+        let security = SecuritySettings::new(&settings, &controller)?;
+
+        let sources = sources::read_sources(&self.from)?;
+        let now = Clock::new().now().wall;
+        output::print_progress(report::sources_text(&sources, now));
+        sources::check_one_history(&sources)?;
+        let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
+        let plan = RecoveryPlan::new(&summaries, now)?;
+        output::print_progress(report::plan_text(&plan, &sources, &controller));
+
+        let cluster_id = sources[plan.chosen].log.cluster_id();
+        check_directories(&controller, cluster_id).context("nothing was written")?;
+        self.check_old_controllers(&controller, security, &sources)?;
+        if !self.execute {
+            output::print_progress("Nothing was written. Add --execute to recover.");
+            return Ok(true);
+        }
+
+        write_directories(&controller, &plan, &sources)
+            .context("the recovery is incomplete; remove the cause and repeat the command")?;
+        output::print_progress(report::next_steps_text(&self.config, cluster_id, &plan));
+        Ok(true)
+    }
+
+    fn check_configuration(&self, controller: &ControllerSettings) -> anyhow::Result<()> {
+        let file = self.config.display();
+
+        // Static voters have no directory ids. Two empty ones would elect each other, and an old one would have a vote.
+        if controller.quorum.static_voters.is_some() {
+            bail!(
+                "{file} sets controller.quorum.voters, but a recovered quorum is dynamic. On all controllers, \
+                 replace it by controller.quorum.bootstrap.servers=HOST:PORT,… with the same addresses. \
+                 Brokers can keep their setting"
+            );
+        }
+        if controller.endpoint().port == 0 {
+            bail!(
+                "{file}: the first controller listener needs a fixed port, since the voters contain it"
+            );
+        }
+        Ok(())
+    }
+
+    fn check_old_controllers(
+        &self,
+        controller: &ControllerSettings,
+        security: SecuritySettings,
+        sources: &[SurvivingLog],
+    ) -> anyhow::Result<()> {
+        let listener = &controller.endpoint().name;
+        let mut addresses: BTreeSet<Address> =
+            sources.iter().flat_map(|source| source.controller_addresses(listener)).collect();
+        addresses.extend(controller.quorum.bootstrap_servers.iter().cloned());
+
+        let config = ConnectionConfig {
+            tls: security.outgoing.tls.map(|tls| tls.client_config()),
+            credentials: security.outgoing.credentials,
+            ..ConnectionConfig::with_timeout(Duration::from_secs(self.timeout.max(1)))
+        };
+        let cluster_id = sources[0].log.cluster_id();
+        old_controllers::check_stopped(&addresses, &self.assume_stopped, cluster_id, &config)
+    }
+}
+
+/// The directories of `log.dirs` that do not hold the metadata log.
+fn other_directories(controller: &ControllerSettings) -> impl Iterator<Item = &PathBuf> {
+    controller.log_dirs.iter().filter(|dir| **dir != controller.metadata_log_dir)
+}
+
+fn check_directories(controller: &ControllerSettings, cluster_id: &str) -> anyhow::Result<()> {
+    check_target(&OsVfs, &controller.metadata_log_dir)?;
+    for dir in other_directories(controller) {
+        check_has_no_data(dir, controller)?;
+        if OsVfs.exists(&dir.join(file_names::META_PROPERTIES)) {
+            MetaProperties::read(&OsVfs, dir)?.check_owner(dir, cluster_id, controller.node)?;
+        }
+    }
+    Ok(())
+}
+
+/// A controller stores nothing in its other directories. They may be formatted, also by an interrupted run.
+fn check_has_no_data(dir: &Path, controller: &ControllerSettings) -> anyhow::Result<()> {
+    let entries = match OsVfs.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
+    };
+
+    let is_harmless = |name: &str| {
+        name.starts_with(file_names::META_PROPERTIES)
+            || [file_names::BOOTSTRAP_CHECKPOINT, file_names::LOCK, "lost+found"].contains(&name)
+            || controller.log_dirs.iter().any(|other| other.starts_with(dir.join(name)))
+    };
+    if let Some(entry) = entries.iter().find(|entry| !is_harmless(&entry.name)) {
+        bail!("{} holds data ({}); move it away", dir.display(), entry.name);
+    }
+    Ok(())
+}
+
+fn write_directories(
+    controller: &ControllerSettings,
+    plan: &RecoveryPlan,
+    sources: &[SurvivingLog],
+) -> anyhow::Result<()> {
+    let chosen = &sources[plan.chosen];
+    output::print_progress(format_args!("Loading {}", chosen.path.display()));
+    let image = sources::load_metadata(&chosen.log)?.image;
+    let replaced = plan.replaced.map(|index| sources::load_metadata(&sources[index].log));
+    let replaced = replaced.transpose()?.map(|metadata| metadata.image);
+
+    // The directory id is new, so no old directory is a voter, not even one of this node.
+    let mut rng = os_seeded_rng();
+    let mut new_properties = || MetaProperties {
+        cluster_id: Some(chosen.log.cluster_id().to_owned()),
+        node: Some(controller.node),
+        directory: Some(DirectoryId(rng.uuid())),
+    };
+    let properties = new_properties();
+    let voter = own_voter(controller, properties.directory);
+    let voters = VoterSet::default().with_voter(controller.node, voter);
+    let mut content = recovered_snapshot(plan, &image, replaced.as_ref(), Some(voters))?;
+
+    let now = Clock::new().now().wall;
+    for dir in other_directories(controller) {
+        OsVfs.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        if !OsVfs.exists(&dir.join(file_names::META_PROPERTIES)) {
+            new_properties().write(&OsVfs, dir, now)?;
+        }
+    }
+
+    let dir = &controller.metadata_log_dir;
+    output::print_progress(format_args!("Writing {}", dir.display()));
+    let mut reported = 0;
+    let mut report_progress = |written: u64| {
+        if written >= reported + PROGRESS_BYTES {
+            reported = written;
+            output::print_progress(format_args!("  {} written", ByteSize(written)));
+        }
+    };
+    let id = plan.point.start;
+    Ok(write_directory(&OsVfs, dir, &properties, id, &mut *content, now, &mut report_progress)?)
+}
+
+/// This controller with all its listeners, since brokers may use any of them.
+fn own_voter(controller: &ControllerSettings, directory: Option<DirectoryId>) -> Voter {
+    let first = controller.endpoint();
+    Voter {
+        endpoints: controller.listeners.iter().map(|listener| listener.endpoint.clone()).collect(),
+        ..voter_at(Address::new(first.host.clone(), first.port), &first.name, directory)
+    }
+}

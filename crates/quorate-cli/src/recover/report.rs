@@ -1,0 +1,206 @@
+//! What `quorate recover` tells the operator.
+
+use std::path::Path;
+
+use quorate::node::recovery::RecoveryPlan;
+use quorate::settings::ControllerSettings;
+use quorate::storage::RepairNote;
+use quorate::types::{Address, NodeId, WallTime};
+
+use super::sources::SurvivingLog;
+use crate::remote::format_table;
+
+const BACKUP_WARNING: &str = "\
+WARNING: the cluster goes back to the time of the backup.
+- Stop ALL brokers before the controller starts. A running broker deletes the topics that vanish from the
+  metadata, so the controller serves no broker that has not been restarted since.
+- If a broker still has its __cluster_metadata-0, add its log directory as a source: it is probably newer.
+  If that is damaged or older, move it away before the broker starts.
+- Newer topics stay on the brokers' disks, in directories that end with -stray.
+- Leaders, ISRs, assignments, configurations, ACLs and credentials are those of the backup. Permissions and
+  passwords that were revoked since are valid again.
+- A replica that has fallen behind since can become the leader, and the others then discard the records that
+  it lacks. Before the brokers start, compare each partition's offset in their replication-offset-checkpoint
+  files with its ISR in `quorate snapshot show --json BACKUP`. Start a broker that is behind last, when
+  others lead its partitions.";
+
+/// A table of the sources, and what was left out of them.
+pub fn sources_text(sources: &[SurvivingLog], now: WallTime) -> String {
+    let head = ["Source", "Of", "End", "Epoch", "Last record", "Brokers", "Topics", "Partitions"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    rows.extend(sources.iter().map(|source| {
+        vec![
+            source.path.display().to_string(),
+            owner_text(source),
+            source.log.end().offset.to_string(),
+            source.log.end().epoch.to_string(),
+            source.last_record_at.map_or_else(|| "–".to_owned(), |at| age_text(at, now)),
+            source.brokers.len().to_string(),
+            source.topic_count.to_string(),
+            source.partition_count.to_string(),
+        ]
+    }));
+
+    let notes = sources.iter().flat_map(|source| &source.log.state().notes);
+    let notes: String =
+        notes.filter_map(damage_text).map(|text| format!("Note: {text}\n")).collect();
+    format!("\n{}{notes}", format_table(&rows))
+}
+
+/// Which source is taken, why, and with which consequences.
+pub fn plan_text(
+    plan: &RecoveryPlan,
+    sources: &[SurvivingLog],
+    controller: &ControllerSettings,
+) -> String {
+    let chosen = &sources[plan.chosen];
+    let margins = &plan.margins;
+    let mut paragraphs = vec![
+        format!("Taking {}: {}.", chosen.path.display(), reason_text(plan, sources)),
+        missing_text(plan, sources),
+        format!(
+            "Controller {} at {} becomes the only voter of cluster {}.\n\
+             The log continues at offset {} in epoch {}. So that no number is used twice, these jump:\n\
+             - the epochs of the quorum, of leaders and of partitions by {}\n\
+             - log offsets, and so broker epochs, by {}\n\
+             - producer ids by {}",
+            controller.node,
+            controller.endpoint(),
+            chosen.log.cluster_id(),
+            plan.point.start.offset,
+            plan.point.start.epoch,
+            margins.epochs,
+            margins.offsets,
+            margins.producer_ids
+        ),
+    ];
+
+    let own = controller.endpoint();
+    if !chosen.controller_addresses(&own.name).contains(&Address::new(own.host.clone(), own.port)) {
+        paragraphs.push(
+            "The source does not know this address. Brokers find the controller only if it is in their\n\
+             controller.quorum.bootstrap.servers; otherwise change that setting and restart them."
+                .to_owned(),
+        );
+    }
+    if plan.point.is_from_backup {
+        paragraphs.push(BACKUP_WARNING.to_owned());
+    }
+    paragraphs.join("\n\n") + "\n"
+}
+
+/// What to do after the directories are written.
+pub fn next_steps_text(config: &Path, cluster_id: &str, plan: &RecoveryPlan) -> String {
+    let brokers = if plan.point.is_from_backup {
+        "Check the replicas as described above, and start the brokers."
+    } else {
+        "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
+    };
+    format!(
+        "\nRecovered. Next:\n\
+         1. quorate start {}\n\
+         2. {brokers}\n\
+         3. For each other controller, with an empty directory:\n     \
+              quorate format --config FILE --cluster-id {cluster_id} --no-initial-controllers\n     \
+              quorate start FILE\n     \
+              quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
+         Do not run `quorate recover` for them: each would be a quorum of its own.",
+        config.display()
+    )
+}
+
+fn reason_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> &'static str {
+    if plan.replaced.is_some() {
+        "it has records that an earlier recovery lacks, which this one replaces"
+    } else if sources.len() == 1 {
+        "it is the only source"
+    } else {
+        "no source has a higher epoch, or more records in the same one"
+    }
+}
+
+fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
+    let chosen = &sources[plan.chosen];
+    let is_source = |voter: &_| sources.iter().any(|source| source.belongs_to(*voter));
+    let present = chosen.voters.replica_keys().filter(is_source).count();
+
+    // A majority has every acknowledged record, and two majorities overlap. Not so across a recovery.
+    let mut lines = Vec::new();
+    if present >= chosen.voters.majority() && !plan.replaces_recovery() {
+        lines.push(format!(
+            "No acknowledged change is missing, unless the directories are old copies: the sources include {present} \
+             of the {} voters.",
+            chosen.voters.len()
+        ));
+    } else {
+        lines.push(format!(
+            "May be missing: changes that were acknowledged after offset {}. The sources include {present} of \
+             the {} voters.",
+            chosen.log.end().offset,
+            chosen.voters.len()
+        ));
+        let is_absent = |id: &&NodeId| {
+            !sources.iter().any(|source| source.log.owner().is_some_and(|owner| owner.id == **id))
+        };
+        let absent: Vec<_> =
+            chosen.brokers.iter().filter(is_absent).map(NodeId::to_string).collect();
+        if !absent.is_empty() {
+            let ids = absent.join(", ");
+            lines.push(format!("These brokers are no sources, and may have a newer log: {ids}."));
+        }
+    }
+
+    if plan.replaces_recovery() {
+        lines.push(match plan.replaced {
+            Some(index) => format!(
+                "Topics, leaders, ISRs and registrations since the earlier recovery are kept, from {}.\n\
+                 Other changes since then are undone: ACLs, configurations, quotas, credentials, deletions of topics.",
+                sources[index].path.display()
+            ),
+            None => "WARNING: a source has met an earlier recovery that no source contains. All changes since then \
+                     are lost,\nand running brokers DELETE the topics that were created since. Add the directory of \
+                     the recovered controller as a source."
+                .to_owned(),
+        });
+    }
+    lines.push("Changes that were never acknowledged may take effect.".to_owned());
+    lines.join("\n")
+}
+
+fn owner_text(source: &SurvivingLog) -> String {
+    match source.log.owner() {
+        None => "backup".to_owned(),
+        Some(owner) if source.voters.contains_id(owner.id) => format!("controller {}", owner.id),
+        Some(owner) if source.brokers.contains(&owner.id) => format!("broker {}", owner.id),
+        Some(owner) => format!("node {}", owner.id),
+    }
+}
+
+fn age_text(at: WallTime, now: WallTime) -> String {
+    match now.0.saturating_sub(at.0) / 1000 {
+        ..0 => "in the future".to_owned(),
+        seconds @ 0..120 => format!("{seconds} s ago"),
+        seconds @ 120..7_200 => format!("{} min ago", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h ago", seconds / 3_600),
+        seconds => format!("{} days ago", seconds / 86_400),
+    }
+}
+
+/// The notes speak of repairs, but a source is only read.
+fn damage_text(note: &RepairNote) -> Option<String> {
+    Some(match note {
+        RepairNote::TornTail { path, bytes, found, .. } => format!(
+            "the last {bytes} bytes of {} are no whole batch ({found}), and are left out",
+            path.display()
+        ),
+        RepairNote::DamageBeforeSnapshot { path, found, snapshot, .. } => {
+            format!("{} is damaged ({found}), but snapshot {snapshot} covers that", path.display())
+        }
+        RepairNote::InvalidSnapshot { .. } => note.to_string(),
+        RepairNote::LostTail { path, end, previous_end } => format!(
+            "{} shows that the log once ended at {previous_end}, but it ends at {end}",
+            path.display()
+        ),
+        _ => return None,
+    })
+}

@@ -1,0 +1,216 @@
+//! Reads the sources of a recovery, and checks that they are of one cluster and one history.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{anyhow, bail};
+use quorate::metadata::directory::StoredMetadata;
+use quorate::node::recovery::SourceSummary;
+use quorate::storage::vfs::OsVfs;
+use quorate::storage::{LogFiles, LogSource, RecoveredVote, StorageError};
+use quorate::types::{
+    Address, Endpoint, EpochStart, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, ReplicaKey,
+    VoterSet, WallTime,
+};
+
+use crate::output;
+
+/// A source, and what it holds. The metadata itself is not kept, since there may be a source for every broker.
+pub struct SurvivingLog {
+    pub path: PathBuf,
+    pub log: LogSource,
+    pub summary: SourceSummary,
+    /// The voters at the end of the log. Static ones have neither directories nor endpoints.
+    pub voters: VoterSet,
+    /// The endpoints of the voters and of the registered controllers.
+    controller_endpoints: Vec<Endpoint>,
+    /// The registered brokers.
+    pub brokers: Vec<NodeId>,
+    pub topic_count: usize,
+    pub partition_count: usize,
+    pub last_record_at: Option<WallTime>,
+}
+
+impl SurvivingLog {
+    fn read(path: &Path) -> anyhow::Result<SurvivingLog> {
+        let log = LogSource::open(&OsVfs, path).map_err(|error| anyhow!(without_advice(&error)))?;
+        let StoredMetadata { image, voters, .. } = load_metadata(&log)?;
+
+        let voters = voters.filter(|voters| !voters.is_empty()).unwrap_or_else(|| {
+            let ids = match &log.state().vote {
+                RecoveredVote::Known(vote) if !vote.voters.is_empty() => vote.voters.clone(),
+                _ => image.controllers().map(|controller| controller.id).collect(),
+            };
+            VoterSet::of_ids(ids.into_iter().map(|id| id.0))
+        });
+        let registered = image.controllers().flat_map(|controller| &controller.endpoints);
+        let controller_endpoints = registered
+            .map(|it| Endpoint { name: it.name.clone(), host: it.host.clone(), port: it.port })
+            .chain(voters.iter().flat_map(|(_, voter)| voter.endpoints.clone()))
+            .collect();
+
+        let files = LogFiles::list(log.vfs(), log.dir())?;
+        let summary = SourceSummary {
+            end: log.end(),
+            quorum_epoch: log.highest_epoch(),
+            is_backup: log.backup().is_some(),
+            voters: voters.ids().collect(),
+            recoveries: earlier_recoveries(&files),
+        };
+        Ok(SurvivingLog {
+            path: path.to_path_buf(),
+            summary,
+            voters,
+            controller_endpoints,
+            brokers: image.brokers().map(|broker| broker.id).collect(),
+            topic_count: image.topics().len(),
+            partition_count: image.topics().partition_count(),
+            last_record_at: last_record_time(&files)?,
+            log,
+        })
+    }
+
+    /// Where the old controllers listened for this listener. If none had its name, all their addresses.
+    pub fn controller_addresses(&self, listener: &str) -> Vec<Address> {
+        let is_known = self.controller_endpoints.iter().any(|it| it.name == listener);
+        let endpoints = self.controller_endpoints.iter();
+        endpoints
+            .filter(|endpoint| !is_known || endpoint.name == listener)
+            .map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port))
+            .collect()
+    }
+
+    /// Whether this is the directory of that voter. An empty log may be that of a static voter with a new disk.
+    pub fn belongs_to(&self, voter: ReplicaKey) -> bool {
+        let owner = self.log.owner().filter(|_| self.log.end().offset > Offset::ZERO);
+        owner.is_some_and(|owner| {
+            owner.id == voter.id && voter.directory.is_none_or(|id| owner.directory == Some(id))
+        })
+    }
+
+    /// The ends and epochs of the records that this log proves to be committed.
+    fn committed_ends(&self) -> impl Iterator<Item = OffsetAndEpoch> {
+        let state = self.log.state();
+        let offset = state.history.committed_end();
+        let in_log = state.history.start_of_epoch_at(offset - 1);
+        let ends = [
+            in_log.map(|start| OffsetAndEpoch { offset, epoch: start.epoch }),
+            state.latest_snapshot(),
+            self.log.backup().map(|_| self.log.end()),
+        ];
+        ends.into_iter().flatten().filter(|end| end.offset > Offset::ZERO)
+    }
+
+    /// An offset at which `other` contradicts this log. A tail that was never committed is no contradiction.
+    fn find_conflict(&self, other: &SurvivingLog) -> Option<Offset> {
+        let (own, theirs) = (&self.log.state().history, &other.log.state().history);
+
+        // An epoch has one leader, which writes one first batch.
+        let differs = |start: &&EpochStart| {
+            theirs.start_of_epoch(start.epoch).is_some_and(|other| other != **start)
+        };
+        if let Some(start) = own.starts_before(Offset(i64::MAX)).iter().find(differs) {
+            return Some(start.offset);
+        }
+
+        // The leader of a later epoch has all committed records (Raft, section 5.4).
+        let other_end = other.log.end();
+        let is_lost = |end: &OffsetAndEpoch| {
+            if other_end.offset < end.offset {
+                return other_end.epoch > end.epoch;
+            }
+            theirs.start_of_epoch_at(end.offset - 1).is_some_and(|start| start.epoch > end.epoch)
+        };
+        self.committed_ends().find(is_lost).map(|end| end.offset - 1)
+    }
+}
+
+/// Reads all sources. One that cannot be read is an error, because it may be the newest.
+pub fn read_sources(paths: &[PathBuf]) -> anyhow::Result<Vec<SurvivingLog>> {
+    let mut sources = Vec::new();
+    for path in paths {
+        output::print_progress(format_args!("Reading {}", path.display()));
+        sources.push(SurvivingLog::read(path).map_err(|error| {
+            anyhow!(
+                "{} cannot be a source: {}. Nothing was written. Correct the path, or leave it out and recover \
+                 from the others",
+                path.display(),
+                output::error_with_causes(&error)
+            )
+        })?);
+    }
+    Ok(sources)
+}
+
+/// The metadata at the end of a log.
+pub fn load_metadata(log: &LogSource) -> anyhow::Result<StoredMetadata> {
+    let metadata = StoredMetadata::read(log.vfs(), log.dir())?;
+    if let Some(problem) = metadata.problems.first() {
+        bail!("{problem}");
+    }
+    if metadata.end.offset != log.end().offset {
+        bail!("the log ends at {}, but only {} can be read", log.end().offset, metadata.end.offset);
+    }
+    Ok(metadata)
+}
+
+/// Fails if two sources are of different clusters, or contradict each other.
+pub fn check_one_history(sources: &[SurvivingLog]) -> anyhow::Result<()> {
+    let pairs = || sources.iter().flat_map(|one| sources.iter().map(move |other| (one, other)));
+    for (one, other) in pairs() {
+        if one.log.cluster_id() != other.log.cluster_id() {
+            bail!(
+                "{} belongs to cluster {}, but {} to cluster {}. Nothing was written. Use only the sources of \
+                 one cluster",
+                one.path.display(),
+                one.log.cluster_id(),
+                other.path.display(),
+                other.log.cluster_id()
+            );
+        }
+    }
+
+    for (one, other) in pairs() {
+        if let Some(offset) = one.find_conflict(other) {
+            bail!(
+                "{} and {} are two histories of the cluster: they differ at offset {offset}. Nothing was \
+                 written. Compare them with `quorate snapshot show`, and use only the sources of the right one",
+                one.path.display(),
+                other.path.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The recoveries in the newest snapshot that names any. The snapshots that Kafka writes name none.
+fn earlier_recoveries(files: &LogFiles<'_>) -> Vec<RecoveryPoint> {
+    let snapshots = files.snapshots().iter().rev();
+    snapshots
+        .filter_map(|id| files.open_snapshot(*id).and_then(|file| file.header()).ok())
+        .map(|header| header.recoveries)
+        .find(|recoveries| !recoveries.is_empty())
+        .unwrap_or_default()
+}
+
+fn last_record_time(files: &LogFiles<'_>) -> Result<Option<WallTime>, StorageError> {
+    for base in files.segments().iter().rev() {
+        let (mut segment, mut last) = (files.open_segment(*base)?, None);
+        while let Some((_, batch)) = segment.next_batch()? {
+            last = Some(batch.timestamp());
+        }
+        if last.is_some() {
+            return Ok(last);
+        }
+    }
+
+    let Some(id) = files.snapshots().last().filter(|id| id.offset > Offset::ZERO) else {
+        return Ok(None);
+    };
+    Ok(Some(files.open_snapshot(*id)?.header()?.last_contained_log_timestamp))
+}
+
+/// The text of an error without its advice to empty the directory, which is meant for a node whose quorum is alive.
+fn without_advice(error: &StorageError) -> String {
+    let text = error.to_string();
+    text.split("; restore ").next().unwrap_or_default().to_owned()
+}
