@@ -10,6 +10,7 @@ from .mixed import MixedSuite
 from .operators import OperatorsSuite
 from .rebalance import RebalanceSuite
 from .records import RecordsSuite
+from .recovery import RecoverySuite
 from .security import SecuritySuite
 from .flood import FloodSuite
 from .static import StaticSuite
@@ -18,7 +19,7 @@ from .torture import TortureSuite
 from .verdicts import VerdictsSuite
 
 SUITES = [
-    BrokerSuite, MixedSuite, HistoriesSuite, ClientsSuite, MalformedSuite, FloodSuite,
+    BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite,
     RecordsSuite, RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip
