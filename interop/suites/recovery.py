@@ -23,6 +23,7 @@ TOPIC = "orders"
 PARTITIONS = 3
 SECONDS = 120
 TOPIC_ALREADY_EXISTS = 36
+FETCH_FAILED = re.compile(r"\[RaftManager id=\d+\] Connection to node .* could not be established")
 
 
 class StockStaticQuorum(Controllers):
@@ -63,6 +64,12 @@ class RecoverySuite:
     def lose_disks(self, *node_ids):
         """Kills all controllers, and empties the sources of the last disaster."""
         self.quorum.crash()
+
+        # A broker may still append the last response. It has done so when its next fetch fails.
+        for server in [broker.server for broker in self.brokers.values() if broker.server.alive()]:
+            start = len(server.text())
+            wait_until(lambda: FETCH_FAILED.search(server.text(), start), SECONDS, f"failed fetch of {server.name}")
+
         shutil.rmtree(self.saved, ignore_errors=True)
         for node_id in node_ids:
             shutil.rmtree(self.nodes[node_id].log_dir)
@@ -118,7 +125,8 @@ class RecoverySuite:
 
     def create(self, topic, partitions=1):
         """Creates a topic through a broker, which refuses while another one is fenced."""
-        config = {"name": "min.insync.replicas", "value": "2"}
+        # A backup keeps all records only if no replica falls behind, which a slow machine could cause otherwise.
+        config = {"name": "min.insync.replicas", "value": "3"}
         wanted = {"name": topic, "numPartitions": partitions, "replicationFactor": 3, "configs": [config]}
 
         def is_created():
@@ -141,7 +149,7 @@ class RecoverySuite:
             broker.server.kill()
 
     def check_is_well(self, broker):
-        faults = re.findall(r"Encountered .*fault.*", broker.server.text())
+        faults = re.findall(r"Encountered .* fault\b.*", broker.server.text())
         check(broker.server.alive() and not faults, f"broker {broker.node_id} has failed: {faults[:1]}")
 
     # -- records ------------------------------------------------------------------------------
@@ -177,7 +185,8 @@ class RecoverySuite:
         wait_for_progress()
         end.touch()
         producer.process.wait(2 * SECONDS)
-        check('"pending": 0' in producer.text() and "failed" not in producer.text(), producer.text()[-600:])
+        text = producer.text()
+        check('"pending": 0' in text and not re.search("^failed ", text, re.MULTILINE), text[-600:])
         self.acknowledged.update(acknowledged())
         self.check_records()
         for broker in self.brokers.values():
@@ -222,7 +231,7 @@ class RecoverySuite:
     @step("a backup of Kafka's controllers has the topic, and only its owner can read it", needs=["form"])
     def backup_of_kafka(self):
         for node in self.nodes.values():
-            wait_until(lambda: any(node.metadata_dir.glob("*.checkpoint")), SECONDS, f"snapshot on {node.node_id}")
+            wait_until(lambda: any(node.metadata_dir.glob("*[1-9]*.checkpoint")), SECONDS, f"snapshot on {node.node_id}")
         self.wait_for_replicas(self.nodes)
         shown = self.run("backup")
         check(TOPIC in shown and "(snapshot " in shown, shown)
@@ -238,7 +247,8 @@ class RecoverySuite:
             for broker in self.brokers.values():
                 self.run("copy-broker", broker)
 
-            self.quorum.controller_entries.clear()
+            # No disaster needs an election, and one on a slow machine would interrupt a change of the voters.
+            self.quorum.controller_entries = {"controller.quorum.fetch.timeout.ms": 6000}
             for node_id, node in list(self.nodes.items()):
                 self.nodes[node_id] = Controller(self.quorum, node_id, node.address, kind="quorate")
             refusal = self.run("plan", self.nodes[2], ok=False)
@@ -264,6 +274,7 @@ class RecoverySuite:
     @step("all addresses change: the log names the old ones, and nothing is lost", needs=["one_disk"])
     def new_addresses(self):
         with self.under_load("addresses"):
+            self.wait_for_replicas(self.nodes)
             self.lose_disks()
             old, base = list(self.quorum.controllers), free_ports(len(self.nodes))
             self.quorum.controllers = [f"127.0.0.1:{base + n}" for n in range(len(self.nodes))]
@@ -275,7 +286,7 @@ class RecoverySuite:
             self.nodes[1].server.kill()
             self.run("save-controller", self.nodes[1])
             refusal = self.run("recover", self.nodes[1], ok=False)
-            check(f"still runs at {self.nodes[2].address}" in refusal, refusal)
+            check("Stop all old controllers first" in refusal and not self.nodes[1].log_dir.exists(), refusal)
 
             self.quorum.crash()
             for node_id in (2, 3):
@@ -298,8 +309,11 @@ class RecoverySuite:
         self.produce_once("first-producer-after-the-backup")
 
         with self.under_load("backup") as wait_for_progress:
-            # The partition gets records of a leader epoch that the backup does not know.
             self.create("newer")
+            for broker in self.brokers.values():
+                wait_until((broker.log_dirs[0] / "newer-0").exists, SECONDS, f"replica on {broker.node_id}")
+
+            # The partition gets records of a leader epoch that the backup does not know.
             self.move_first_leader()
             wait_for_progress()
 

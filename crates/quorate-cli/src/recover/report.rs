@@ -92,7 +92,7 @@ pub fn plan_text(
 /// What to do after the directories are written.
 pub fn next_steps_text(config: &Path, cluster_id: &str, plan: &RecoveryPlan) -> String {
     let brokers = if plan.point.is_from_backup {
-        "Check the replicas as described above, and start the brokers."
+        "Check the replicas as described above, and start the brokers. None may still be running."
     } else {
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
     };

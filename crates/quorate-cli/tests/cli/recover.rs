@@ -64,12 +64,12 @@ impl Site {
             let (leader, voters) = (NodeId(1), vec![NodeId(1)]);
             let change = ControlRecord::LeaderChange { leader, granting: voters.clone(), voters };
             log.append(&[encode_control_batch(end, epoch, time, &[change]).unwrap()]).unwrap();
-            end = end + 1;
+            end += 1;
 
             for _ in 0..topics {
                 let values = topic_records(end, partitions);
                 log.append(&[encode_data_batch(end, epoch, time, &values).unwrap()]).unwrap();
-                end = end + values.len() as i64;
+                end += values.len() as i64;
             }
         }
         log.close().unwrap();
