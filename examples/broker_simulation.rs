@@ -18,7 +18,7 @@ use quorate::protocol::messages::{FetchRequest, FetchResponse};
 use quorate::storage::vfs::Vfs;
 use quorate::types::{ErrorCode, MonoTime, NodeId, Offset, TopicId};
 use quorate_examples::broker::{AppendedBatch, Replicas};
-use quorate_sim::kafka::data::{self, DataRunOptions, Replication};
+use quorate_sim::kafka::data::{self, DataRunOptions, Disaster, Replication};
 
 /// Optimized for many small allocations.
 #[global_allocator]
@@ -87,6 +87,9 @@ struct Args {
     /// The number of faults in each history.
     #[arg(long, default_value_t = DataRunOptions::default().steps)]
     steps: u32,
+    /// Also lose the quorum and recover it. The seed chooses the disaster.
+    #[arg(long)]
+    disasters: bool,
     /// Print the trace of each seed.
     #[arg(long)]
     trace: bool,
@@ -95,13 +98,22 @@ struct Args {
     json: bool,
 }
 
+fn run_with_disaster(seed: u64, options: DataRunOptions) -> data::DataRunReport {
+    let disaster = Disaster::ALL[seed as usize % Disaster::ALL.len()];
+    data::run_with_disaster::<SimulatedReplicas>(seed, options, disaster)
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     let options = DataRunOptions { steps: args.steps, trace: args.trace };
 
     let (mut histories, mut violations, mut unclean, mut acknowledged) = (0, 0, 0, 0);
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
-        let report = data::run::<SimulatedReplicas>(seed, options);
+        let report = if args.disasters {
+            run_with_disaster(seed, options)
+        } else {
+            data::run::<SimulatedReplicas>(seed, options)
+        };
         histories += 1;
         violations += u64::from(report.violation.is_some());
         unclean += u64::from(report.unclean_elections > 0);
@@ -113,7 +125,8 @@ fn main() -> ExitCode {
         if args.json {
             println!("{}", report.json());
         } else if report.violation.is_some() {
-            println!("{report}\n  replay: --seed {seed} --steps {} --trace", args.steps);
+            let disasters = if args.disasters { " --disasters" } else { "" };
+            println!("{report}\n  replay: --seed {seed} --steps {}{disasters} --trace", args.steps);
         }
         if histories % 2000 == 0 {
             eprintln!("{histories} histories, {violations} violations");
@@ -168,6 +181,14 @@ mod tests {
 
         // Runs without any activity would prove nothing.
         assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
+    }
+
+    #[test]
+    fn no_record_is_lost_in_a_disaster() {
+        for seed in 1..=10 {
+            let report = run_with_disaster(seed, DataRunOptions { steps: 2, trace: false });
+            assert!(report.violation.is_none(), "{report}");
+        }
     }
 
     #[test]

@@ -43,9 +43,6 @@ pub fn recovered_snapshot(
         recovery.keep_changes(replaced, point)?;
     }
     recovery.raise_producer_ids(replaced)?;
-    if plan.point.is_from_backup {
-        recovery.end_broker_epochs()?;
-    }
 
     let header = plan.snapshot_header(voters);
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
@@ -93,18 +90,6 @@ impl ImageRecovery<'_> {
                 next_producer_id.max(next_id(replaced, RecoveryMargins::MIN.producer_ids)?);
         }
         self.apply(ProducerIdsRecord { next_producer_id, ..Default::default() })
-    }
-
-    /// Gives all registrations an epoch that no process has, so every controller rejects the requests of
-    /// brokers that still run. It is below the epochs of the brokers that register from now on.
-    fn end_broker_epochs(&mut self) -> Result<(), CodecError> {
-        let broker_epoch = self.plan.point.start.offset.0 - 1;
-        for record in records_of(&self.image)? {
-            if let MetadataRecord::RegisterBroker(broker) = record {
-                self.apply(RegisterBrokerRecord { broker_epoch, ..broker })?;
-            }
-        }
-        Ok(())
     }
 
     /// Keeps the changes of a replaced recovery on which acknowledged records depend: topics, leaders, ISRs

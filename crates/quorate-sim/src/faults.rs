@@ -1,18 +1,20 @@
 //! Faults of machines and of the network, and their end.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::io::NodeInput;
-use quorate_storage::vfs::MemVfs;
+use quorate_storage::file_names::METADATA_PARTITION_DIR;
+use quorate_storage::vfs::{MemVfs, Vfs};
 use quorate_types::NodeId;
 
 use crate::cluster::SimulatedCluster;
 use crate::disk::{DiskHealth, SimDisk};
-use crate::machine::{MachineRole, PowerState};
+use crate::machine::{DIRECTORY, MachineRole, PowerState};
 use crate::net::ConnectionSide;
 use crate::queue::QueuedEvent;
 use crate::simulation::Simulation;
-use crate::violation::CheckResult;
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// How a process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +77,23 @@ impl<C: SimulatedCluster> Simulation<C> {
         if let Some(machine) = self.machines.get_mut(&id) {
             machine.disk = SimDisk::with_files(files);
         }
+    }
+
+    /// Kills the process of a machine and deletes the files of its log. Its other files stay.
+    ///
+    /// # Errors
+    /// If the disk has a fault.
+    pub fn remove_metadata_log(&mut self, id: NodeId) -> CheckResult {
+        self.crash(id, CrashKind::Killed);
+        let files = self.machines[&id].disk.vfs().copy();
+        let dir = Path::new(DIRECTORY).join(METADATA_PARTITION_DIR);
+
+        let removed = files.list(&dir).and_then(|entries| {
+            entries.iter().try_for_each(|entry| files.remove(&dir.join(&entry.name)))?;
+            files.sync_dir(&dir)
+        });
+        self.replace_disk(id, files);
+        removed.map_err(|error| InvariantViolation::new("a log can be deleted", error.to_string()))
     }
 
     /// Moves the wall clocks of some machines.

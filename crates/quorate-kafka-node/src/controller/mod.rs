@@ -6,6 +6,7 @@ pub(crate) mod authorization;
 pub(crate) mod caller;
 mod kraft_version;
 mod metrics;
+mod recovered_brokers;
 mod registration;
 mod requests;
 pub(crate) mod scram_users;

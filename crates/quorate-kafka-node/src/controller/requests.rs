@@ -21,10 +21,10 @@ use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest,
     DescribeClusterResponse, DescribeConfigsRequest, DescribeConfigsResponse, EnvelopeRequest,
-    FetchRequest, IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Request,
-    RequestHeader, Response, UpdateFeaturesRequest,
+    IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Request, RequestHeader,
+    Response, UpdateFeaturesRequest,
 };
-use quorate_types::{ErrorCode, NodeId, Offset, catch_panic};
+use quorate_types::{ErrorCode, NodeId, catch_panic};
 
 use super::authorization::error_response;
 use super::caller;
@@ -195,6 +195,9 @@ impl ControllerNode {
     ) {
         let api = request.key();
         match self.catch_panic(api, |node| node.authorize(api, &context)).flatten() {
+            Ok(()) if self.is_from_broker_before_backup(&request) => {
+                self.reject_request(&to, request, &ErrorCode::StaleBrokerEpoch.into());
+            }
             Ok(()) => self.dispatch_request(now, to, body, request, context),
             Err(error) => self.reject_request(&to, request, &error),
         }
@@ -287,27 +290,11 @@ impl ControllerNode {
         request: Request,
         listener: String,
     ) {
-        if let Request::Fetch(fetch) = &request {
-            self.report_fetcher_registration(fetch);
-        }
-
+        self.report_fetcher_registration(&request);
         let token = self.next_request_id();
         let info = RequestInfo { token, version: to.api_version(), listener };
         self.quorum_requests.insert(token, to);
         self.replica.quorum.handle_request(now, info, request);
-    }
-
-    /// Tells a recovered quorum when the broker that fetches has registered. Its epoch is that offset.
-    fn report_fetcher_registration(&mut self, fetch: &FetchRequest) {
-        if self.replica.quorum.recoveries().is_empty() {
-            return;
-        }
-
-        // One of the two fields is −1, depending on the version.
-        let id = NodeId(fetch.replica_id.max(fetch.replica_state.replica_id));
-        if let Some(broker) = self.published_image.broker(id) {
-            self.replica.quorum.set_registration_offset(id, Offset(broker.epoch.0));
-        }
     }
 
     /// Responds with what `handler` returns; a panic in it fails this request only.

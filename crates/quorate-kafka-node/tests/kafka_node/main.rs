@@ -13,6 +13,7 @@ mod manager;
 mod membership;
 mod metrics;
 mod recordings;
+mod recovery;
 mod shutdown;
 mod single_controller;
 mod snapshots;

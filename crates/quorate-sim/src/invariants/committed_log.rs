@@ -21,6 +21,11 @@ pub(super) struct CommittedLog {
 }
 
 impl CommittedLog {
+    /// A log that begins with a snapshot.
+    pub(super) fn starting_at(start: Offset) -> CommittedLog {
+        CommittedLog { log: ReferenceLog::starting_at(start, 0), ends: BTreeMap::new() }
+    }
+
     /// The offset after the last committed record.
     pub(super) fn end(&self) -> Offset {
         self.log.end()

@@ -13,6 +13,10 @@ pub(super) struct EpochGrowth {
 }
 
 impl EpochGrowth {
+    pub(super) fn starting_at(highest: Epoch) -> EpochGrowth {
+        EpochGrowth { highest }
+    }
+
     pub(super) fn highest(&self) -> Epoch {
         self.highest
     }

@@ -4,6 +4,7 @@
 //! role and the high watermark.
 //!
 //! After a mistake that [exceeds Raft](Invariants::exceed_raft) only those of `one_history.rs` hold.
+//! After a [recovery](Invariants::on_recovery) all of them hold again, for the nodes with the recovered log.
 
 mod committed_log;
 mod epoch_growth;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use quorate_node::disk::{DiskDone, DiskJob, DiskWrite};
 use quorate_node::quorum::Quorum;
 use quorate_raft::Role;
-use quorate_types::{Epoch, MonoTime, NodeId};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch};
 
 use self::committed_log::CommittedLog;
 use self::epoch_growth::EpochGrowth;
@@ -58,6 +59,7 @@ pub struct Invariants {
     /// `None` if all invariants are disabled.
     one_history: Option<OneHistory>,
     is_raft_exceeded: bool,
+    fetch_timeout: Duration,
 }
 
 impl Invariants {
@@ -77,6 +79,7 @@ impl Invariants {
             watermarks: HighWatermarks::default(),
             one_history: Some(OneHistory::default()),
             is_raft_exceeded: false,
+            fetch_timeout,
         }
     }
 
@@ -89,6 +92,19 @@ impl Invariants {
     /// committed records may be lost from now on, and an epoch may have two leaders.
     pub fn exceed_raft(&mut self) {
         self.is_raft_exceeded = true;
+    }
+
+    /// The quorum is lost, and a new log begins with that snapshot. A node is checked again when it has it.
+    pub fn on_recovery(&mut self, start: OffsetAndEpoch) {
+        let logs = self.logs.without_logs();
+        let committed = CommittedLog::starting_at(start.offset);
+        let epoch_growth = EpochGrowth::starting_at(start.epoch);
+        *self = Invariants { logs, committed, epoch_growth, ..Invariants::new(self.fetch_timeout) };
+    }
+
+    /// Whether the log of a node is empty or from before a recovery, and so is not checked.
+    pub fn lacks_recovered_log(&self, id: NodeId) -> bool {
+        self.committed.log().start() > Offset::ZERO && self.logs.get(id).is_none()
     }
 
     /// Checks nothing from now on, for nodes whose logs come from elsewhere.
@@ -116,6 +132,10 @@ impl Invariants {
 
     /// A node started and found that log on its disk.
     pub fn on_start(&mut self, id: NodeId, found: &StateOnDisk) -> CheckResult {
+        if self.lacks_recovered_log(id) && found.recovered.log_start < self.committed.log().start()
+        {
+            return Ok(());
+        }
         if let Some(one_history) = &mut self.one_history {
             one_history.on_start(id, found)?;
         }
@@ -131,6 +151,9 @@ impl Invariants {
 
     /// A node submitted a disk job.
     pub fn on_disk_job(&mut self, id: NodeId, job: &DiskJob) -> CheckResult {
+        if self.lacks_recovered_log(id) {
+            return Ok(());
+        }
         if let Some(one_history) = &mut self.one_history {
             one_history.on_disk_job(id, job)?;
         }
@@ -150,6 +173,16 @@ impl Invariants {
 
     /// A node's disk reported the end of a job.
     pub fn on_disk_done(&mut self, id: NodeId, done: &DiskDone) -> CheckResult {
+        if self.lacks_recovered_log(id) {
+            match done {
+                DiskDone::Installed { id: snapshot, .. }
+                    if snapshot.offset >= self.committed.log().start() =>
+                {
+                    self.logs.add_empty_log(id);
+                }
+                _ => return Ok(()),
+            }
+        }
         if let Some(one_history) = &mut self.one_history {
             one_history.on_disk_done(id, done)?;
         }
@@ -172,7 +205,7 @@ impl Invariants {
         is_request: bool,
         frame: &Bytes,
     ) -> CheckResult {
-        if self.is_raft_exceeded {
+        if self.is_raft_exceeded || self.lacks_recovered_log(id) {
             return Ok(());
         }
 
@@ -204,6 +237,10 @@ impl Invariants {
     }
 
     fn check_node(&mut self, id: NodeId, quorum: &Quorum, now: MonoTime) -> CheckResult {
+        if self.lacks_recovered_log(id) {
+            return Ok(());
+        }
+
         let raft = quorum.raft();
         if let Some(one_history) = &mut self.one_history {
             one_history.on_commit_known(id, raft.high_watermark().unwrap_or_default());
@@ -240,7 +277,7 @@ impl Invariants {
 
     /// A controller reported that it is active.
     pub fn on_active_controller(&mut self, id: NodeId, epoch: Epoch) -> CheckResult {
-        if self.is_raft_exceeded {
+        if self.is_raft_exceeded || self.lacks_recovered_log(id) {
             return Ok(());
         }
 

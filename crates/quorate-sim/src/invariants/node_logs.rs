@@ -39,6 +39,16 @@ impl NodeLogs {
         self.controllers.push(id);
     }
 
+    /// The same controllers, and no logs.
+    pub(super) fn without_logs(&self) -> NodeLogs {
+        NodeLogs { controllers: self.controllers.clone(), ..NodeLogs::default() }
+    }
+
+    /// A running node is checked from now on.
+    pub(super) fn add_empty_log(&mut self, id: NodeId) {
+        self.nodes.insert(id, NodeLog::default());
+    }
+
     /// A node has got another disk.
     pub(super) fn on_disk_replaced(&mut self, id: NodeId) {
         self.replaced.extend(self.nodes.remove_entry(&id));

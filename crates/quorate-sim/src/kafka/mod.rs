@@ -13,10 +13,12 @@ pub mod invariants;
 pub mod mistakes;
 mod node_configs;
 pub mod process;
+mod recovered_disk;
 mod report;
 mod run;
 pub mod spec;
 pub mod test_cluster;
 
 pub use self::cluster::KafkaCluster;
+pub use self::recovered_disk::SourceDisk;
 pub use self::run::{RunOptions, RunReport, run};

@@ -82,7 +82,7 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.note(Some(leader), || format!("gets no packets from controllers and {member}"));
     }
 
-    fn controllers(&self) -> Vec<NodeId> {
+    pub(super) fn controllers(&self) -> Vec<NodeId> {
         self.nodes.cluster.spec.controllers.iter().map(|(id, _)| *id).collect()
     }
 

@@ -16,6 +16,8 @@
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
 //!
+//! [`run_with_disaster`] also loses the quorum and recovers it.
+//!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements the
 //! trait for the example broker.
 //!
@@ -23,6 +25,7 @@
 
 mod brokers;
 mod clients;
+mod disasters;
 mod faults;
 mod invariants;
 mod manager_workload;
@@ -30,6 +33,7 @@ mod replication;
 mod run;
 mod simulation;
 
+pub use self::disasters::Disaster;
 pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::Replication;
-pub use self::run::{DataRunOptions, DataRunReport, run, run_with_manager};
+pub use self::run::{DataRunOptions, DataRunReport, run, run_with_disaster, run_with_manager};

@@ -12,9 +12,9 @@ use quorate_protocol::messages::{ApiRequest, CreateTopicsRequest, Request, Reque
 use quorate_types::{DirectoryId, MonoTime, Rng, catch_panic};
 use serde::Serialize;
 
-use super::Replication;
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::simulation::{DataEvent, DataSimulation};
+use super::{Disaster, Replication};
 use crate::event_counts::EventCounts;
 use crate::history::RunHistory;
 use crate::kafka::spec::ClusterSpec;
@@ -70,7 +70,7 @@ pub struct DataRunReport {
 
 /// Runs one seed with brokers whose records `R` replicates.
 pub fn run<R: Replication>(seed: u64, options: DataRunOptions) -> DataRunReport {
-    run_seed::<R>(seed, options, Plugins::default(), None)
+    run_seed::<R>(seed, options, Plugins::default(), None, None)
 }
 
 /// The same with a manager in the controllers, which gets the requests of `workload` throughout. The active
@@ -80,7 +80,16 @@ pub fn run_with_manager<R: Replication>(
     options: DataRunOptions,
     workload: impl ManagerWorkload + 'static,
 ) -> DataRunReport {
-    run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)))
+    run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)), None)
+}
+
+/// Like [`run`]. After the faults the quorum is lost and recovered, and then as many faults follow.
+pub fn run_with_disaster<R: Replication>(
+    seed: u64,
+    options: DataRunOptions,
+    disaster: Disaster,
+) -> DataRunReport {
+    run_seed::<R>(seed, options, Plugins::default(), None, Some(disaster))
 }
 
 fn run_seed<R: Replication>(
@@ -88,6 +97,7 @@ fn run_seed<R: Replication>(
     options: DataRunOptions,
     plugins: Plugins,
     workload: Option<Box<dyn AnyWorkload>>,
+    disaster: Option<Disaster>,
 ) -> DataRunReport {
     let mut rng = Rng::new(seed);
     let spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
@@ -95,7 +105,7 @@ fn run_seed<R: Replication>(
     let mut simulation = DataSimulation::<R>::new(nodes);
     simulation.workload = workload;
 
-    let violation = match catch_panic(|| simulation.run_history(options.steps)) {
+    let violation = match catch_panic(|| simulation.run_history(options.steps, disaster)) {
         Ok(result) => result.err(),
         Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
     };
@@ -133,13 +143,26 @@ fn random_spec(rng: &mut Rng) -> ClusterSpec {
 }
 
 impl<R: Replication> DataSimulation<R> {
-    fn run_history(&mut self, steps: u32) -> CheckResult {
+    fn run_history(&mut self, steps: u32, disaster: Option<Disaster>) -> CheckResult {
         self.nodes.start_cluster()?;
         self.create_topic()?;
         self.start_clients();
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
         self.call_manager()?;
 
+        self.run_faults(steps)?;
+        if let Some(disaster) = disaster {
+            self.run_disaster(disaster)?;
+            self.run_faults(steps)?;
+        }
+
+        self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
+        self.wait_until("all replicas are in sync after the faults", |this| Ok(this.is_in_sync()))?;
+        self.check_all_logs()
+    }
+
+    /// Injects faults, ends them, and waits until the producers can write again.
+    fn run_faults(&mut self, steps: u32) -> CheckResult {
         // Some faults overlap, and others last until sessions have expired. Faults that pile up leave no
         // partition writable, so most runs end them now and then.
         let repair_one_in = [2, 3, 0][self.nodes.rng.index(3)];
@@ -165,14 +188,10 @@ impl<R: Replication> DataSimulation<R> {
         self.producers.iter_mut().for_each(|producer| producer.acknowledged = 0);
         self.wait_until("each producer gets an acknowledgement after the faults", |this| {
             Ok(this.producers.iter().all(|producer| producer.acknowledged > 0))
-        })?;
-
-        self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
-        self.wait_until("all replicas are in sync after the faults", |this| Ok(this.is_in_sync()))?;
-        self.check_all_logs()
+        })
     }
 
-    fn wait_until(
+    pub(super) fn wait_until(
         &mut self,
         invariant: &'static str,
         mut is_reached: impl FnMut(&mut Self) -> Result<bool, InvariantViolation>,

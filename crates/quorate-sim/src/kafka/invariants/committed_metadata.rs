@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_engine::AppliedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_batch};
 use quorate_protocol::batch::BatchView;
-use quorate_types::{ControlRecord, Offset, VoterSet};
+use quorate_types::{ControlRecord, Offset, OffsetAndEpoch, VoterSet, WallTime};
 
 use crate::reference_log::ReferenceBatch;
 use crate::violation::{CheckResult, InvariantViolation};
@@ -38,6 +38,13 @@ impl Default for CommittedMetadata {
 }
 
 impl CommittedMetadata {
+    /// The log continues with a snapshot of that image. Nodes may still publish the earlier ones.
+    pub(super) fn continue_at(&mut self, start: OffsetAndEpoch, image: MetadataImage) {
+        self.images.insert(start.offset, image.clone());
+        self.replica = AppliedState::from_snapshot(image, start, WallTime(0));
+        self.voters = None;
+    }
+
     /// The offset of the newest metadata.
     pub(super) fn end(&self) -> Offset {
         self.replica.stable_state().1

@@ -10,7 +10,7 @@ mod recovery;
 
 use quorate_kafka_node::events::PublishedMetadata;
 use quorate_metadata::MetadataImage;
-use quorate_types::{NodeId, Offset, VoterSet};
+use quorate_types::{NodeId, Offset, OffsetAndEpoch, VoterSet};
 
 use self::acknowledged_changes::AcknowledgedChanges;
 use self::committed_metadata::CommittedMetadata;
@@ -35,6 +35,11 @@ impl KafkaInvariants {
     pub fn on_start(&mut self, id: NodeId) {
         self.published_images.on_start(id);
         self.metadata_freshness.on_start(id);
+    }
+
+    /// The quorum is lost, and its log continues with a snapshot of that image.
+    pub fn on_recovery(&mut self, start: OffsetAndEpoch, image: MetadataImage) {
+        self.committed.continue_at(start, image);
     }
 
     /// A batch has been committed.

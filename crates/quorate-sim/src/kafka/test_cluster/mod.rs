@@ -41,10 +41,13 @@ use std::time::Duration;
 use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 use quorate_node::io::Address;
+use quorate_node::recovery::RecoveryPlan;
 use quorate_protocol::messages::ApiKey;
 use quorate_storage::vfs::{Crash, MemVfs};
 use quorate_storage::{FormatSpec, format};
-use quorate_types::{DirectoryId, MonoTime, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
+use quorate_types::{
+    DirectoryId, Endpoint, MonoTime, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime,
+};
 
 pub use self::client::{CLIENT_ID, RESPONSE_TIMEOUT};
 pub use self::config::MachineConfig;
@@ -52,6 +55,7 @@ pub use self::inspection::NodeActivity;
 use self::nodes::{TestNode, TestNodes};
 pub use self::storage::STORAGE_DIRECTORY;
 use self::storage::new_storage_disk;
+use super::recovered_disk::{NewVoter, RecoveredDisk, SourceDisk};
 use super::spec::{ClusterSpec, PORT};
 use crate::cpu_costs::CpuCosts;
 use crate::disk::{DiskHealth, SimDisk};
@@ -225,6 +229,11 @@ impl TestCluster {
         self.simulation.cluster.addresses.insert(address, id);
     }
 
+    /// Lets an address lead nowhere.
+    pub fn remove_address(&mut self, address: &Address) {
+        self.simulation.cluster.addresses.remove(address);
+    }
+
     /// Starts the node of a machine. If one is running, it is killed first.
     ///
     /// # Panics
@@ -299,11 +308,35 @@ impl TestCluster {
     /// for a controller this [exceeds Raft](crate::invariants::Invariants::exceed_raft).
     pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
         self.kill(id);
+        let is_replaced_by_recovery = self.simulation.invariants.lacks_recovered_log(id);
         self.simulation.replace_disk(id, disk);
         self.simulation.cluster.node_mut(id).storage_disk = new_storage_disk();
-        if self.machine(id).role == MachineRole::Controller {
+        if self.machine(id).role == MachineRole::Controller && !is_replaced_by_recovery {
             self.simulation.invariants.exceed_raft();
         }
+    }
+
+    /// Kills a broker and deletes its metadata log.
+    pub fn remove_metadata_log(&mut self, id: NodeId) {
+        self.kill(id);
+        expect_no_violation(self.simulation.remove_metadata_log(id));
+    }
+
+    /// Gives a controller a new disk that continues the log of the sources, as `quorate recover` does, and
+    /// starts it. It is the only voter.
+    pub fn recover(&mut self, id: NodeId, sources: &[SourceDisk]) -> RecoveryPlan {
+        let Address { host, port } = self.config(id).address.clone();
+        let endpoint = Endpoint { host, port, ..ClusterSpec::controller_endpoint(id) };
+        let voter =
+            NewVoter { id, directory: DirectoryId(self.simulation.cluster.rng.uuid()), endpoint };
+        let now = self.simulation.clock(id).wall;
+        let recovered = expect_no_violation(RecoveredDisk::write(sources, voter, now));
+
+        self.replace_disk(id, recovered.files);
+        self.simulation.invariants.on_recovery(recovered.plan.point.start);
+        self.config(id).static_voters = None;
+        self.start(id);
+        recovered.plan
     }
 
     /// Makes the disk of a machine hang or continue.

@@ -1,0 +1,43 @@
+//! After a [recovery](crate::recovery) from a backup, only brokers that have restarted since are served.
+//!
+//! A broker epoch is the offset of its registration, so it shows whether the process has started after the
+//! recovery. The old registrations stay as they are: a broker proves a clean shutdown with its last epoch,
+//! and the next leaders are chosen by that.
+
+use quorate_protocol::messages::Request;
+use quorate_types::{NodeId, Offset};
+
+use super::ControllerNode;
+
+impl ControllerNode {
+    /// Whether a request comes from a broker's process that has registered before a recovery from a backup.
+    /// It has other metadata than this controller, so it must neither stay unfenced nor change an ISR.
+    pub(super) fn is_from_broker_before_backup(&self, request: &Request) -> bool {
+        let broker_epoch = match request {
+            Request::BrokerHeartbeat(request) => request.broker_epoch,
+            Request::AlterPartition(request) => request.broker_epoch,
+            Request::AllocateProducerIds(request) => request.broker_epoch,
+            Request::AssignReplicasToDirs(request) => request.broker_epoch,
+            _ => return false,
+        };
+
+        let mut points = self.replica.quorum.recoveries().iter();
+        points.any(|point| point.is_from_backup && broker_epoch < point.start.offset.0)
+    }
+
+    /// Tells a recovered quorum when the broker that sends a fetch has registered.
+    pub(super) fn report_fetcher_registration(&mut self, request: &Request) {
+        let Request::Fetch(fetch) = request else {
+            return;
+        };
+        if self.replica.quorum.recoveries().is_empty() {
+            return;
+        }
+
+        // One of the two fields is −1, depending on the version.
+        let id = NodeId(fetch.replica_id.max(fetch.replica_state.replica_id));
+        if let Some(broker) = self.published_image.broker(id) {
+            self.replica.quorum.set_registration_offset(id, Offset(broker.epoch.0));
+        }
+    }
+}

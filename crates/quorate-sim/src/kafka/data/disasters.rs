@@ -1,0 +1,274 @@
+//! The loss of the quorum while producers write, and its recovery.
+//!
+//! All invariants hold across a disaster. Each strikes when the sources have all committed changes of
+//! partitions and brokers, because no recovery can know the others.
+
+use std::time::Duration;
+
+use quorate_protocol::messages::CreateTopicsRequest;
+use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_storage::vfs::MemVfs;
+use quorate_types::{DirectoryId, NodeId};
+
+use super::Replication;
+use super::brokers::broker_node;
+use super::simulation::DataSimulation;
+use crate::cluster::Process;
+use crate::kafka::recovered_disk::{NewVoter, RecoveredDisk, SourceDisk};
+use crate::kafka::spec::ClusterSpec;
+use crate::machine::{Machine, MachineRole};
+use crate::violation::{CheckResult, InvariantViolation};
+
+/// The controllers at new addresses have ids that are larger by this.
+const NEW_ID_DISTANCE: i32 = 50;
+
+/// The way in which a quorum is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Disaster {
+    /// All controllers but one are lost. The brokers keep running.
+    Majority,
+    /// All controllers are lost. The brokers keep running.
+    AllControllers,
+    /// As before, but the first recovery misses the broker with the newest log. The others follow it for a
+    /// while, and then it is replaced.
+    MissedBroker,
+    /// All controllers get new addresses. The brokers are restarted to learn them.
+    NewAddresses,
+    /// All controllers and the metadata logs of all brokers are lost. A backup is left.
+    AllMetadata,
+}
+
+impl Disaster {
+    /// All disasters.
+    pub const ALL: &[Disaster] = &[
+        Disaster::Majority,
+        Disaster::AllControllers,
+        Disaster::MissedBroker,
+        Disaster::NewAddresses,
+        Disaster::AllMetadata,
+    ];
+}
+
+impl<R: Replication> DataSimulation<R> {
+    /// Loses the quorum of a healthy cluster, and recovers it.
+    pub(super) fn run_disaster(&mut self, disaster: Disaster) -> CheckResult {
+        let brokers: Vec<NodeId> = self.brokers.keys().copied().collect();
+        let controllers = self.controllers();
+        self.wait_until_metadata_is_settled()?;
+        self.nodes.note(None, || format!("disaster: {disaster:?}"));
+
+        let pids =
+            |this: &Self| Vec::from_iter(brokers.iter().map(|id| this.nodes.machines[id].pid));
+        let pids_before = pids(self);
+        match disaster {
+            Disaster::Majority => {
+                let survivor = controllers[self.nodes.rng.index(controllers.len())];
+                self.lose_controllers()?;
+                self.recover(self.disks_of(&[&brokers[..], &[survivor]].concat()))?;
+            }
+            Disaster::AllControllers => {
+                self.lose_controllers()?;
+                self.recover(self.disks_of(&brokers))?;
+            }
+            Disaster::MissedBroker => self.recover_twice(&brokers)?,
+            Disaster::NewAddresses => self.move_controllers(&brokers)?,
+            Disaster::AllMetadata => self.recover_from_backup(&brokers)?,
+        }
+
+        self.wait_for_new_topic("after-the-recovery")?;
+        self.wait_until("all controllers join the recovered quorum", |this| {
+            let voters = this.nodes.cluster.invariants.committed_voters();
+            Ok(voters.map_or(1, |voters| voters.len()) == controllers.len())
+        })?;
+
+        let needs_restart = matches!(disaster, Disaster::NewAddresses | Disaster::AllMetadata);
+        if !needs_restart && pids(self) != pids_before {
+            let detail = format!("the processes {pids_before:?} are now {:?}", pids(self));
+            return Err(InvariantViolation::new("brokers go on after a recovery", detail));
+        }
+        Ok(())
+    }
+
+    /// Only the first broker gets the last committed topic, and the first recovery misses it.
+    fn recover_twice(&mut self, brokers: &[NodeId]) -> CheckResult {
+        let (newest, others) = (brokers[0], &brokers[1..]);
+        for controller in self.controllers() {
+            others.iter().for_each(|broker| self.nodes.net.block(controller, *broker));
+        }
+        self.request_topic("missed")?;
+        for _ in 0..100 {
+            if self.has_topic(newest, "missed") {
+                break;
+            }
+            self.run_for(self.nodes.cluster.spec.heartbeat_interval / 100)?;
+        }
+        let has_missed_topic = self.has_topic(newest, "missed");
+
+        // The blocked responses must not arrive.
+        self.lose_controllers()?;
+        self.nodes.cluster.spec.controllers.clone().iter().for_each(|(id, _)| {
+            self.nodes.net.forget_connections(*id);
+        });
+        others.iter().for_each(|broker| self.nodes.net.forget_connections(*broker));
+        self.nodes.heal_network();
+
+        self.recover(self.disks_of(others))?;
+        self.request_topic_until("between-the-recoveries", others)?;
+        self.run_for(self.nodes.cluster.spec.session_timeout * 2)?;
+
+        let controllers = self.controllers();
+        self.lose_controllers()?;
+        self.recover(self.disks_of(&[brokers, &controllers].concat()))?;
+
+        let topics = self.image().topics();
+        if topics.by_name("between-the-recoveries").is_none()
+            || (has_missed_topic && topics.by_name("missed").is_none())
+        {
+            let detail = format!("{:?}", Vec::from_iter(topics.iter().map(|it| it.name())));
+            return Err(InvariantViolation::new("a second recovery keeps all topics", detail));
+        }
+        Ok(())
+    }
+
+    fn move_controllers(&mut self, brokers: &[NodeId]) -> CheckResult {
+        let old = self.controllers();
+        self.lose_controllers()?;
+        let sources = self.disks_of(&[&old[..], brokers].concat());
+        self.stop_brokers(brokers)?;
+
+        // The address of a machine depends on its id.
+        for (id, _) in &mut self.nodes.cluster.spec.controllers {
+            self.nodes.machines.remove(id);
+            id.0 += NEW_ID_DISTANCE;
+            self.nodes.machines.insert(*id, Machine::new(*id, MachineRole::Controller));
+        }
+        self.recover(sources)?;
+        self.start_all()
+    }
+
+    fn recover_from_backup(&mut self, brokers: &[NodeId]) -> CheckResult {
+        // Records are safe only if no ISR has changed since the backup.
+        let mut backup = Vec::new();
+        self.wait_until("the partitions do not change for a while", |this| {
+            this.wait_until_metadata_is_settled()?;
+            let image = this.image().clone();
+            let active = this.nodes.active_controller();
+            backup = Vec::from_iter(active.map(|id| SourceDisk::Backup(this.copy_disk(id))));
+
+            this.run_for(this.nodes.cluster.spec.session_timeout)?;
+            Ok(!backup.is_empty() && this.image().topics() == image.topics())
+        })?;
+
+        self.lose_controllers()?;
+        self.stop_brokers(brokers)?;
+        for id in brokers {
+            self.nodes.remove_metadata_log(*id)?;
+        }
+        self.recover(backup)?;
+        self.start_all()
+    }
+
+    /// Waits until all replicas are in the ISR, and all brokers have the committed log.
+    fn wait_until_metadata_is_settled(&mut self) -> CheckResult {
+        self.wait_until("all brokers are in sync before a disaster", |this| {
+            let end = this.nodes.invariants.committed_log().end();
+            let has_log = |id| {
+                let process = this.nodes.machines[id].process.as_ref();
+                process.and_then(Process::quorum).is_some_and(|it| it.raft().log_end() >= end)
+            };
+            let has_full_isr =
+                |id: &_| this.image().topics().partition(*id).is_some_and(|it| it.isr.len() == 3);
+            Ok(this.brokers.keys().all(has_log) && this.partitions.iter().all(has_full_isr))
+        })
+    }
+
+    /// Kills all controllers. The brokers serve their clients without them for a while.
+    fn lose_controllers(&mut self) -> CheckResult {
+        self.controllers().into_iter().for_each(|id| self.nodes.kill(id));
+        let session_timeout = self.nodes.cluster.spec.session_timeout;
+        let outage = self.nodes.rng.duration(session_timeout / 2, session_timeout * 2);
+        self.run_for(outage)
+    }
+
+    fn stop_brokers(&mut self, brokers: &[NodeId]) -> CheckResult {
+        brokers.iter().try_for_each(|id| self.nodes.shut_down(*id))?;
+
+        // A broker waits for a controller, and stops without one at its deadline.
+        for _ in 0..100 {
+            if brokers.iter().all(|id| self.nodes.machines[id].process.is_none()) {
+                return Ok(());
+            }
+            self.run_for(Duration::from_millis(200))?;
+        }
+        Err(InvariantViolation::new(
+            "brokers stop without a controller",
+            "one still runs".to_owned(),
+        ))
+    }
+
+    /// Gives the first controller the recovered log, and the others empty directories.
+    fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
+        let controllers = self.controllers();
+        let (id, directory) = (controllers[0], DirectoryId(self.nodes.rng.uuid()));
+        let voter = NewVoter { id, directory, endpoint: ClusterSpec::controller_endpoint(id) };
+        let RecoveredDisk { files, plan, image } =
+            RecoveredDisk::write(&sources, voter, self.nodes.clock(id).wall)?;
+        self.nodes.note(Some(id), || format!("is recovered: {:?}", plan.point));
+
+        let nodes = &mut self.nodes;
+        nodes.cluster.spec.dynamic = true;
+        nodes.replace_disk(id, files);
+        for other in &controllers[1..] {
+            nodes.replace_disk(*other, MemVfs::new());
+            let directory = DirectoryId(nodes.rng.uuid());
+            nodes.format_disk(*other, directory, None)?;
+        }
+
+        nodes.invariants.on_recovery(plan.point.start);
+        nodes.cluster.invariants.on_recovery(plan.point.start, image);
+        for id in controllers {
+            nodes.invariants.add_controller(id);
+            nodes.start(id)?;
+        }
+        Ok(())
+    }
+
+    fn disks_of(&self, ids: &[NodeId]) -> Vec<SourceDisk> {
+        ids.iter().map(|id| SourceDisk::Directory(self.copy_disk(*id))).collect()
+    }
+
+    fn copy_disk(&self, id: NodeId) -> MemVfs {
+        self.nodes.machines[&id].disk.vfs().copy()
+    }
+
+    fn wait_for_new_topic(&mut self, name: &str) -> CheckResult {
+        self.request_topic_until(name, &Vec::from_iter(self.brokers.keys().copied()))
+    }
+
+    /// Requests a topic until these brokers have it.
+    fn request_topic_until(&mut self, name: &str, brokers: &[NodeId]) -> CheckResult {
+        self.wait_until("topics can be created after a recovery", |this| {
+            this.request_topic(name)?;
+            Ok(brokers.iter().all(|id| this.has_topic(*id, name)))
+        })
+    }
+
+    fn request_topic(&mut self, name: &str) -> CheckResult {
+        let name = name.to_owned();
+        let topic =
+            CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
+        let topics = vec![topic];
+        self.send_to_controller(CreateTopicsRequest {
+            topics,
+            timeout_ms: 1000,
+            ..Default::default()
+        })
+    }
+
+    fn has_topic(&mut self, broker: NodeId, name: &str) -> bool {
+        broker_node(&mut self.nodes, broker).is_some_and(|(node, _)| {
+            node.broker().metadata_cache().image().topics().by_name(name).is_some()
+        })
+    }
+}

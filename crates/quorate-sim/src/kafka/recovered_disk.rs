@@ -1,0 +1,106 @@
+//! The recovery of a lost quorum from simulated disks, with the code that `quorate recover` runs.
+
+use std::error::Error;
+use std::path::Path;
+
+use quorate_kafka_node::recovery::recovered_snapshot;
+use quorate_metadata::MetadataImage;
+use quorate_metadata::directory::StoredMetadata;
+use quorate_node::recovery::{RecoveryPlan, SourceSummary, write_directory};
+use quorate_storage::vfs::MemVfs;
+use quorate_storage::{MetaProperties, MetadataLog, RecoveredVote};
+use quorate_types::{
+    DirectoryId, Endpoint, Epoch, NodeId, VersionRange, Voter, VoterSet, WallTime,
+};
+
+use crate::machine::DIRECTORY;
+use crate::violation::InvariantViolation;
+
+/// A surviving copy of the metadata log.
+#[derive(Debug, Clone)]
+pub enum SourceDisk {
+    /// The disk of a controller or broker.
+    Directory(MemVfs),
+    /// An earlier copy of a controller's disk, which stands for a backup.
+    Backup(MemVfs),
+}
+
+/// The disk of the only voter of a recovered quorum.
+#[derive(Debug)]
+pub(super) struct RecoveredDisk {
+    pub(super) files: MemVfs,
+    pub(super) plan: RecoveryPlan,
+    /// The metadata that a node reads from it.
+    pub(super) image: MetadataImage,
+}
+
+/// The controller that continues the log.
+pub(super) struct NewVoter {
+    pub(super) id: NodeId,
+    pub(super) directory: DirectoryId,
+    pub(super) endpoint: Endpoint,
+}
+
+impl RecoveredDisk {
+    pub(super) fn write(
+        sources: &[SourceDisk],
+        voter: NewVoter,
+        now: WallTime,
+    ) -> Result<RecoveredDisk, InvariantViolation> {
+        write_disk(sources, voter, now).map_err(|error| {
+            InvariantViolation::new("surviving disks can be recovered", error.to_string())
+        })
+    }
+}
+
+fn write_disk(
+    sources: &[SourceDisk],
+    NewVoter { id, directory, endpoint }: NewVoter,
+    now: WallTime,
+) -> Result<RecoveredDisk, Box<dyn Error>> {
+    let dir = Path::new(DIRECTORY);
+    let summaries = sources.iter().map(SourceDisk::summary).collect::<Result<Vec<_>, _>>()?;
+    let plan = RecoveryPlan::new(&summaries, now)?;
+
+    let image_of = |index: usize| StoredMetadata::read(sources[index].files(), dir);
+    let chosen = image_of(plan.chosen)?.image;
+    let replaced = plan.replaced.map(image_of).transpose()?.map(|stored| stored.image);
+    let kraft_versions = VersionRange { min: 0, max: 1 };
+    let voter = Voter { directory: Some(directory), endpoints: vec![endpoint], kraft_versions };
+    let voters = VoterSet::default().with_voter(id, voter);
+    let mut content = recovered_snapshot(&plan, &chosen, replaced.as_ref(), Some(voters))?;
+
+    let files = MemVfs::new();
+    let cluster_id = MetaProperties::read(sources[plan.chosen].files(), dir)?.cluster_id;
+    let meta = MetaProperties { cluster_id, node: Some(id), directory: Some(directory) };
+    write_directory(&files, dir, &meta, plan.point.start, &mut *content, now, &mut |_| {})?;
+
+    let image = StoredMetadata::read(&files, dir)?.image;
+    Ok(RecoveredDisk { files, plan, image })
+}
+
+impl SourceDisk {
+    fn files(&self) -> &MemVfs {
+        let (SourceDisk::Directory(files) | SourceDisk::Backup(files)) = self;
+        files
+    }
+
+    fn summary(&self) -> Result<SourceSummary, Box<dyn Error>> {
+        let dir = Path::new(DIRECTORY);
+        let state = MetadataLog::verify(self.files(), dir)?;
+        let stored = StoredMetadata::read(self.files(), dir)?;
+        let is_backup = matches!(self, SourceDisk::Backup(_));
+
+        let (quorum_epoch, static_voters) = match &state.vote {
+            RecoveredVote::Known(vote) => (vote.epoch, vote.voters.clone()),
+            _ => (Epoch(0), Vec::new()),
+        };
+        Ok(SourceSummary {
+            end: stored.end,
+            quorum_epoch: if is_backup { Epoch(0) } else { quorum_epoch },
+            is_backup,
+            voters: stored.voters.map_or(static_voters, |voters| voters.ids().collect()),
+            recoveries: state.history.recoveries().to_vec(),
+        })
+    }
+}
