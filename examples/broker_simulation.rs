@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn no_record_is_lost_in_a_disaster() {
-        for seed in 1..=10 {
+        for seed in 1..=Disaster::ALL.len() as u64 {
             let report = run_with_disaster(seed, DataRunOptions { steps: 2, trace: false });
             assert!(report.violation.is_none(), "{report}");
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::{NodeInput, Now};
+use quorate_node::recovery::RecoveryMargins;
 use quorate_protocol::batch::BatchView;
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState};
 use quorate_types::{MonoTime, NodeId};
@@ -197,7 +198,11 @@ impl<P: Process> Machine<P> {
         };
         let before = process.handled_record_count();
         process.drive(now);
-        let records = u32::try_from(process.handled_record_count() - before).unwrap_or(0);
+
+        // The count follows the offsets, and a recovery skips offsets that have no records.
+        let count = process.handled_record_count() - before;
+        let has_skipped = count >= RecoveryMargins::MIN.offsets;
+        let records = if has_skipped { 0 } else { u32::try_from(count).unwrap_or(0) };
         let busy = std::mem::take(&mut self.input_cpu_time) + costs.per_record * records;
         self.busy_until = now.mono + busy;
         busy

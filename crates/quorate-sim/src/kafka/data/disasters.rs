@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use quorate_protocol::messages::CreateTopicsRequest;
-use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{DirectoryId, NodeId};
 
 use super::Replication;
 use super::brokers::broker_node;
+use super::run::create_topic_request;
 use super::simulation::DataSimulation;
 use crate::cluster::Process;
 use crate::kafka::recovered_disk::{NewVoter, RecoveredDisk, SourceDisk};
@@ -76,7 +75,7 @@ impl<R: Replication> DataSimulation<R> {
             Disaster::AllMetadata => self.recover_from_backup(&brokers)?,
         }
 
-        self.wait_for_new_topic("after-the-recovery")?;
+        self.request_topic_until("after-the-recovery", &brokers)?;
         self.wait_until("all controllers join the recovered quorum", |this| {
             let voters = this.nodes.cluster.invariants.committed_voters();
             Ok(voters.map_or(1, |voters| voters.len()) == controllers.len())
@@ -96,7 +95,7 @@ impl<R: Replication> DataSimulation<R> {
         for controller in self.controllers() {
             others.iter().for_each(|broker| self.nodes.net.block(controller, *broker));
         }
-        self.request_topic("missed")?;
+        self.send_to_controller(create_topic_request("missed", 1))?;
         for _ in 0..100 {
             if self.has_topic(newest, "missed") {
                 break;
@@ -107,9 +106,6 @@ impl<R: Replication> DataSimulation<R> {
 
         // The blocked responses must not arrive.
         self.lose_controllers()?;
-        self.nodes.cluster.spec.controllers.clone().iter().for_each(|(id, _)| {
-            self.nodes.net.forget_connections(*id);
-        });
         others.iter().for_each(|broker| self.nodes.net.forget_connections(*broker));
         self.nodes.heal_network();
 
@@ -242,27 +238,11 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.machines[&id].disk.vfs().copy()
     }
 
-    fn wait_for_new_topic(&mut self, name: &str) -> CheckResult {
-        self.request_topic_until(name, &Vec::from_iter(self.brokers.keys().copied()))
-    }
-
     /// Requests a topic until these brokers have it.
     fn request_topic_until(&mut self, name: &str, brokers: &[NodeId]) -> CheckResult {
         self.wait_until("topics can be created after a recovery", |this| {
-            this.request_topic(name)?;
+            this.send_to_controller(create_topic_request(name, 1))?;
             Ok(brokers.iter().all(|id| this.has_topic(*id, name)))
-        })
-    }
-
-    fn request_topic(&mut self, name: &str) -> CheckResult {
-        let name = name.to_owned();
-        let topic =
-            CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
-        let topics = vec![topic];
-        self.send_to_controller(CreateTopicsRequest {
-            topics,
-            timeout_ms: 1000,
-            ..Default::default()
         })
     }
 

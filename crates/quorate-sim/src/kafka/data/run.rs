@@ -142,6 +142,23 @@ fn random_spec(rng: &mut Rng) -> ClusterSpec {
     spec
 }
 
+/// A topic with the replicas and the minimum ISR that the invariants assume.
+pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTopicsRequest {
+    let min_isr = CreatableTopicConfig {
+        name: "min.insync.replicas".to_owned(),
+        value: Some("2".to_owned()),
+        ..Default::default()
+    };
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor: 3,
+        configs: vec![min_isr],
+        ..Default::default()
+    };
+    CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
+}
+
 impl<R: Replication> DataSimulation<R> {
     fn run_history(&mut self, steps: u32, disaster: Option<Disaster>) -> CheckResult {
         self.nodes.start_cluster()?;
@@ -214,20 +231,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     fn create_topic(&mut self) -> CheckResult {
-        let min_isr = CreatableTopicConfig {
-            name: "min.insync.replicas".to_owned(),
-            value: Some("2".to_owned()),
-            ..Default::default()
-        };
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: 1 + self.nodes.rng.index(3) as i32,
-            replication_factor: 3,
-            configs: vec![min_isr],
-            ..Default::default()
-        };
-        let request =
-            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+        let request = create_topic_request(TOPIC, 1 + self.nodes.rng.index(3) as i32);
 
         self.wait_until("a topic can be created", |this| {
             if this.image().brokers().filter(|broker| broker.is_active()).count() == 3 {
