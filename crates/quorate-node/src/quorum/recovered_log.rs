@@ -280,7 +280,7 @@ impl Quorum {
         let has_news = leadership.is_some_and(|it| self.is_news(it.epoch, it.leader));
         match &result {
             Ok(PeerResponse::Fetch(_)) => Some(filter(result)),
-            // The history check passes such a response to Raft's fetch, which can do without it.
+            // The next fetch brings the same news, and shows whose they are.
             Ok(PeerResponse::FetchSnapshot(_)) if has_news => Some(Err(RpcError::Disconnected)),
             _ if has_news => {
                 let probe = self.send_log_probe(now, peer);

@@ -120,8 +120,13 @@ impl RecoveryPlan {
         let seen_epoch = epochs.max().unwrap_or_default();
         let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
 
-        let epoch = i64::from(seen_epoch.0) + i64::from(RecoveryMargins::MIN.epochs);
-        let epoch = Epoch(i32::try_from(epoch.max(clock_epoch(now))).unwrap_or(i32::MAX));
+        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of it, or two
+        // recoveries from one of its backups would be equal.
+        let margin = i64::from(RecoveryMargins::MIN.epochs);
+        let earlier_count = sources.iter().map(|source| source.recoveries.len()).max().unwrap_or(0);
+        let by_clock = clock_epoch(now) + 2 * margin * earlier_count as i64;
+        let epoch = (i64::from(seen_epoch.0) + margin).max(by_clock);
+        let epoch = Epoch(i32::try_from(epoch).unwrap_or(i32::MAX));
         if epoch.0 > EPOCH_MAX || seen_offset.0 > OFFSET_MAX {
             return Err(RecoverError::OutOfRange { epoch });
         }
@@ -273,6 +278,13 @@ mod tests {
         assert!(second.point.start.offset > follower_of(&first).end.offset);
         assert!(second.margins.epochs > first.margins.epochs);
         assert!(second.margins.producer_ids > first.margins.producer_ids);
+    }
+
+    #[test]
+    fn recoveries_from_a_backup_of_a_young_recovery_differ_too() {
+        let backup = [SourceSummary { is_backup: true, ..follower_of(&plan(&[log(90, 5)], 0)) }];
+        let after = |seconds: i64| RecoveryPlan::new(&backup, WallTime(NOW.0 + seconds * 1_000));
+        assert!(after(20).unwrap().margins.producer_ids > after(10).unwrap().margins.producer_ids);
     }
 
     #[test]
