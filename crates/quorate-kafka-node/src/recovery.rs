@@ -8,12 +8,15 @@
 //! | partition epoch | Brokers would ignore changes of the partition. |
 //! | producer id | The records of a new producer would be dropped as duplicates. |
 //! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
+//!
+//! The followers of a replaced recovery have served clients. So its changes are kept as far as acknowledged
+//! records depend on them: new topics, ISRs, leaders, and registrations of brokers.
 
 use std::collections::BTreeSet;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{
-    ConfigKind, MetadataImage, MetadataStateMachine, PartitionId, SnapshotRecords,
+    ConfigKind, MetadataImage, MetadataStateMachine, Partition, PartitionId, SnapshotRecords, Topic,
 };
 use quorate_node::recovery::{RecoveryMargins, RecoveryPlan};
 use quorate_node::replica::{Codec, CodecError};
@@ -22,7 +25,7 @@ use quorate_protocol::records::{
     MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord, RemoveTopicRecord,
     TopicRecord, VersionedRecord,
 };
-use quorate_types::{NodeId, Offset, RecoveryPoint, VoterSet};
+use quorate_types::{NodeId, Offset, VoterSet};
 
 use crate::codec::KafkaCodec;
 
@@ -39,13 +42,51 @@ pub fn recovered_snapshot(
 ) -> Result<Box<dyn SnapshotContent>, CodecError> {
     let mut recovery = ImageRecovery { plan, source: image, image: image.clone() };
     recovery.raise_partition_epochs(replaced)?;
-    if let (Some(replaced), Some(point)) = (replaced, &plan.replaced_point) {
-        recovery.keep_changes(replaced, point)?;
+    if let Some(replaced) = replaced {
+        recovery.keep_changes(replaced)?;
     }
     recovery.raise_producer_ids(replaced)?;
 
     let header = plan.snapshot_header(voters);
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
+}
+
+/// The changes of the chosen source and of a replaced recovery that cannot both be kept.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RecoveryConflicts {
+    /// The names of topics that both have created. That of the replaced recovery stays. A running broker
+    /// deletes its replicas of the other.
+    pub topics: Vec<String>,
+    /// The partitions, as `topic-0`, of which no replica is in sync in both. The version of the chosen
+    /// source stays, unless the other has a leader and has changed more often. Replicas then discard the
+    /// records that its leader lacks.
+    pub partitions: Vec<String>,
+}
+
+/// The conflicts that [`recovered_snapshot`] decides at the cost of records.
+pub fn find_conflicts(
+    plan: &RecoveryPlan,
+    image: &MetadataImage,
+    replaced: &MetadataImage,
+) -> RecoveryConflicts {
+    let mut conflicts = RecoveryConflicts::default();
+    for topic in replaced.topics().iter() {
+        let Some(original) = image.topics().by_id(topic.id()) else {
+            if is_new_topic(plan, topic) && image.topics().by_name(topic.name()).is_some() {
+                conflicts.topics.push(topic.name().to_string());
+            }
+            continue;
+        };
+
+        for (index, other) in topic.partitions() {
+            let merged = original.partition(index).map(|own| merge_partition(plan, &own, &other));
+            if merged.is_some_and(|merged| merged.is_conflict) {
+                conflicts.partitions.push(format!("{}-{index}", topic.name()));
+            }
+        }
+    }
+    conflicts
 }
 
 /// Builds the recovered metadata by applying records to that of the source.
@@ -65,6 +106,15 @@ impl ImageRecovery<'_> {
                 continue;
             };
             let other = replaced.and_then(|image| image.topics().partition(id_of(&partition)));
+            if let (Some(own), Some(other)) =
+                (self.source.topics().partition(id_of(&partition)), &other)
+            {
+                let merged = merge_partition(self.plan, &own, other);
+                if !merged.has_replaced_replicas {
+                    merged.write_to(&mut partition);
+                }
+            }
+
             let (leader_epoch, partition_epoch) =
                 other.map_or((0, 0), |other| (other.leader_epoch.0, other.partition_epoch.0));
 
@@ -92,24 +142,21 @@ impl ImageRecovery<'_> {
         self.apply(ProducerIdsRecord { next_producer_id, ..Default::default() })
     }
 
-    /// Keeps the changes of a replaced recovery on which acknowledged records depend: topics, leaders, ISRs
-    /// and registrations. Its followers have served clients meanwhile.
-    fn keep_changes(
-        &mut self,
-        replaced: &MetadataImage,
-        point: &RecoveryPoint,
-    ) -> Result<(), CodecError> {
+    fn keep_changes(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
         let mut added_topics = BTreeSet::new();
         for record in records_of(replaced)? {
             match record {
-                MetadataRecord::RegisterBroker(broker) => self.keep_broker(broker, point)?,
-                MetadataRecord::Topic(topic)
-                    if self.source.topics().by_id(topic.topic_id.into()).is_none() =>
-                {
-                    added_topics.insert(topic.name.clone());
-                    self.keep_topic(topic)?;
+                MetadataRecord::RegisterBroker(broker) => self.keep_broker(broker)?,
+                MetadataRecord::Topic(topic) => {
+                    let id = topic.topic_id.into();
+                    let is_new =
+                        replaced.topics().by_id(id).is_some_and(|it| is_new_topic(self.plan, it));
+                    if is_new && self.source.topics().by_id(id).is_none() {
+                        added_topics.insert(topic.name.clone());
+                        self.keep_topic(topic)?;
+                    }
                 }
-                MetadataRecord::Partition(partition) => self.keep_partition(partition, point)?,
+                MetadataRecord::Partition(partition) => self.keep_partition(partition, replaced)?,
                 MetadataRecord::Config(config)
                     if ConfigKind(config.resource_type) == ConfigKind::TOPIC
                         && added_topics.contains(&config.resource_name) =>
@@ -122,16 +169,14 @@ impl ImageRecovery<'_> {
         Ok(())
     }
 
-    fn keep_broker(
-        &mut self,
-        broker: RegisterBrokerRecord,
-        point: &RecoveryPoint,
-    ) -> Result<(), CodecError> {
-        let has_restarted = broker.broker_epoch >= point.start.offset.0;
+    fn keep_broker(&mut self, broker: RegisterBrokerRecord) -> Result<(), CodecError> {
+        let known = self.source.broker(NodeId(broker.broker_id));
+        let first = self.plan.replaced_points.first();
+        let has_restarted = first.is_some_and(|point| broker.broker_epoch >= point.start.offset.0)
+            && known.is_none_or(|known| known.epoch.0 < broker.broker_epoch);
         // It may have been elected since, and a fenced leader would never be replaced.
         let is_unfenced = !broker.fenced
-            && (self.source.broker(NodeId(broker.broker_id)))
-                .is_some_and(|known| known.fenced && known.epoch.0 == broker.broker_epoch);
+            && known.is_some_and(|known| known.fenced && known.epoch.0 == broker.broker_epoch);
 
         if has_restarted || is_unfenced { self.apply(broker) } else { Ok(()) }
     }
@@ -144,28 +189,27 @@ impl ImageRecovery<'_> {
         self.apply(topic)
     }
 
-    /// Takes the version of a partition that has changed more often since the two logs have parted.
     fn keep_partition(
         &mut self,
-        partition: PartitionRecord,
-        point: &RecoveryPoint,
+        mut partition: PartitionRecord,
+        replaced: &MetadataImage,
     ) -> Result<(), CodecError> {
         let id = id_of(&partition);
-        let (Some(original), Some(raised)) =
-            (self.source.topics().partition(id), self.image.topics().partition(id))
-        else {
+        if self.image.topics().by_id(id.topic).is_none() {
+            return Ok(());
+        }
+        let versions = [self.source, replaced, &self.image].map(|it| it.topics().partition(id));
+        let [Some(own), Some(other), Some(raised)] = versions else {
             let leader_epoch = raise(partition.leader_epoch, RecoveryMargins::MIN.epochs)?;
             let partition_epoch = raise(partition.partition_epoch, RecoveryMargins::MIN.epochs)?;
             return self.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition });
         };
 
-        // The count is negative for a partition that the replaced recovery has created.
-        let margin = i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0);
-        let change_count = i64::from(partition.partition_epoch) - margin;
-        if (0..i64::from(original.partition_epoch.0)).contains(&change_count) {
+        let merged = merge_partition(self.plan, &own, &other);
+        if !merged.has_replaced_replicas {
             return Ok(());
         }
-
+        merged.write_to(&mut partition);
         let (leader_epoch, partition_epoch) = (raised.leader_epoch.0, raised.partition_epoch.0);
         self.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition })
     }
@@ -174,6 +218,76 @@ impl ImageRecovery<'_> {
         // An image keeps neither the version nor the offset of a record when it is written.
         let record = VersionedRecord { version: 0, data: record.into() };
         MetadataStateMachine::apply(&mut self.image, &record, Offset::ZERO).map_err(CodecError::new)
+    }
+}
+
+/// The margin by which the replaced recoveries have raised the epochs of the partitions that they began with.
+fn replaced_margin(plan: &RecoveryPlan) -> i64 {
+    let points = plan.replaced_points.iter();
+    points.map(|point| i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0)).sum()
+}
+
+/// Whether a topic was created after the replaced recovery. If the chosen source lacks an older one, it has
+/// deleted it, and may have another topic with its name.
+fn is_new_topic(plan: &RecoveryPlan, topic: Topic<'_>) -> bool {
+    topic.partition(0).is_none_or(|first| i64::from(first.leader_epoch.0) < replaced_margin(plan))
+}
+
+/// The state of a partition that both the chosen source and a replaced recovery have.
+#[derive(Debug, PartialEq, Eq)]
+struct MergedPartition {
+    /// Whether the assignment is that of the replaced recovery.
+    has_replaced_replicas: bool,
+    isr: Vec<NodeId>,
+    elr: Vec<NodeId>,
+    leader: Option<NodeId>,
+    /// Whether no replica is known to have the acknowledged records of both.
+    is_conflict: bool,
+}
+
+/// The ISR and the ELR of each version have the records that were acknowledged under it. So only the
+/// replicas that are in both may lead. The others catch up and join the ISR as always.
+fn merge_partition(plan: &RecoveryPlan, own: &Partition, replaced: &Partition) -> MergedPartition {
+    // The count is negative for a partition that the replaced recovery has created.
+    let change_count = i64::from(replaced.partition_epoch.0) - replaced_margin(plan);
+    let is_replaced_newer = !(0..=i64::from(own.partition_epoch.0)).contains(&change_count);
+    let (newer, older) = if is_replaced_newer { (replaced, own) } else { (own, replaced) };
+
+    let has_records = |version: &Partition, id| version.is_in_isr(id) || version.is_in_elr(id);
+    let eligible = newer.isr.iter().chain(&newer.elr).copied().filter(|id| has_records(older, *id));
+    let (isr, mut elr): (Vec<NodeId>, Vec<NodeId>) =
+        eligible.partition(|id| newer.is_in_isr(*id) || older.is_in_isr(*id));
+
+    let is_same = own.isr == replaced.isr && own.elr == replaced.elr;
+    if !is_same && isr.is_empty() && elr.is_empty() {
+        let has_replaced_replicas = is_replaced_newer && replaced.leader.is_some();
+        let kept = if has_replaced_replicas { replaced } else { own };
+        let (isr, elr, leader) = (kept.isr.to_vec(), kept.elr.to_vec(), kept.leader);
+        return MergedPartition { has_replaced_replicas, isr, elr, leader, is_conflict: true };
+    }
+
+    // A larger ISR may let the high watermark advance, and leave the ELR behind.
+    if isr.len() > newer.isr.len() {
+        elr.clear();
+    }
+    let mut leaders = [newer.leader, older.leader].into_iter().flatten();
+    let any_member = isr.first().copied().filter(|_| newer.leader.or(older.leader).is_some());
+    let leader = leaders.find(|id| isr.contains(id)).or(any_member);
+    MergedPartition {
+        has_replaced_replicas: is_replaced_newer,
+        isr,
+        elr,
+        leader,
+        is_conflict: false,
+    }
+}
+
+impl MergedPartition {
+    fn write_to(&self, record: &mut PartitionRecord) {
+        let ids = |replicas: &[NodeId]| Vec::from_iter(replicas.iter().map(|id| id.0));
+        record.isr = ids(&self.isr);
+        record.eligible_leader_replicas = Some(ids(&self.elr)).filter(|elr| !elr.is_empty());
+        record.leader = NodeId::to_wire(self.leader);
     }
 }
 
@@ -191,4 +305,57 @@ fn id_of(partition: &PartitionRecord) -> PartitionId {
 fn raise(epoch: i32, margin: i32) -> Result<i32, CodecError> {
     let error = || CodecError::new(format!("the epoch {epoch} of a partition cannot be raised"));
     epoch.checked_add(margin).ok_or_else(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_node::recovery::SourceSummary;
+    use quorate_types::{OffsetAndEpoch, PartitionEpoch, WallTime};
+
+    use super::*;
+
+    /// Replaces a recovery with a margin of 1,000.
+    fn second_plan() -> RecoveryPlan {
+        let log = |end| SourceSummary { end, ..SourceSummary::default() };
+        let first = RecoveryPlan::new(&[log(OffsetAndEpoch::new(90, 5))], WallTime(0)).unwrap();
+        let recoveries = vec![first.point.clone()];
+        let follower = SourceSummary { recoveries, ..log(first.point.start) };
+        RecoveryPlan::new(&[follower, log(OffsetAndEpoch::new(95, 5))], WallTime(0)).unwrap()
+    }
+
+    /// The first member of the ISR leads.
+    fn version(epoch: i32, isr: &[i32], elr: &[i32]) -> Partition {
+        Partition {
+            isr: isr.iter().copied().map(NodeId).collect(),
+            elr: elr.iter().copied().map(NodeId).collect(),
+            leader: isr.first().copied().map(NodeId),
+            partition_epoch: PartitionEpoch(epoch),
+            ..Partition::default()
+        }
+    }
+
+    #[test]
+    fn only_replicas_with_the_records_of_both_versions_stay_in_the_isr() {
+        // The chosen version, the replaced one, and the ISR, its leader and whether they conflict.
+        let cases = [
+            (
+                version(0, &[1, 2, 3], &[]),
+                version(1_000, &[1, 2, 3], &[]),
+                (vec![1, 2, 3], 1, false),
+            ),
+            (version(2, &[1, 2, 3], &[]), version(1_001, &[3], &[2]), (vec![2, 3], 3, false)),
+            (version(1, &[1, 2], &[]), version(1_003, &[3, 2], &[]), (vec![2], 2, false)),
+            (version(1, &[1, 2, 3], &[]), version(1_003, &[], &[3]), (vec![3], 3, false)),
+            (version(3, &[], &[1, 2]), version(1_003, &[], &[2]), (vec![], -1, false)),
+            (version(9, &[4], &[]), version(1_000, &[1, 2], &[]), (vec![4], 4, true)),
+            (version(1, &[1], &[]), version(1_002, &[2], &[]), (vec![2], 2, true)),
+            (version(1, &[1], &[]), version(1_002, &[], &[2]), (vec![1], 1, true)),
+        ];
+        for (own, replaced, expected) in cases {
+            let merged = merge_partition(&second_plan(), &own, &replaced);
+            let mut record = PartitionRecord::default();
+            merged.write_to(&mut record);
+            assert_eq!((record.isr, record.leader, merged.is_conflict), expected, "{own:?}");
+        }
+    }
 }

@@ -1,8 +1,8 @@
 //! The place where a log continues after its quorum was lost.
 
-use std::ops::Range;
+use std::ops::RangeInclusive;
 
-use crate::{Epoch, NodeId, Offset, OffsetAndEpoch};
+use crate::{NodeId, Offset, OffsetAndEpoch};
 
 /// A recovery after the loss of a majority: a snapshot with the state of a surviving log and new voters.
 ///
@@ -31,8 +31,8 @@ pub struct RecoveryPoint {
     pub is_from_backup: bool,
     /// The voters of the lost quorum, as far as they are known.
     pub old_voters: Vec<NodeId>,
-    /// The epochs of earlier recoveries that began with an older source, and that this one replaces.
-    pub replaced_epochs: Range<Epoch>,
+    /// The logs of other recoveries that this one has replaced, each from its start to its known end.
+    pub replaced_logs: Vec<RangeInclusive<OffsetAndEpoch>>,
 }
 
 impl RecoveryPoint {
@@ -45,8 +45,9 @@ impl RecoveryPoint {
     }
 
     /// Whether a log from before this recovery is newer than the source, so that the snapshot would take
-    /// records from it. The records of a replaced recovery are given up on purpose.
+    /// records from it. The records of a replaced log were considered when the snapshot was written.
     pub fn lacks_records_of(&self, end: OffsetAndEpoch) -> bool {
-        self.is_after(end) && end > self.source && !self.replaced_epochs.contains(&end.epoch)
+        let is_replaced = self.replaced_logs.iter().any(|log| log.contains(&end));
+        self.is_after(end) && end > self.source && !is_replaced
     }
 }

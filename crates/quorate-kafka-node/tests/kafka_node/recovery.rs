@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_kafka_node::recovery::recovered_snapshot;
+use quorate_kafka_node::recovery::{find_conflicts, recovered_snapshot};
 use quorate_metadata::{MetadataImage, Partition};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, NodeFailure};
@@ -12,8 +12,10 @@ use quorate_node::recovery::{
     RecoverError, RecoveryPlan, SourceSummary, check_target, write_directory,
 };
 use quorate_node::snapshots::SnapshotConfig;
+use quorate_protocol::messages::delete_topics::DeleteTopicState;
 use quorate_protocol::messages::{
-    AllocateProducerIdsRequest, BeginQuorumEpochRequest, Request, Response, begin_quorum_epoch,
+    AllocateProducerIdsRequest, BeginQuorumEpochRequest, DeleteTopicsRequest, Request, Response,
+    begin_quorum_epoch,
 };
 use quorate_sim::kafka::SourceDisk;
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
@@ -191,16 +193,54 @@ fn a_second_recovery_has_the_newer_records_and_the_topics_of_the_first() {
 }
 
 #[test]
-fn the_directory_of_the_newer_broker_is_enough_for_a_second_recovery() {
+fn a_follower_of_the_first_recovery_keeps_its_log_until_it_is_a_source_too() {
     let mut cluster = cluster_with_newer_broker();
     cluster.run_for(Duration::from_secs(3));
     kill_controllers(&mut cluster);
+    let end = log_end(&cluster, broker(1));
 
-    let plan = recover_from(&mut cluster, &[broker(2)]);
-    assert!(plan.replaces_recovery() && plan.replaced.is_none());
+    recover_from(&mut cluster, &[broker(2)]);
+    create_topic(&mut cluster, "second", &[broker(2)]);
+    cluster.run_for(Duration::from_secs(3));
+    assert_eq!(log_end(&cluster, broker(1)), end);
+    assert_eq!(warning_count(&cluster, controller(1), "broker 11 has a newer log"), 1);
+    kill_controllers(&mut cluster);
+
+    recover_from(&mut cluster, &BROKERS);
     create_topic(&mut cluster, "last", &BROKERS);
-    assert!(BROKERS.iter().all(|id| cluster.has_topic(*id, "newer")));
+    for name in ["first", "newer", "between", "second"] {
+        assert!(BROKERS.iter().all(|id| cluster.has_topic(*id, name)), "{name}");
+    }
     cluster.wait_until_ready();
+}
+
+#[test]
+fn a_second_recovery_keeps_deletions_and_names_topics_that_both_logs_have_created() {
+    let mut cluster = cluster_with_topic();
+    create_topic(&mut cluster, "deleted", &BROKERS);
+    cluster.kill(broker(1));
+    let topics = ["first", "deleted"]
+        .map(|name| DeleteTopicState { name: Some(name.to_owned()), ..Default::default() });
+    let delete =
+        DeleteTopicsRequest { topics: topics.into(), timeout_ms: 5000, ..Default::default() };
+    cluster.call(cluster.active_controller().unwrap(), &delete.into()).unwrap();
+    ["first", "both"].into_iter().for_each(|name| create_topic(&mut cluster, name, &[broker(2)]));
+    kill_controllers(&mut cluster);
+
+    recover_from(&mut cluster, &[broker(1)]);
+    cluster.start(broker(1));
+    create_topic(&mut cluster, "both", &[broker(1)]);
+    kill_controllers(&mut cluster);
+    let [replaced, chosen] = BROKERS.map(|id| cluster.image(id).unwrap().clone());
+
+    let plan = recover_from(&mut cluster, &[controller(1), broker(2)]);
+    assert_eq!(find_conflicts(&plan, &chosen, &replaced).topics, ["both"]);
+    create_topic(&mut cluster, "last", &BROKERS);
+    let id_of = |image: &MetadataImage, name| image.topics().by_name(name).map(|it| it.id());
+    let image = cluster.image(broker(1)).unwrap();
+    assert_eq!(id_of(image, "first"), id_of(&chosen, "first"));
+    assert_eq!(id_of(image, "both"), id_of(&replaced, "both"));
+    assert_eq!(id_of(image, "deleted"), None);
 }
 
 #[test]

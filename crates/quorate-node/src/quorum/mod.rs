@@ -371,7 +371,10 @@ impl Quorum {
             }
 
             DiskDone::Installed { upto, id, size, voters, version, epochs, recoveries } => {
-                self.epoch_history = EpochHistory::of_snapshot(&epochs, &recoveries);
+                // The snapshots of Kafka's controllers list no recoveries.
+                let recoveries =
+                    if recoveries.is_empty() { self.recoveries() } else { &recoveries };
+                self.epoch_history = EpochHistory::of_snapshot(&epochs, recoveries);
                 self.batch_cache.reset(id.offset);
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);

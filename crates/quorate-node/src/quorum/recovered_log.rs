@@ -168,7 +168,7 @@ impl Quorum {
         }
 
         // Raft rejects these fetches, and names the leader. A broker needs that to register. It also saves
-        // the epoch, which tells the next recovery from its directory about this one.
+        // the epoch, so that a recovery from its directory gets a larger one.
         if self.raft.role() != Role::Leader || fetch.epoch < self.raft.epoch() {
             return None;
         }
@@ -195,8 +195,8 @@ impl Quorum {
         let give_up = "stop that broker, delete its __cluster_metadata-0, and start it";
         let advice = if can_recover_again {
             format!(
-                "stop the controllers, and recover again with that broker's directory as a source, and \
-                 with that of this controller as another; or, to give up its newer records, {give_up}"
+                "stop the controllers, and recover again with that broker's directory as a source, \
+                 together with those of all controllers and all other brokers; or, to give up its newer records, {give_up}"
             )
         } else {
             give_up.to_owned()

@@ -3,14 +3,15 @@
 //! **The source** is the newest log, as in an election (Raft, section 5.4.1). There is one exception. A
 //! recovery may have missed the newest log, whose node it then refuses, while other nodes follow it. Their
 //! logs are newer now, but lack its records. So during its first day a recovery is *replaced* by one from
-//! such a log. Later it is not: a forgotten directory must not undo the work of months.
+//! such a log. Later it is not: a forgotten directory must not undo the work of months. The log of the
+//! replaced recovery is a source too, and only followers that have no more than it get the new snapshot.
 //!
 //! **The new epoch** exceeds all epochs of the sources by a margin, because nodes that are no sources may be
 //! further. It is also at least the number of seconds since 2025. So it exceeds the epochs of an earlier
 //! recovery that no source knows, such as one from the same backup. All other margins grow with it.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::RangeInclusive;
 
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_types::{
@@ -27,9 +28,6 @@ const REPLACEABLE_SECONDS: i64 = 24 * 60 * 60;
 
 /// The offsets that a recovery skips for each epoch.
 const OFFSETS_PER_EPOCH: i64 = 100_000;
-
-/// An epoch that is this far beyond a log is taken for that of a recovery. Elections do not get there.
-const RECOVERY_DISTANCE: i32 = RecoveryMargins::MIN.epochs / 2;
 
 /// Nodes follow no larger epoch unless they are close to it already.
 const EPOCH_MAX: i32 = i32::MAX / 2;
@@ -90,8 +88,8 @@ pub struct RecoveryPlan {
     pub chosen: usize,
     /// The index of the newest source that has followed a recovery which this one replaces.
     pub replaced: Option<usize>,
-    /// That recovery, if `replaced` is set.
-    pub replaced_point: Option<RecoveryPoint>,
+    /// The recoveries that this source has followed and the chosen one has not, the oldest first.
+    pub replaced_points: Vec<RecoveryPoint>,
     /// This recovery.
     pub point: RecoveryPoint,
     /// The margins over the chosen source.
@@ -100,14 +98,6 @@ pub struct RecoveryPlan {
     pub time: WallTime,
     /// The recoveries that the chosen source has followed.
     earlier_points: Vec<RecoveryPoint>,
-}
-
-/// The source of a recovery, and the earlier recovery that it replaces.
-struct Choice<'a> {
-    chosen: usize,
-    replaced: Option<(usize, &'a RecoveryPoint)>,
-    /// No epoch of the replaced recovery is smaller.
-    first_replaced_epoch: Option<Epoch>,
 }
 
 impl RecoveryPlan {
@@ -133,30 +123,36 @@ impl RecoveryPlan {
         let offset = (seen_offset + RecoveryMargins::MIN.offsets)
             .max(Offset(i64::from(epoch.0) * OFFSETS_PER_EPOCH));
 
-        let choice = choose_source(sources, seen_epoch, now)?;
-        let source = &sources[choice.chosen];
+        let (chosen, replaced) = choose_sources(sources, now)?;
+        let source = &sources[chosen];
+        let mut earlier_points = followed_points(sources, source.end).to_vec();
+        earlier_points.drain(..earlier_points.len().saturating_sub(RECOVERIES_MAX - 1));
 
-        // The replaced quorum may have held elections since a source last heard of it.
-        let replaced_epochs = match choice.first_replaced_epoch {
-            Some(first) => first..Epoch(seen_epoch.0 + RECOVERY_DISTANCE),
-            None => Range::default(),
-        };
-        let replaced_voters = choice.replaced.iter().flat_map(|(index, _)| &sources[*index].voters);
-        let old_voters: BTreeSet<NodeId> =
-            source.voters.iter().chain(replaced_voters).copied().collect();
+        let mut old_voters: BTreeSet<NodeId> = source.voters.iter().copied().collect();
+        let (mut replaced_points, mut replaced_logs) = (Vec::new(), Vec::new());
+        if let Some(other) = replaced.map(|index| &sources[index]) {
+            old_voters.extend(&other.voters);
+            replaced_points = points_since_parting(sources, other.end, source.end).to_vec();
+            replaced_logs = logs_within(&replaced_points, other.end);
+            // The first recovery after a log decides about it, and that may be an earlier one.
+            for point in &mut earlier_points {
+                let is_before = |log: &&RangeInclusive<_>| *log.end() < point.start;
+                let logs = Vec::from_iter(replaced_logs.iter().filter(is_before).cloned());
+                point.replaced_logs.extend(logs);
+            }
+        }
 
         let offsets = offset - source.end.offset;
-        let forgotten = source.recoveries.len().saturating_sub(RECOVERIES_MAX - 1);
         Ok(RecoveryPlan {
-            chosen: choice.chosen,
-            replaced: choice.replaced.map(|(index, _)| index),
-            replaced_point: choice.replaced.map(|(_, point)| point.clone()),
+            chosen,
+            replaced,
+            replaced_points,
             point: RecoveryPoint {
                 start: OffsetAndEpoch { offset, epoch },
                 source: source.end,
                 is_from_backup: source.is_backup,
                 old_voters: old_voters.into_iter().collect(),
-                replaced_epochs,
+                replaced_logs,
             },
             margins: RecoveryMargins {
                 epochs: epoch.0 - source.end.epoch.0,
@@ -164,14 +160,13 @@ impl RecoveryPlan {
                 producer_ids: offsets,
             },
             time: now,
-            earlier_points: source.recoveries[forgotten..].to_vec(),
+            earlier_points,
         })
     }
 
-    /// Whether an earlier recovery is replaced. Without [`replaced`](Self::replaced) no source has its
-    /// state, and all changes since then are lost.
+    /// Whether an earlier recovery is replaced.
     pub fn replaces_recovery(&self) -> bool {
-        !self.point.replaced_epochs.is_empty()
+        self.replaced.is_some()
     }
 
     /// The header of the snapshot, with the voters of a dynamic quorum, or `None` for a static one.
@@ -197,37 +192,65 @@ fn clock_epoch(now: WallTime) -> i64 {
     now.0 / 1_000 - CLOCK_START_SECONDS
 }
 
-fn choose_source(
+/// The index of the source to recover, and that of a source whose recovery is replaced.
+fn choose_sources(
     sources: &[SourceSummary],
-    seen_epoch: Epoch,
     now: WallTime,
-) -> Result<Choice<'_>, RecoverError> {
+) -> Result<(usize, Option<usize>), RecoverError> {
     let has_records = |end: OffsetAndEpoch| end.offset > Offset::ZERO && end.epoch >= Epoch(0);
     let newest = newest_source(sources, has_records).ok_or(RecoverError::NoRecords)?;
-    let end = sources[newest].end;
 
-    // The newest log follows a recent recovery that has missed the records of another source.
-    let points = sources.iter().flat_map(|source| &source.recoveries);
-    let followed = points.filter(|point| !point.is_after(end)).max_by_key(|point| point.start);
-    if let Some(point) = followed
-        && is_replaceable(point.start.epoch, now)
-        && let Some(missed) = newest_source(sources, |end| point.lacks_records_of(end))
+    // The newest log may follow a recent recovery that has missed the records of another source.
+    let points = followed_points(sources, sources[newest].end);
+    let refusing_point = |end| {
+        let first = points.iter().find(|point| point.is_after(end));
+        first.filter(|point| point.lacks_records_of(end) && is_replaceable(point.start.epoch, now))
+    };
+    let Some(missed) = newest_source(sources, |end| refusing_point(end).is_some()) else {
+        return Ok((newest, None));
+    };
+
+    // The missed log may follow an even earlier recovery from an older source. That is the one to replace.
+    let end = sources[missed].end;
+    if let Some(point) = refusing_point(end)
+        && let Some(earlier) = points_since_parting(sources, end, point.source).first()
+        && earlier.source < point.source
+        && is_replaceable(earlier.start.epoch, now)
     {
-        // That recovery may have replaced another one, which still has followers.
-        let earlier = Some(&point.replaced_epochs).filter(|epochs| !epochs.is_empty());
-        let first = earlier.map_or(point.start.epoch, |epochs| epochs.start);
-        return Ok(Choice {
-            chosen: missed,
-            replaced: Some((newest, point)),
-            first_replaced_epoch: Some(first.max(sources[missed].end.epoch.next())),
-        });
+        return Ok((newest, Some(missed)));
     }
+    Ok((missed, Some(newest)))
+}
 
-    // A node that a recovery refuses has only learned its epoch.
-    let distant = Epoch(end.epoch.0 + RECOVERY_DISTANCE);
-    let has_met_recovery = seen_epoch >= distant && is_replaceable(seen_epoch, now);
-    let first_replaced_epoch = has_met_recovery.then_some(distant);
-    Ok(Choice { chosen: newest, replaced: None, first_replaced_epoch })
+/// The recoveries that a log with that end has followed. A log without a list has that of the other
+/// followers of its last recovery.
+fn followed_points(sources: &[SourceSummary], end: OffsetAndEpoch) -> &[RecoveryPoint] {
+    let lists = sources.iter().map(|source| {
+        let count = source.recoveries.partition_point(|point| !point.is_after(end));
+        &source.recoveries[..count]
+    });
+    lists.max_by_key(|list| list.last().map(|point| point.start)).unwrap_or_default()
+}
+
+/// The recoveries that the log with the end `own` has followed, and the one with the end `other` has not.
+fn points_since_parting(
+    sources: &[SourceSummary],
+    own: OffsetAndEpoch,
+    other: OffsetAndEpoch,
+) -> &[RecoveryPoint] {
+    let (points, others) = (followed_points(sources, own), followed_points(sources, other));
+    let is_shared = |point: &RecoveryPoint| others.iter().any(|other| other.start == point.start);
+    &points[points.iter().rposition(is_shared).map_or(0, |last| last + 1)..]
+}
+
+/// All logs whose records have gone into a log with these recoveries and that end.
+fn logs_within(
+    points: &[RecoveryPoint],
+    end: OffsetAndEpoch,
+) -> Vec<RangeInclusive<OffsetAndEpoch>> {
+    let ends = points.iter().skip(1).map(|next| next.source).chain([end]);
+    let own = points.iter().zip(ends).map(|(point, end)| point.start..=end);
+    own.chain(points.iter().flat_map(|point| point.replaced_logs.iter().cloned())).collect()
 }
 
 /// The newest of the sources whose ends pass the filter. A directory is preferred to an equal backup,
@@ -237,7 +260,11 @@ fn newest_source(
     filter: impl Fn(OffsetAndEpoch) -> bool,
 ) -> Option<usize> {
     let candidates = sources.iter().enumerate().rev().filter(|(_, source)| filter(source.end));
-    candidates.max_by_key(|(_, source)| (source.end, !source.is_backup)).map(|(index, _)| index)
+
+    // Old controllers may have continued their log in a larger epoch than the recovered quorum.
+    let last_recovery = |end| followed_points(sources, end).last().map(|point| point.start);
+    let newest = candidates.max_by_key(|(_, it)| (last_recovery(it.end), it.end, !it.is_backup));
+    newest.map(|(index, _)| index)
 }
 
 #[cfg(test)]
@@ -304,14 +331,38 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_log_alone_replaces_the_recovery_whose_epoch_it_has_learned() {
+    fn a_follower_that_no_source_covers_is_refused_until_it_is_a_source() {
         let first = plan(&[log(90, 5)], 0);
-        let refused = [SourceSummary { quorum_epoch: first.point.start.epoch, ..log(95, 5) }];
+        let follower = follower_of(&first);
+        let lagging = SourceSummary { end: first.point.start, ..follower.clone() };
+        let refused = SourceSummary { quorum_epoch: first.point.start.epoch, ..log(95, 5) };
 
-        let second = plan(&refused, 0);
-        assert!(second.point.is_after(follower_of(&first).end));
-        assert!(!second.point.lacks_records_of(follower_of(&first).end));
-        assert!(plan(&refused, 25).point.lacks_records_of(follower_of(&first).end));
+        for sources in [vec![refused.clone()], vec![refused, lagging]] {
+            let second = plan(&sources, 0);
+            assert!(second.point.lacks_records_of(follower.end));
+
+            let third = plan(&[follower_of(&second), follower.clone()], 0);
+            assert_eq!((third.chosen, third.replaced), (0, Some(1)));
+            assert_eq!(third.replaced_points, std::slice::from_ref(&first.point));
+            let points = third.snapshot_header(None).recoveries;
+            assert!(points.iter().all(|point| !point.lacks_records_of(follower.end)));
+        }
+    }
+
+    #[test]
+    fn a_log_that_was_recovered_long_ago_replaces_a_recovery_from_a_forgotten_directory() {
+        let follower = follower_of(&plan(&[log(90, 5)], 0));
+        let mistake = plan(&[log(95, 5)], 1_000);
+        let repair = plan(&[follower_of(&mistake), follower], 1_000);
+        assert_eq!((repair.chosen, repair.replaced), (1, Some(0)));
+        assert_eq!(repair.replaced_points, [mistake.point]);
+    }
+
+    #[test]
+    fn the_larger_epoch_of_old_controllers_does_not_make_their_log_the_newest() {
+        let follower = follower_of(&plan(&[log(90, 5)], 0));
+        let old = log(500, follower.end.epoch.0 + 9);
+        assert_eq!(plan(&[old, follower], 1_000).chosen, 1);
     }
 
     #[test]

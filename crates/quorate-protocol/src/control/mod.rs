@@ -260,7 +260,9 @@ mod tests {
                         source: OffsetAndEpoch::new(9, 1),
                         is_from_backup: true,
                         old_voters: vec![NodeId(1), NodeId(7)],
-                        replaced_epochs: Epoch(4)..Epoch(6),
+                        replaced_logs: vec![
+                            OffsetAndEpoch::new(20, 4)..=OffsetAndEpoch::new(30, 6),
+                        ],
                     },
                 ],
             },

@@ -1,11 +1,11 @@
 //! The tagged field of a snapshot's header that lists the recoveries of its log.
 //!
-//! Kafka does not know the field and skips it (KIP-482). Each recovery has the offset (`int64`) and the epoch
-//! (`int32`) of its start and of its source, the first and the end of the replaced epochs (`int32`), whether
-//! the source is a backup (`int8`), and the number (`uint32`) and ids (`int32`) of the old voters.
+//! Kafka does not know the field and skips it (KIP-482). Each recovery has its start, its source, whether
+//! that is a backup (`int8`), the ids of the old voters (`int32`), and the start and the end of each replaced
+//! log. A place in a log is an offset (`int64`) and an epoch (`int32`). A list begins with its length (`uint32`).
 
 use bytes::{Buf, BufMut, BytesMut};
-use quorate_types::{Epoch, NodeId, OffsetAndEpoch, RecoveryPoint};
+use quorate_types::{NodeId, OffsetAndEpoch, RecoveryPoint};
 
 use crate::codec::{RawTaggedField, UnknownTags};
 
@@ -20,16 +20,17 @@ pub(super) fn add_to_tags(mut tags: UnknownTags, points: &[RecoveryPoint]) -> Un
 
     let mut data = BytesMut::new();
     for point in points {
-        for end in [point.start, point.source] {
-            data.put_i64(end.offset.0);
-            data.put_i32(end.epoch.0);
-        }
-        data.put_i32(point.replaced_epochs.start.0);
-        data.put_i32(point.replaced_epochs.end.0);
+        put_place(&mut data, point.start);
+        put_place(&mut data, point.source);
         data.put_u8(point.is_from_backup.into());
         data.put_u32(point.old_voters.len() as u32);
         for id in &point.old_voters {
             data.put_i32(id.0);
+        }
+        data.put_u32(point.replaced_logs.len() as u32);
+        for log in &point.replaced_logs {
+            put_place(&mut data, *log.start());
+            put_place(&mut data, *log.end());
         }
     }
     tags.insert(RawTaggedField { tag: TAG, data: data.freeze() });
@@ -52,14 +53,25 @@ pub(super) fn from_tags(tags: &UnknownTags) -> Vec<RecoveryPoint> {
 }
 
 fn decode_point(bytes: &mut &[u8]) -> Option<RecoveryPoint> {
-    let start = OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?);
-    let source = OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?);
-    let replaced_epochs = Epoch(bytes.try_get_i32().ok()?)..Epoch(bytes.try_get_i32().ok()?);
+    let (start, source) = (get_place(bytes)?, get_place(bytes)?);
     let is_from_backup = bytes.try_get_u8().ok()? != 0;
 
     let mut old_voters = Vec::new();
     for _ in 0..bytes.try_get_u32().ok()? {
         old_voters.push(NodeId(bytes.try_get_i32().ok()?));
     }
-    Some(RecoveryPoint { start, source, is_from_backup, old_voters, replaced_epochs })
+    let mut replaced_logs = Vec::new();
+    for _ in 0..bytes.try_get_u32().ok()? {
+        replaced_logs.push(get_place(bytes)?..=get_place(bytes)?);
+    }
+    Some(RecoveryPoint { start, source, is_from_backup, old_voters, replaced_logs })
+}
+
+fn put_place(data: &mut BytesMut, place: OffsetAndEpoch) {
+    data.put_i64(place.offset.0);
+    data.put_i32(place.epoch.0);
+}
+
+fn get_place(bytes: &mut &[u8]) -> Option<OffsetAndEpoch> {
+    Some(OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?))
 }
