@@ -22,16 +22,21 @@ def new_producer():
 
 
 def produce(topic, prefix, end):
+    """Keeps at most one record of a partition in flight. With more, a refused batch puts the next one out of sequence.
+    librdkafka then takes a new epoch, and repeats records that the broker cannot recognize as duplicates."""
+    idle = set(range(PARTITIONS))
+
     def delivered(error, message):
+        idle.add(message.partition())
         print(f"failed {error}" if error else f"acknowledged {message.value().decode()}", flush=True)
 
     producer, n = new_producer(), 0
     while not os.path.exists(end):
-        if len(producer) < 1000:
-            producer.produce(topic, f"{prefix}-{n}".encode(), partition=n % PARTITIONS, on_delivery=delivered)
+        while idle:
+            producer.produce(topic, f"{prefix}-{n}".encode(), partition=idle.pop(), on_delivery=delivered)
             n += 1
+        time.sleep(0.05)
         producer.poll(0)
-        time.sleep(0.02)
     return {"pending": producer.flush(SECONDS)}
 
 

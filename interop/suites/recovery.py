@@ -45,6 +45,7 @@ class RecoverySuite:
     def __init__(self, context):
         self.context = context
         self.acknowledged = set()
+        self.disasters = 0
 
     def stop(self):
         """The context stops all processes."""
@@ -53,6 +54,7 @@ class RecoverySuite:
     def run(self, name, node=None, ok=True, **more):
         """Runs a block of the runbook for a controller or a broker."""
         variables = {"CONTROLLERS": self.quorum.bootstrap_controllers, "CLUSTER": self.quorum.cluster_id, **more}
+        variables["SAVED"] = f"saved-{self.disasters}"
         if node:
             directory = node.log_dir if isinstance(node, Controller) else node.log_dirs[0]
             variables |= {"ID": node.node_id, "CONFIG": node.properties, "DIR": directory}
@@ -62,7 +64,7 @@ class RecoverySuite:
         return procs.run([str(word) for word in (self.context.quorate, *args)], seconds=SECONDS)
 
     def lose_disks(self, *node_ids):
-        """Kills all controllers, and empties the sources of the last disaster."""
+        """Kills all controllers, and creates a directory for the sources."""
         self.quorum.crash()
 
         # A broker may still append the last response. It has done so when its next fetch fails.
@@ -70,7 +72,8 @@ class RecoverySuite:
             start = len(server.text())
             wait_until(lambda: FETCH_FAILED.search(server.text(), start), SECONDS, f"failed fetch of {server.name}")
 
-        shutil.rmtree(self.saved, ignore_errors=True)
+        self.disasters += 1
+        self.run("begin")
         for node_id in node_ids:
             shutil.rmtree(self.nodes[node_id].log_dir)
 
@@ -216,7 +219,6 @@ class RecoverySuite:
     @step("three stock controllers with static voters, three stock brokers, and a topic", setup=True)
     def form(self):
         self.runbook = Runbook(self.context, ROOT / "docs" / "recovery.md")
-        self.saved = self.runbook.home / "saved"
         self.quorum = StockStaticQuorum(self.context)
         self.nodes = self.quorum.nodes
         self.brokers = {node_id: StockBroker(self.context, self.quorum, node_id) for node_id in BROKERS}
@@ -374,16 +376,16 @@ class RecoverySuite:
             self.create("only-on-brokers")
 
             self.lose_disks(*self.nodes)
-            self.saved.mkdir()
-            copy.rename(self.saved / "old-copy")
+            copy.rename(node.log_dir)
+            self.run("save-controller", node)
             self.recover(1)
             node.server.wait_for("recover again", SECONDS)
 
-            node.server.kill()
-            self.run("save-recovered", node)
+            self.lose_disks()
+            self.run("save-controller", node)
             self.link_brokers()
             plan = self.recover(1)
-            check("Taking saved/broker-" in plan, plan)
+            check(re.search("Taking saved-.*/broker-", plan), plan)
             self.add_controllers(2, 3)
         self.wait_until_in_sync("only-on-brokers")
         return self.summary(plan)

@@ -202,7 +202,8 @@ impl ImageReader<'_> {
     }
 
     fn finish(mut self) -> StoredMetadata {
-        self.loader.update_high_watermark(self.loader.end());
+        // There is nothing to catch up with. The end of the log would not do: it may be within a transaction.
+        self.loader.update_high_watermark(Offset::ZERO);
         if let Some((image, _)) = self.loader.poll_image() {
             self.found.image = image;
         }

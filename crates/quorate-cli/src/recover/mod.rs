@@ -19,19 +19,23 @@ use anyhow::{Context, bail};
 use bytesize::ByteSize;
 use clap::Args;
 use quorate::client::ConnectionConfig;
-use quorate::kafka_node::recovery::recovered_snapshot;
+use quorate::kafka_node::recovery::{find_conflicts, recovered_snapshot};
+use quorate::metadata::MetadataImage;
 use quorate::node::recovery::{RecoveryPlan, check_target, write_directory};
 use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::settings::{ControllerSettings, SecuritySettings, Settings, parse_address, voter_at};
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
-use quorate::types::{Address, DirectoryId, Voter, VoterSet};
+use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
 
 use self::sources::SurvivingLog;
 use crate::output;
 
 /// The bytes between two lines about the progress.
 const PROGRESS_BYTES: u64 = 8 * 1024 * 1024;
+
+/// How far the clock of this machine may be behind those that have written the sources.
+const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
 /// Rebuild a quorum that has lost its majority, or whose addresses have all changed.
 ///
@@ -56,6 +60,12 @@ pub struct Recover {
     /// can be repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     assume_stopped: Vec<Address>,
+    /// Replace an earlier recovery although that costs the records of the topics and partitions that the plan lists.
+    #[arg(long)]
+    accept_conflicts: bool,
+    /// Recover although the sources have records from the future, because their clock was wrong and not this one.
+    #[arg(long)]
+    trust_clock: bool,
     /// How long to wait for each old controller, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     timeout: u64,
@@ -74,9 +84,13 @@ impl Recover {
         let now = Clock::new().now().wall;
         output::print_progress(report::sources_text(&sources, now));
         sources::check_one_history(&sources)?;
+        self.check_clock(&sources, now)?;
         let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
         let plan = RecoveryPlan::new(&summaries, now)?;
         output::print_progress(report::plan_text(&plan, &sources, &controller));
+
+        let images = SourceImages::load(&plan, &sources)?;
+        self.check_conflicts(&plan, &images)?;
 
         let cluster_id = sources[plan.chosen].log.cluster_id();
         check_directories(&controller, cluster_id).context("nothing was written")?;
@@ -86,7 +100,7 @@ impl Recover {
             return Ok(true);
         }
 
-        write_directories(&controller, &plan, &sources)
+        write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
         output::print_progress(report::next_steps_text(&self.config, cluster_id, &plan));
         Ok(true)
@@ -111,6 +125,38 @@ impl Recover {
         Ok(())
     }
 
+    /// The margins grow with the time, which also decides whether an earlier recovery can be replaced.
+    fn check_clock(&self, sources: &[SurvivingLog], now: WallTime) -> anyhow::Result<()> {
+        let is_ahead = |at: WallTime| at.0.saturating_sub(now.0) > CLOCK_SKEW_MS_MAX;
+        let ahead = sources.iter().find(|source| source.last_record_at.is_some_and(is_ahead));
+        if let Some(source) = ahead.filter(|_| !self.trust_clock) {
+            bail!(
+                "the last record of {} is more than an hour ahead of the clock of this machine. Nothing was \
+                 written. Set the clock, or add --trust-clock if it is right",
+                source.path.display()
+            );
+        }
+        Ok(())
+    }
+
+    fn check_conflicts(&self, plan: &RecoveryPlan, images: &SourceImages) -> anyhow::Result<()> {
+        let Some(replaced) = &images.replaced else {
+            return Ok(());
+        };
+        let Some(text) = report::conflicts_text(&find_conflicts(plan, &images.chosen, replaced))
+        else {
+            return Ok(());
+        };
+
+        output::print_progress(text);
+        if !self.accept_conflicts {
+            bail!(
+                "this recovery costs records. Nothing was written. Save them, and add --accept-conflicts"
+            );
+        }
+        Ok(())
+    }
+
     fn check_old_controllers(
         &self,
         controller: &ControllerSettings,
@@ -129,6 +175,35 @@ impl Recover {
         };
         let cluster_id = sources[0].log.cluster_id();
         old_controllers::check_stopped(&addresses, &self.assume_stopped, cluster_id, &config)
+    }
+}
+
+/// The metadata of the sources that a plan uses.
+struct SourceImages {
+    chosen: MetadataImage,
+    replaced: Option<MetadataImage>,
+}
+
+impl SourceImages {
+    fn load(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> anyhow::Result<SourceImages> {
+        let load = |index: usize| {
+            let (path, log) = (sources[index].path.display(), &sources[index].log);
+            output::print_progress(format_args!("Loading {path}"));
+            let image = sources::load_metadata(log)?.image;
+
+            // Running brokers would take an empty image for the deletion of all topics.
+            if !image.features().has_metadata_version() {
+                bail!(
+                    "{path} has no metadata.version, so it ends before the cluster's first records. Nothing was \
+                     written. Use another source"
+                );
+            }
+            Ok(image)
+        };
+        Ok(SourceImages {
+            chosen: load(plan.chosen)?,
+            replaced: plan.replaced.map(load).transpose()?,
+        })
     }
 }
 
@@ -168,26 +243,22 @@ fn check_has_no_data(dir: &Path, controller: &ControllerSettings) -> anyhow::Res
 
 fn write_directories(
     controller: &ControllerSettings,
+    cluster_id: &str,
     plan: &RecoveryPlan,
-    sources: &[SurvivingLog],
+    images: &SourceImages,
 ) -> anyhow::Result<()> {
-    let chosen = &sources[plan.chosen];
-    output::print_progress(format_args!("Loading {}", chosen.path.display()));
-    let image = sources::load_metadata(&chosen.log)?.image;
-    let replaced = plan.replaced.map(|index| sources::load_metadata(&sources[index].log));
-    let replaced = replaced.transpose()?.map(|metadata| metadata.image);
-
     // The directory id is new, so no old directory is a voter, not even one of this node.
     let mut rng = os_seeded_rng();
     let mut new_properties = || MetaProperties {
-        cluster_id: Some(chosen.log.cluster_id().to_owned()),
+        cluster_id: Some(cluster_id.to_owned()),
         node: Some(controller.node),
         directory: Some(DirectoryId(rng.uuid())),
     };
     let properties = new_properties();
     let voter = own_voter(controller, properties.directory);
     let voters = VoterSet::default().with_voter(controller.node, voter);
-    let mut content = recovered_snapshot(plan, &image, replaced.as_ref(), Some(voters))?;
+    let mut content =
+        recovered_snapshot(plan, &images.chosen, images.replaced.as_ref(), Some(voters))?;
 
     let now = Clock::new().now().wall;
     for dir in other_directories(controller) {

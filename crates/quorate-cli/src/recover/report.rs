@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate::kafka_node::recovery::RecoveryConflicts;
 use quorate::node::recovery::RecoveryPlan;
 use quorate::settings::ControllerSettings;
 use quorate::storage::RepairNote;
@@ -23,6 +24,11 @@ WARNING: the cluster goes back to the time of the backup.
   it lacks. Before the brokers start, compare each partition's offset in their replication-offset-checkpoint
   files with its ISR in `quorate snapshot show --json BACKUP`. Start a broker that is behind last, when
   others lead its partitions.";
+
+const COMBINED_NODES_WARNING: &str = "\
+WARNING: old voters are also brokers, so their log directories hold partitions. Do not move or delete those
+directories. Give the recovered controller an id and a directory of its own. Move only __cluster_metadata-0
+of each such node away, and start it with process.roles=broker.";
 
 /// A table of the sources, and what was left out of them.
 pub fn sources_text(sources: &[SurvivingLog], now: WallTime) -> String {
@@ -83,10 +89,34 @@ pub fn plan_text(
                 .to_owned(),
         );
     }
+    if chosen.voters.ids().any(|id| chosen.brokers.contains(&id)) {
+        paragraphs.push(COMBINED_NODES_WARNING.to_owned());
+    }
     if plan.point.is_from_backup {
         paragraphs.push(BACKUP_WARNING.to_owned());
     }
     paragraphs.join("\n\n") + "\n"
+}
+
+/// The records that the replacement of an earlier recovery costs, if any.
+pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
+    let mut text = String::new();
+    if !conflicts.topics.is_empty() {
+        text += &format!(
+            "CONFLICT: both logs have created these topics: {}\n\
+             The ones of the earlier recovery stay. A running broker DELETES its replicas of the others. Stop the\n\
+             brokers that hold them before the controller starts; the replicas then stay on disk as stray.\n",
+            conflicts.topics.join(", ")
+        );
+    }
+    if !conflicts.partitions.is_empty() {
+        text += &format!(
+            "CONFLICT: no replica of these partitions is in sync in both logs: {}\n\
+             Their replicas discard the records that the leader lacks. Copy their directories first.\n",
+            conflicts.partitions.join(", ")
+        );
+    }
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// What to do after the directories are written.
@@ -100,7 +130,7 @@ pub fn next_steps_text(config: &Path, cluster_id: &str, plan: &RecoveryPlan) -> 
         "\nRecovered. Next:\n\
          1. quorate start {}\n\
          2. {brokers}\n\
-         3. For each other controller, with an empty directory:\n     \
+         3. For each other controller (quorate, not Kafka's), with an empty directory:\n     \
               quorate format --config FILE --cluster-id {cluster_id} --no-initial-controllers\n     \
               quorate start FILE\n     \
               quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
@@ -125,8 +155,9 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     let present = chosen.voters.replica_keys().filter(is_source).count();
 
     // A majority has every acknowledged record, and two majorities overlap. Not so across a recovery.
+    let missed = missed_sources(plan, sources);
     let mut lines = Vec::new();
-    if present >= chosen.voters.majority() && !plan.replaces_recovery() {
+    if present >= chosen.voters.majority() && !plan.replaces_recovery() && missed.is_empty() {
         lines.push(format!(
             "No acknowledged change is missing, unless the directories are old copies: the sources include {present} \
              of the {} voters.",
@@ -150,21 +181,43 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
         }
     }
 
-    if plan.replaces_recovery() {
-        lines.push(match plan.replaced {
-            Some(index) => format!(
-                "Topics, leaders, ISRs and registrations since the earlier recovery are kept, from {}.\n\
-                 Other changes since then are undone: ACLs, configurations, quotas, credentials, deletions of topics.",
-                sources[index].path.display()
-            ),
-            None => "WARNING: a source has met an earlier recovery that no source contains. All changes since then \
-                     are lost,\nand running brokers DELETE the topics that were created since. Add the directory of \
-                     the recovered controller as a source."
-                .to_owned(),
-        });
+    if let Some(index) = plan.replaced {
+        lines.push(format!(
+            "Of the changes in {}, which has followed an earlier recovery, new topics and registrations are kept.\n\
+             An ISR becomes the replicas that are in sync in both logs.\n\
+             Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.",
+            sources[index].path.display()
+        ));
     }
+    lines.extend(missed.iter().map(|source| {
+        format!(
+            "WARNING: {} has records that an earlier recovery has missed. They are given up, because a recovery\n\
+             can be replaced only for a day. Its node is refused until its __cluster_metadata-0 is deleted.",
+            source.path.display()
+        )
+    }));
     lines.push("Changes that were never acknowledged may take effect.".to_owned());
     lines.join("\n")
+}
+
+/// The sources with records that an earlier recovery has missed, and that this one does not bring back.
+fn missed_sources<'a>(plan: &RecoveryPlan, sources: &'a [SurvivingLog]) -> Vec<&'a SurvivingLog> {
+    // Kafka's snapshots list no recoveries, so another source may know those of the chosen log.
+    let chosen_end = sources[plan.chosen].log.end();
+    let lists = sources.iter().map(|source| &source.summary.recoveries[..]);
+    let followed = lists
+        .filter(|points| points.iter().all(|point| !point.is_after(chosen_end)))
+        .max_by_key(|points| points.last().map(|point| point.start))
+        .unwrap_or_default();
+
+    let is_missed = |source: &&SurvivingLog| {
+        let end = source.log.end();
+        let mut replaced = followed.iter().chain([&plan.point]).flat_map(|it| &it.replaced_logs);
+        let next = followed.iter().find(|point| point.is_after(end));
+        next.is_some_and(|point| point.lacks_records_of(end))
+            && !replaced.any(|log| log.contains(&end))
+    };
+    sources.iter().filter(is_missed).collect()
 }
 
 fn owner_text(source: &SurvivingLog) -> String {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::protocol::batch::{encode_control_batch, encode_data_batch};
 use quorate::protocol::records::{
-    FeatureLevelRecord, PartitionRecord, TopicRecord, VersionedRecord,
+    BeginTransactionRecord, FeatureLevelRecord, PartitionRecord, TopicRecord, VersionedRecord,
 };
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{LogConfig, MetaProperties, MetadataLog};
@@ -67,11 +67,21 @@ impl Site {
             end += 1;
 
             for _ in 0..topics {
-                let values = topic_records(end, partitions);
+                let values = topic_records(&format!("topic-{end}"), end, partitions);
                 log.append(&[encode_data_batch(end, epoch, time, &values).unwrap()]).unwrap();
                 end += values.len() as i64;
             }
         }
+        log.close().unwrap();
+    }
+
+    /// Appends a batch to a log, with the records for its offset.
+    fn append(&self, name: &str, values: impl FnOnce(Offset) -> Vec<Bytes>) {
+        let (mut log, state) =
+            MetadataLog::open(Arc::new(OsVfs), &self.path(name), LogConfig::default()).unwrap();
+        let batch =
+            encode_data_batch(state.end, state.last_epoch(), WallTime(50), &values(state.end));
+        log.append(&[batch.unwrap()]).unwrap();
         log.close().unwrap();
     }
 
@@ -97,12 +107,12 @@ fn recover(directory: &Path, arguments: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// A topic that is named after its offset. The first one comes with the `metadata.version`.
-fn topic_records(offset: Offset, partitions: i32) -> Vec<Bytes> {
+/// A topic at this offset. The first one comes with the `metadata.version`.
+fn topic_records(topic: &str, offset: Offset, partitions: i32) -> Vec<Bytes> {
     let topic_id = Uuid::from_bytes((1_000 + offset.0 as u128).to_be_bytes());
     let name = "metadata.version".to_owned();
     let feature = FeatureLevelRecord { name, feature_level: 29, ..Default::default() };
-    let topic = TopicRecord { name: format!("topic-{offset}"), topic_id, ..Default::default() };
+    let topic = TopicRecord { name: topic.to_owned(), topic_id, ..Default::default() };
     let partition = |partition_id| PartitionRecord {
         partition_id,
         topic_id,
@@ -173,6 +183,37 @@ fn the_newest_source_is_taken_up_to_its_last_whole_batch() {
 }
 
 #[test]
+fn a_source_that_ends_within_a_transaction_keeps_everything_before_it() {
+    let site = Site::new();
+    site.write_log("open", CLUSTER_ID, &[(1, 10, 2)], 2);
+    let begin = VersionedRecord { version: 0, data: BeginTransactionRecord::default().into() };
+    site.append("open", |_| vec![begin.encode_frame().unwrap()]);
+
+    let (is_done, output) = site.recover(&["--from", "open", "--execute"]);
+    assert!(is_done, "{output}");
+    assert_eq!(show(site.directory.path(), "data-1")["topics"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn a_second_recovery_that_costs_a_topic_needs_consent() {
+    let site = Site::new();
+    site.write_log("behind", CLUSTER_ID, &[(1, 10, 1)], 1);
+    site.write_log("missed", CLUSTER_ID, &[(1, 10, 1)], 1);
+    let (is_done, output) = site.recover(&["--from", "behind", "--execute"]);
+    assert!(is_done, "{output}");
+    fs::rename(site.path("data-1"), site.path("first")).unwrap();
+    for name in ["missed", "first"] {
+        site.append(name, |end| topic_records("twice", end, 1));
+    }
+
+    let output = site.assert_refused(&["missed", "first"], "--accept-conflicts");
+    assert!(output.contains("both logs have created these topics: twice"), "{output}");
+    let arguments = ["--from", "missed", "first", "--accept-conflicts", "--execute"];
+    let (is_done, output) = site.recover(&arguments);
+    assert!(is_done && output.contains("Taking missed") && !output.contains("WARNING"), "{output}");
+}
+
+#[test]
 fn sources_that_do_not_fit_are_refused() {
     let site = Site::new();
     site.write_log("good", CLUSTER_ID, &[(1, 10, 3), (2, 20, 3)], 2);
@@ -185,10 +226,14 @@ fn sources_that_do_not_fit_are_refused() {
     bytes[300] ^= 1;
     fs::write(&segment, bytes).unwrap();
     fs::create_dir(site.path("empty")).unwrap();
+    site.write_log("only-elected", CLUSTER_ID, &[(1, 10, 0)], 0);
+    site.write_log("future", CLUSTER_ID, &[(1, 1 << 50, 1)], 1);
 
     site.assert_refused(&["good", "foreign"], "but foreign to cluster another");
     site.assert_refused(&["good", "formatted-again"], "are two histories");
     site.assert_refused(&["good", "old-copy-elected"], "are two histories");
+    site.assert_refused(&["only-elected"], "has no metadata.version");
+    site.assert_refused(&["future"], "ahead of the clock");
     site.assert_refused(&["good", "empty"], "contains no metadata log");
     site.assert_refused(&["good", "missing"], "No such file");
     site.assert_refused(&["good", "c1.properties"], "is not a valid backup");
