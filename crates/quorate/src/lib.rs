@@ -144,4 +144,6 @@ mod pages {
     struct Readme;
     #[doc = include_str!("../../../docs/follow.md")]
     struct Follow;
+    #[doc = include_str!("../../../docs/shards.md")]
+    struct Shards;
 }
