@@ -38,6 +38,17 @@ enum HeartbeatStage {
     FailedDirectories(FailedDirectoriesCursor),
 }
 
+impl HeartbeatStage {
+    /// Whether the stage continues after a newer heartbeat, as long as the broker is unfenced.
+    ///
+    /// Only a change of the state starts these stages, so a newer heartbeat may not repeat them.
+    /// If they ended early, partitions would stay without a leader, or the broker would keep its
+    /// leaderships and never be allowed to shut down.
+    fn must_complete(self) -> bool {
+        matches!(self, HeartbeatStage::Electing(_) | HeartbeatStage::ShuttingDown(_))
+    }
+}
+
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Handles BrokerHeartbeat: moves the broker to its next state, in steps, and responds with that
     /// state.
@@ -67,14 +78,17 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             ..Default::default()
         };
 
-        let HeartbeatProgress { next_state, stage } = match proposal.progress() {
+        let progress = proposal.progress::<HeartbeatProgress>();
+        let is_outdated =
+            progress.is_some() && proposal.managers().sessions.has_heartbeat_after(id, received_at);
+        let HeartbeatProgress { next_state, stage } = match progress {
             None => {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
                 start_state_change(proposal, request, was_fenced)?
             }
             // A newer heartbeat may request another state, so it takes precedence.
-            Some(_) if proposal.managers().sessions.has_heartbeat_after(id, received_at) => {
+            Some(progress) if is_outdated && (was_fenced || !progress.stage.must_complete()) => {
                 return Ok(response(was_fenced, false));
             }
             Some(progress) => *progress,
@@ -84,7 +98,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(proposal.pause(HeartbeatProgress { next_state, stage }));
         }
 
-        update_cordoned_directories(proposal, request)?;
+        // An outdated heartbeat must not overwrite the directories of a newer one.
+        if !is_outdated {
+            update_cordoned_directories(proposal, request)?;
+        }
         Ok(response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow))
     }
 

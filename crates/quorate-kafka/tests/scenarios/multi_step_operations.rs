@@ -214,3 +214,39 @@ fn a_heartbeat_does_not_cancel_unregistering() {
     let counts = cluster.image().topics().broker_counts(NodeId(1));
     assert_eq!(counts.leaders, 0);
 }
+
+/// Sends a heartbeat three times without waiting for a response, as a broker does whose requests
+/// time out.
+fn repeat_heartbeat(cluster: &mut Cluster, request: &BrokerHeartbeatRequest) {
+    for _ in 0..3 {
+        cluster.submit_request(request.clone());
+        cluster.node.stall(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn repeated_heartbeats_do_not_interrupt_a_controlled_shutdown() {
+    let mut cluster = filled_cluster(1);
+    let request = BrokerHeartbeatRequest { want_shut_down: true, ..cluster.heartbeat_request(1) };
+    repeat_heartbeat(&mut cluster, &request);
+    cluster.advance_time(0);
+    assert_eq!(cluster.image().topics().broker_counts(NodeId(1)).leaders, 0);
+}
+
+#[test]
+fn repeated_heartbeats_do_not_interrupt_the_elections_after_unfencing() {
+    let mut cluster = filled_cluster(1);
+    (1..=4).rev().for_each(|id| cluster.fence_broker(id));
+    let request = cluster.heartbeat_request(1);
+    repeat_heartbeat(&mut cluster, &request);
+    cluster.advance_time(0);
+
+    // Broker 1 was fenced last, so it can lead every partition that it has a replica of.
+    let topics = cluster.image().topics();
+    for name in ["one", "two", "three", "kept"] {
+        for (index, partition) in topics.by_name(name).expect("created").partitions() {
+            let has_replica = partition.has_replica(NodeId(1));
+            assert_eq!(partition.leader, has_replica.then_some(NodeId(1)), "{name}-{index}");
+        }
+    }
+}
