@@ -18,6 +18,7 @@
 //! Invariants:
 //! - One request is pending at a time. If another one is urgent, it is sent as soon as the pending
 //!   one succeeds. After a failure the broker waits for the heartbeat interval before it repeats it.
+//!   After a timeout it does not wait if the interval is shorter than [`REQUEST_TIMEOUT`].
 //! - Lost, repeated and late responses only delay the broker. It repeats its registration with the
 //!   same incarnation id, so it gets the same epoch.
 //! - The state never goes back. A fenced broker keeps its state. Its heartbeats still
@@ -159,6 +160,9 @@ impl BrokerLifecycleManager {
         match input {
             LifecycleInput::Start => self.start(now),
             LifecycleInput::Tick => {}
+            // The driver has the same timeout and may report it first. It is handled below.
+            LifecycleInput::Response { response: None, .. }
+                if self.in_flight.deadline().is_some_and(|deadline| deadline <= now) => {}
             LifecycleInput::Response { id, response } => {
                 if let Some(pending) = self.in_flight.complete_request(id) {
                     self.on_response(now, pending, response);
@@ -427,7 +431,12 @@ impl BrokerLifecycleManager {
     /// Handles passed deadlines.
     fn check_deadlines(&mut self, now: MonoTime) {
         if self.in_flight.take_if_expired(now).is_some() {
-            self.schedule_retry(now);
+            // A short interval has already passed, and more waiting could cost the session.
+            if self.config.heartbeat_interval < REQUEST_TIMEOUT {
+                self.schedule.schedule_at(now);
+            } else {
+                self.schedule_retry(now);
+            }
         }
 
         if self.registration_deadline.is_some_and(|deadline| deadline <= now) {

@@ -500,3 +500,24 @@ fn unsupported_features_are_reported_from_the_second_rejection_on() {
     test.respond(2000, registration_response(error, -1));
     assert!(test.events.contains(&rejected));
 }
+
+#[test]
+fn a_broker_with_a_short_interval_repeats_a_heartbeat_as_soon_as_it_times_out() {
+    for is_reported_by_driver in [false, true] {
+        let mut test = TestBroker::running();
+        test.broker.config.heartbeat_interval = Duration::from_millis(500);
+        test.handle_input(3000, LifecycleInput::Tick);
+
+        if is_reported_by_driver {
+            test.disconnect(5000);
+        } else {
+            test.pending_request.take().expect("a pending request");
+            test.handle_input(5000, LifecycleInput::Tick);
+        }
+        assert_eq!(test.sent_heartbeat().broker_epoch, 40);
+
+        // After an earlier failure it still waits.
+        test.disconnect(5001);
+        assert_eq!(test.broker.deadline(), Some(at(5501)));
+    }
+}
