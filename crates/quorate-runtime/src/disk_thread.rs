@@ -19,7 +19,10 @@ use tokio_util::sync::CancellationToken;
 use crate::inbox::Inbox;
 
 /// The idle time of the queue after which an observer's log is synced.
-const IDLE_SYNC_DELAY: Duration = Duration::from_millis(200);
+///
+/// It is longer than the 500 ms between the NoOpRecords of an idle controller. Otherwise every
+/// observer would sync for each of them.
+const IDLE_SYNC_DELAY: Duration = Duration::from_secs(2);
 
 /// Runs jobs until the queue is closed, and then closes the files. If `crashed` is set, the rest of
 /// the queue is dropped and the files are left as they are.
