@@ -58,9 +58,11 @@ pub struct RecoveryConflicts {
     /// The names of topics that both have created. That of the replaced recovery stays. A running broker
     /// deletes its replicas of the other.
     pub topics: Vec<String>,
-    /// The partitions, as `topic-0`, of which no replica is in sync in both. The version of the chosen
-    /// source stays, unless the other has a leader and has changed more often. Replicas then discard the
-    /// records that its leader lacks.
+    /// The names of topics that the replaced recovery began with, and that the chosen source lacks but may
+    /// never have deleted. They are not recovered, so brokers delete their replicas.
+    pub dropped_topics: Vec<String>,
+    /// The partitions, as `topic-0`, of which no replica is known to have the records of both logs.
+    /// Replicas discard the records that the recovered leader lacks.
     pub partitions: Vec<String>,
 }
 
@@ -70,11 +72,19 @@ pub fn find_conflicts(
     image: &MetadataImage,
     replaced: &MetadataImage,
 ) -> RecoveryConflicts {
+    // Within one epoch, the source of the replaced recovery is a prefix of the chosen log. Otherwise it may
+    // be the log of a deposed leader, with uncommitted topics that only this recovery has made real.
+    let first = plan.replaced_points.first();
+    let may_have_diverged = first.is_some_and(|it| it.source.epoch != plan.point.source.epoch);
+
     let mut conflicts = RecoveryConflicts::default();
     for topic in replaced.topics().iter() {
         let Some(original) = image.topics().by_id(topic.id()) else {
-            if is_new_topic(plan, topic) && image.topics().by_name(topic.name()).is_some() {
+            let is_new = is_new_topic(plan, topic);
+            if is_new && image.topics().by_name(topic.name()).is_some() {
                 conflicts.topics.push(topic.name().to_string());
+            } else if !is_new && may_have_diverged {
+                conflicts.dropped_topics.push(topic.name().to_string());
             }
             continue;
         };
@@ -113,6 +123,10 @@ impl ImageRecovery<'_> {
                 if !merged.has_replaced_replicas {
                     merged.write_to(&mut partition);
                 }
+            } else if let Some(replaced) = replaced {
+                remove_restarted_replicas(&mut partition, |id| {
+                    replaced.broker(NodeId(id)).is_some_and(|it| self.has_restarted(id, it.epoch.0))
+                });
             }
 
             let (leader_epoch, partition_epoch) =
@@ -169,11 +183,17 @@ impl ImageRecovery<'_> {
         Ok(())
     }
 
+    /// Whether a registration in the replaced log was made after that recovery, and is newer than the source's.
+    fn has_restarted(&self, broker_id: i32, broker_epoch: i64) -> bool {
+        let known = self.source.broker(NodeId(broker_id));
+        let first = self.plan.replaced_points.first();
+        first.is_some_and(|point| broker_epoch >= point.start.offset.0)
+            && known.is_none_or(|known| known.epoch.0 < broker_epoch)
+    }
+
     fn keep_broker(&mut self, broker: RegisterBrokerRecord) -> Result<(), CodecError> {
         let known = self.source.broker(NodeId(broker.broker_id));
-        let first = self.plan.replaced_points.first();
-        let has_restarted = first.is_some_and(|point| broker.broker_epoch >= point.start.offset.0)
-            && known.is_none_or(|known| known.epoch.0 < broker.broker_epoch);
+        let has_restarted = self.has_restarted(broker.broker_id, broker.broker_epoch);
         // It may have been elected since, and a fenced leader would never be replaced.
         let is_unfenced = !broker.fenced
             && known.is_some_and(|known| known.fenced && known.epoch.0 == broker.broker_epoch);
@@ -227,8 +247,25 @@ fn replaced_margin(plan: &RecoveryPlan) -> i64 {
     points.map(|point| i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0)).sum()
 }
 
-/// Whether a topic was created after the replaced recovery. If the chosen source lacks an older one, it has
-/// deleted it, and may have another topic with its name.
+/// A broker that has started without a partition in its metadata has deleted the replica, or set it aside
+/// as stray. It must not lead with an empty log, unless no other replica can.
+fn remove_restarted_replicas(partition: &mut PartitionRecord, has_restarted: impl Fn(i32) -> bool) {
+    let mut elr = partition.eligible_leader_replicas.clone().unwrap_or_default();
+    let candidates = if partition.isr.is_empty() { &elr } else { &partition.isr };
+    if candidates.iter().all(|id| has_restarted(*id)) {
+        return;
+    }
+
+    partition.isr.retain(|id| !has_restarted(*id));
+    elr.retain(|id| !has_restarted(*id));
+    partition.eligible_leader_replicas = Some(elr).filter(|elr| !elr.is_empty());
+    if has_restarted(partition.leader) {
+        partition.leader = NodeId::to_wire(partition.isr.first().copied().map(NodeId));
+    }
+}
+
+/// Whether a topic was created after the replaced recovery. If the chosen source lacks an older one, that
+/// counts as deleted, and the source may have another topic with its name.
 fn is_new_topic(plan: &RecoveryPlan, topic: Topic<'_>) -> bool {
     topic.partition(0).is_none_or(|first| i64::from(first.leader_epoch.0) < replaced_margin(plan))
 }
@@ -241,7 +278,7 @@ struct MergedPartition {
     isr: Vec<NodeId>,
     elr: Vec<NodeId>,
     leader: Option<NodeId>,
-    /// Whether no replica is known to have the acknowledged records of both.
+    /// Whether no replica is known to have the records of both logs.
     is_conflict: bool,
 }
 
@@ -273,13 +310,10 @@ fn merge_partition(plan: &RecoveryPlan, own: &Partition, replaced: &Partition) -
     let mut leaders = [newer.leader, older.leader].into_iter().flatten();
     let any_member = isr.first().copied().filter(|_| newer.leader.or(older.leader).is_some());
     let leader = leaders.find(|id| isr.contains(id)).or(any_member);
-    MergedPartition {
-        has_replaced_replicas: is_replaced_newer,
-        isr,
-        elr,
-        leader,
-        is_conflict: false,
-    }
+
+    // The followers of a leader that lacks records of the chosen log have truncated them too.
+    let is_conflict = replaced.leader.is_some_and(|id| !has_records(own, id));
+    MergedPartition { has_replaced_replicas: is_replaced_newer, isr, elr, leader, is_conflict }
 }
 
 impl MergedPartition {
@@ -344,7 +378,8 @@ mod tests {
                 (vec![1, 2, 3], 1, false),
             ),
             (version(2, &[1, 2, 3], &[]), version(1_001, &[3], &[2]), (vec![2, 3], 3, false)),
-            (version(1, &[1, 2], &[]), version(1_003, &[3, 2], &[]), (vec![2], 2, false)),
+            (version(1, &[1, 2], &[]), version(1_003, &[3, 2], &[]), (vec![2], 2, true)),
+            (version(1, &[1, 3], &[]), version(1_001, &[2, 3], &[]), (vec![3], 3, true)),
             (version(1, &[1, 2, 3], &[]), version(1_003, &[], &[3]), (vec![3], 3, false)),
             (version(3, &[], &[1, 2]), version(1_003, &[], &[2]), (vec![], -1, false)),
             (version(9, &[4], &[]), version(1_000, &[1, 2], &[]), (vec![4], 4, true)),
@@ -356,6 +391,24 @@ mod tests {
             let mut record = PartitionRecord::default();
             merged.write_to(&mut record);
             assert_eq!((record.isr, record.leader, merged.is_conflict), expected, "{own:?}");
+        }
+    }
+
+    #[test]
+    fn restarted_brokers_stay_eligible_only_if_no_other_replica_is() {
+        // The ISR, the ELR and the leader, before and after. Brokers 1 and 2 have restarted.
+        let cases = [
+            ((vec![1, 3], Some(vec![2]), 1), (vec![3], None, 3)),
+            ((vec![3, 4, 1], None, 4), (vec![3, 4], None, 4)),
+            ((vec![1, 2], None, 1), (vec![1, 2], None, 1)),
+            ((vec![], Some(vec![1, 3]), -1), (vec![], Some(vec![3]), -1)),
+            ((vec![], Some(vec![1]), -1), (vec![], Some(vec![1]), -1)),
+        ];
+        for ((isr, eligible_leader_replicas, leader), expected) in cases {
+            let mut record =
+                PartitionRecord { isr, eligible_leader_replicas, leader, ..Default::default() };
+            remove_restarted_replicas(&mut record, |id| [1, 2].contains(&id));
+            assert_eq!((record.isr, record.eligible_leader_replicas, record.leader), expected);
         }
     }
 }

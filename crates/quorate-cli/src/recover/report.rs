@@ -17,7 +17,8 @@ WARNING: the cluster goes back to the time of the backup.
   metadata, so the controller serves no broker that has not been restarted since.
 - If a broker still has its __cluster_metadata-0, add its log directory as a source: it is probably newer.
   If that is damaged or older, move it away before the broker starts.
-- Newer topics stay on the brokers' disks, in directories that end with -stray.
+- Newer topics stay on the disks of Kafka's brokers, in directories that end with -stray. A broker built on
+  quorate's library DELETES them when it starts, so copy its log directories first.
 - Leaders, ISRs, assignments, configurations, ACLs and credentials are those of the backup. Permissions and
   passwords that were revoked since are valid again.
 - A replica that has fallen behind since can become the leader, and the others then discard the records that
@@ -105,13 +106,22 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
         text += &format!(
             "CONFLICT: both logs have created these topics: {}\n\
              The ones of the earlier recovery stay. A running broker DELETES its replicas of the others. Stop the\n\
-             brokers that hold them before the controller starts; the replicas then stay on disk as stray.\n",
+             brokers that hold them before the controller starts. Kafka's brokers then keep the replicas as stray.\n\
+             A broker built on quorate's library DELETES them when it starts, so copy its log directories first.\n",
             conflicts.topics.join(", ")
+        );
+    }
+    if !conflicts.dropped_topics.is_empty() {
+        text += &format!(
+            "CONFLICT: the earlier recovery has these topics, and the chosen log does not: {}\n\
+             They are dropped, although they may never have been deleted, and brokers DELETE their replicas.\n\
+             Unless they were deleted on purpose, copy their directories first.\n",
+            conflicts.dropped_topics.join(", ")
         );
     }
     if !conflicts.partitions.is_empty() {
         text += &format!(
-            "CONFLICT: no replica of these partitions is in sync in both logs: {}\n\
+            "CONFLICT: no replica of these partitions is known to have the records of both logs: {}\n\
              Their replicas discard the records that the leader lacks. Copy their directories first.\n",
             conflicts.partitions.join(", ")
         );
@@ -191,8 +201,9 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     }
     lines.extend(missed.iter().map(|source| {
         format!(
-            "WARNING: {} has records that an earlier recovery has missed. They are given up, because a recovery\n\
-             can be replaced only for a day. Its node is refused until its __cluster_metadata-0 is deleted.",
+            "WARNING: {} has records that an earlier recovery has missed. This recovery lacks them too, so its\n\
+             node is refused. Within a day of the earlier recovery, recover once more with the new directory and\n\
+             this source. Later the records can only be given up, by deleting its __cluster_metadata-0.",
             source.path.display()
         )
     }));

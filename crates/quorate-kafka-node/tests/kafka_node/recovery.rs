@@ -193,6 +193,38 @@ fn a_second_recovery_has_the_newer_records_and_the_topics_of_the_first() {
 }
 
 #[test]
+fn a_broker_that_has_restarted_without_a_topic_does_not_lead_it_after_the_second_recovery() {
+    let mut cluster = cluster_with_topic();
+    cluster.kill(broker(1));
+    let Request::CreateTopics(mut request) = create_topics_request(&["newer"]) else {
+        unreachable!()
+    };
+    (request.topics[0].num_partitions, request.topics[0].replication_factor) = (2, 2);
+    cluster.call(cluster.active_controller().unwrap(), &request.into()).unwrap();
+    assert!(cluster.run_until(WAIT, |cluster| cluster.has_topic(broker(2), "newer")));
+    kill_controllers(&mut cluster);
+    let partitions = |cluster: &TestCluster| {
+        let topic = cluster.image(broker(2)).unwrap().topics().by_name("newer").unwrap();
+        Vec::from_iter(topic.partitions().map(|(_, it)| (it.leader, it.isr.to_vec())))
+    };
+    assert!(partitions(&cluster).iter().any(|(leader, _)| *leader == Some(broker(1))));
+
+    let start = recover_from(&mut cluster, &[broker(1)]).point.start.offset;
+    cluster.start(broker(1));
+    create_topic(&mut cluster, "between", &[broker(1)]);
+    let has_registered = |cluster: &TestCluster| {
+        let registration = cluster.image(broker(1)).unwrap().broker(broker(1));
+        registration.is_some_and(|it| it.epoch.0 >= start.0 && !it.fenced)
+    };
+    assert!(cluster.run_until(WAIT, has_registered));
+    kill_controllers(&mut cluster);
+
+    recover_from(&mut cluster, &[controller(1), broker(1), broker(2)]);
+    assert!(cluster.run_until(WAIT, |cluster| cluster.has_topic(broker(2), "between")));
+    assert_eq!(partitions(&cluster), vec![(Some(broker(2)), vec![broker(2)]); 2]);
+}
+
+#[test]
 fn a_follower_of_the_first_recovery_keeps_its_log_until_it_is_a_source_too() {
     let mut cluster = cluster_with_newer_broker();
     cluster.run_for(Duration::from_secs(3));
@@ -234,7 +266,17 @@ fn a_second_recovery_keeps_deletions_and_names_topics_that_both_logs_have_create
     let [replaced, chosen] = BROKERS.map(|id| cluster.image(id).unwrap().clone());
 
     let plan = recover_from(&mut cluster, &[controller(1), broker(2)]);
-    assert_eq!(find_conflicts(&plan, &chosen, &replaced).topics, ["both"]);
+    let conflicts = find_conflicts(&plan, &chosen, &replaced);
+    assert_eq!(conflicts.topics, ["both"]);
+    assert!(conflicts.dropped_topics.is_empty(), "{conflicts:?}");
+
+    // A log of a later epoch may never have had the topics that it lacks.
+    let mut diverged = plan.clone();
+    diverged.point.source.epoch.0 += 1;
+    let mut dropped = find_conflicts(&diverged, &chosen, &replaced).dropped_topics;
+    dropped.sort();
+    assert_eq!(dropped, ["deleted", "first"]);
+
     create_topic(&mut cluster, "last", &BROKERS);
     let id_of = |image: &MetadataImage, name| image.topics().by_name(name).map(|it| it.id());
     let image = cluster.image(broker(1)).unwrap();
