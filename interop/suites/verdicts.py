@@ -5,7 +5,7 @@ import re
 
 from harness.clusters import StockBroker
 from harness.controllers import in_parallel
-from harness.procs import wait_for_value
+from harness.procs import run, wait_for_value, wait_until
 from harness.schema import Schemas
 from harness.steps import check, step
 from verdicts.controller import AUTHORIZER, SUPER_USERS, SingleController
@@ -15,6 +15,10 @@ from verdicts.pair import Pair
 
 LOADS = 1  # of a simulated broker, which a stock broker replaces
 ROWS_SEEN_FROM = 100_000  # requests in which all intended differences occur
+
+# A stock broker takes the epoch for AssignReplicasToDirs from its metadata. If it loads the log before its own
+# registration is in there, it sends the epoch of its predecessor, which every controller has to reject.
+EARLY_ASSIGNMENT = re.compile(r"\[AssignmentsManager id=\d+\] .* STALE_BROKER_EPOCH\. Retrying\.")
 
 
 class VerdictsSuite:
@@ -71,6 +75,20 @@ class VerdictsSuite:
         broker = StockBroker(self.context, ours, LOADS, authorizer_class_name=AUTHORIZER, super_users=SUPER_USERS)
         broker.format()
         broker.server.start().wait_for("Kafka Server started", 300)
-        errors = [line for line in broker.server.text().splitlines() if re.search(r"\] (ERROR|FATAL) ", line)]
+        self.wait_for_directory_assignment(broker)
+
+        lines = [line for line in broker.server.text().splitlines() if not EARLY_ASSIGNMENT.search(line)]
+        errors = [line for line in lines if re.search(r"\] (ERROR|FATAL) ", line)]
         check(not errors, f"{len(errors)} errors: {errors[:5]}")
         return f"broker {LOADS} runs with {len(list(broker.log_dirs[0].glob('*-*')))} partitions"
+
+    def wait_for_directory_assignment(self, broker):
+        """Waits until our controller has accepted the directory of the broker's replicas."""
+        directory = re.search(r"^directory\.id=(\S+)", (broker.log_dirs[0] / "meta.properties").read_text(), re.MULTILINE)[1]
+
+        def is_assigned():
+            segments = sorted(self.pair.ours.node.metadata_dir.glob("*.log"))
+            _, out = run([self.context.quorate, "dump", *segments])
+            return any("PARTITION_CHANGE_RECORD" in line and directory in line for line in out.splitlines())
+
+        wait_until(is_assigned, 60, f"replica in directory {directory}", every=0.5)
