@@ -31,7 +31,7 @@ TIMEOUT_S = 30  # for what happens at once unless the machine is busy
 LONG_TIMEOUTS = {"controller.quorum.fetch.timeout.ms": 10_000, "broker.session.timeout.ms": 30_000}
 FORBIDDEN_IN_LOG = ("panicked", " ERROR ", "stack overflow", "not the active controller any more", "broker 4 fenced")
 ELECTED = "leads the quorum in epoch"
-# A later epoch in these requests can depose a leader; see docs/operations.md.
+# A later epoch in these requests can depose a leader; see docs/operations/security.md.
 DEPOSING = ("Fetch", "BeginQuorumEpoch", "EndQuorumEpoch")
 
 

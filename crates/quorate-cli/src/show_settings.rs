@@ -1,4 +1,4 @@
-//! `quorate settings`: prints the tables of configuration keys in `docs/operations.md`.
+//! `quorate settings`: prints the tables of configuration keys in `docs/operations/configuration.md`.
 
 use crate::output;
 

@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn all_events_are_documented() {
-        let document = include_str!("../../../../docs/operations.md");
+        let document = include_str!("../../../../docs/operations/logging.md");
         let source = include_str!("event_log.rs");
         let names = source.split("event = \"").skip(1);
         let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();

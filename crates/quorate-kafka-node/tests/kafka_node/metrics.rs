@@ -236,9 +236,9 @@ fn create_topic(cluster: &mut TestCluster, active: NodeId) {
 
 #[test]
 fn the_documentation_lists_every_metric() {
-    let document = include_str!("../../../../docs/operations.md");
+    let document = include_str!("../../../../docs/operations/monitoring.md");
     for MetricDescription { mbean: kafka, name, help, .. } in all_metrics() {
         let row = format!("\n| `{kafka}` | `{name}` | {help} |\n");
-        assert!(document.contains(&row), "docs/operations.md should have{row}");
+        assert!(document.contains(&row), "docs/operations/monitoring.md should have{row}");
     }
 }

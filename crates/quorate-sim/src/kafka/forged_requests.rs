@@ -1,5 +1,5 @@
 //! Forged requests. The attacker can reach every controller, knows the ids of the cluster and of
-//! all nodes, and sends election requests in their names. `docs/operations.md` describes the
+//! all nodes, and sends election requests in their names. `docs/operations/security.md` describes the
 //! possible effects.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The effect that each of Kafka's configuration keys has on a controller. `quorate-config` has their
-//! allowed values and defaults. `docs/operations.md` contains these tables; a test compares them.
+//! allowed values and defaults. `docs/operations/configuration.md` contains these tables; a test compares them.
 
 use super::setting_key::{
     SettingKeySection, default_only_key, ignored_key, supported_key, unsupported_key,

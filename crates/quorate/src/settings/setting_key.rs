@@ -129,14 +129,14 @@ pub fn suggest_setting(name: &str) -> Option<&'static str> {
         .map(|(_, known)| known)
 }
 
-/// The tables in `docs/operations.md`.
+/// The tables in `docs/operations/configuration.md`.
 pub fn keys_to_markdown() -> String {
     let mut text = String::new();
     for section in CONTROLLER_KEY_SECTIONS {
         // Writing into a string does not fail.
         let _ = write!(
             text,
-            "### {}\n\n| Key | Allowed values | Default | Support |\n|---|---|---|---|\n",
+            "## {}\n\n| Key | Allowed values | Default | Support |\n|---|---|---|---|\n",
             section.title
         );
         for setting in section.keys {
@@ -218,10 +218,10 @@ mod tests {
 
     #[test]
     fn the_documentation_contains_the_tables() {
-        let document = include_str!("../../../../docs/operations.md");
+        let document = include_str!("../../../../docs/operations/configuration.md");
         assert!(
             document.contains(&keys_to_markdown()),
-            "docs/operations.md must contain these tables:\n{}",
+            "docs/operations/configuration.md must contain these tables:\n{}",
             keys_to_markdown()
         );
     }
