@@ -16,6 +16,7 @@
 //! - [`connection_pool::ConnectionPool`] has the connections to other nodes,
 //!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
 //! - [`events`] and [`metrics`] are those that all nodes have.
+//! - [`certificates`] describes the certificates that a node has loaded.
 //! - [`founding`] decides whether a node with an empty directory founds a cluster, joins one, or waits.
 //! - [`recovery`] continues a log whose quorum is lost.
 //! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
@@ -65,6 +66,7 @@
 pub mod accepted_connections;
 pub mod background;
 pub mod batch_cache;
+pub mod certificates;
 mod codec_error;
 pub mod connection_pool;
 pub mod disk;

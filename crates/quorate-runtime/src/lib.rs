@@ -100,6 +100,7 @@ mod fair_queue;
 mod framed_stream;
 mod inbox;
 mod limits;
+mod loaded_certificates;
 mod log_directory;
 mod loop_times;
 mod messages;
@@ -116,6 +117,7 @@ pub use clock::Clock;
 pub use connector::ClientSecurity;
 pub use framed_stream::FramedStream;
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
+pub use loaded_certificates::LoadedCertificates;
 pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};
 pub use messages::{MessageReceiver, MessageSender, message_channel};
 pub use node_handle::{

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_node::certificates::LoadedCertificate;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +40,10 @@ impl Handshakes {
 }
 
 impl ServerTls {
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        match *self {}
+    }
+
     pub(crate) async fn accept(
         &self,
         _socket: TcpStream,
@@ -49,6 +54,10 @@ impl ServerTls {
 }
 
 impl ClientTls {
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        match *self {}
+    }
+
     pub(crate) async fn connect(
         &self,
         _host: &str,

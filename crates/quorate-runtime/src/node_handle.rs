@@ -24,6 +24,7 @@ use crate::event_loop::{EventLoop, ExitReason};
 use crate::fair_queue::FairQueue;
 use crate::inbox::{EventLoopMessage, Inbox};
 use crate::limits::{ConnectionQuotaConfig, Limits};
+use crate::loaded_certificates::LoadedCertificates;
 use crate::loop_times::EventLoopTimes;
 use crate::messages::{DeliverMessage, MessageReceiver, deliver_message};
 use crate::tls::{ClientTls, Handshakes, ServerTls};
@@ -79,6 +80,15 @@ pub struct Sockets {
     pub listeners: Vec<ListenerSocket>,
     /// The TLS configuration of connections to other nodes, if they use TLS.
     pub outbound_tls: Option<ClientTls>,
+}
+
+impl Sockets {
+    /// The certificates of these sockets.
+    pub fn certificates(&self) -> LoadedCertificates {
+        let listeners =
+            self.listeners.iter().filter_map(|it| Some((it.name.clone(), it.tls.clone()?)));
+        LoadedCertificates::new(listeners.collect(), self.outbound_tls.clone())
+    }
 }
 
 impl From<ListenerSocket> for Sockets {
@@ -211,6 +221,7 @@ impl<M> NodeHandle<M> {
         let socket_server = SocketServer {
             node_name: name.to_owned(),
             context: context.clone(),
+            certificates: LoadedCertificates::new(Vec::new(), client_tls.clone()),
             listener_close_receivers: Mutex::default(),
         };
         for listener in listeners {
@@ -304,6 +315,11 @@ impl<M> NodeHandle<M> {
         &self.metrics
     }
 
+    /// The certificates that the node has loaded.
+    pub fn certificates(&self) -> &LoadedCertificates {
+        &self.socket_server.certificates
+    }
+
     /// Whether the node has stopped by itself.
     pub fn has_ended(&self) -> bool {
         self.event_loop.as_ref().is_none_or(JoinHandle::is_finished)
@@ -378,6 +394,7 @@ struct SocketServer {
     /// The name of the node.
     node_name: String,
     context: ConnectionContext,
+    certificates: LoadedCertificates,
     /// For each listener a channel that is disconnected when the listener is closed.
     listener_close_receivers: Mutex<Vec<Receiver<()>>>,
 }
@@ -389,6 +406,7 @@ impl SocketServer {
         listener.socket.set_nonblocking(true)?;
         let socket = tokio::net::TcpListener::from_std(listener.socket)?;
 
+        self.certificates.add_listener(&listener.name, listener.tls.as_ref());
         let tls = match listener.tls {
             Some(tls) => {
                 let stopping = self.context.shutdown.stop_token.clone();

@@ -1,6 +1,6 @@
 //! TLS of listeners and of connections to other nodes, configured like Kafka's `ssl.*` settings.
 //!
-//! - [`KeyStore`] holds a private key and its certificates, [`RootCertStore`] the trusted certificates.
+//! - [`KeyStore`] holds a private key and its certificates, [`TrustStore`] the trusted certificates.
 //! - [`ServerTls`] configures a listener, [`ClientTls`] a connection to another controller.
 //! - [`certificate_subject`] returns a certificate's subject as Kafka's principals show it.
 //!
@@ -20,18 +20,19 @@ mod verify;
 use std::fmt;
 use std::sync::Arc;
 
-pub use rustls::RootCertStore;
+use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub(crate) use self::connect::is_tls_error;
 pub(crate) use self::handshakes::Handshakes;
 use self::reloadable::ReloadableConfig;
 pub use self::subject::certificate_subject;
+use self::subject::describe_certificate;
 
 /// A private key and its certificates.
 pub struct KeyStore {
@@ -55,17 +56,44 @@ impl KeyStore {
     }
 }
 
+/// The certificates of the authorities that are trusted.
+#[derive(Debug, Clone)]
+pub struct TrustStore {
+    roots: RootCertStore,
+    /// rustls keeps only the names and keys of the authorities.
+    certificates: Vec<LoadedCertificate>,
+}
+
+impl TrustStore {
+    /// Trusts these certificates.
+    ///
+    /// # Errors
+    /// If a certificate cannot be read.
+    pub fn new(certificates: &[CertificateDer<'_>]) -> Result<TrustStore, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in certificates {
+            roots.add(certificate.clone()).map_err(TlsError::Trust)?;
+        }
+        let described =
+            certificates.iter().filter_map(|it| describe_certificate(it, CertificateStore::Trust));
+        Ok(TrustStore { roots, certificates: described.collect() })
+    }
+}
+
+/// Two stores are equal if they trust the same names and keys.
+impl PartialEq for TrustStore {
+    fn eq(&self, other: &TrustStore) -> bool {
+        self.roots.roots == other.roots.roots
+    }
+}
+
 /// Reads trusted certificates from a PEM text.
 ///
 /// # Errors
 /// If a certificate cannot be read.
-pub fn trust_from_pem(text: &[u8]) -> Result<RootCertStore, TlsError> {
-    let mut trust = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(text) {
-        let certificate = certificate.map_err(TlsError::Pem)?;
-        trust.add(certificate).map_err(TlsError::Identity)?;
-    }
-    Ok(trust)
+pub fn trust_from_pem(text: &[u8]) -> Result<TrustStore, TlsError> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    TrustStore::new(&certificates.map_err(TlsError::Pem)?)
 }
 
 /// Does not print the key.
@@ -114,6 +142,9 @@ pub enum TlsError {
     /// The private key does not belong to the certificate, or one of them cannot be used.
     #[error("the certificate and its private key cannot be used: {0}")]
     Identity(rustls::Error),
+    /// A certificate of a trust store cannot be read.
+    #[error("a certificate cannot be read: {0}")]
+    Trust(rustls::Error),
     /// A PEM text cannot be read.
     #[error("the key or a certificate is not valid PEM: {0}")]
     Pem(pem::Error),
@@ -149,7 +180,7 @@ impl ServerTls {
     /// If the key, the certificates or the options cannot be used.
     pub fn new(
         key: &KeyStore,
-        trust: Option<&RootCertStore>,
+        trust: Option<&TrustStore>,
         client_auth: ClientAuth,
         options: &TlsOptions,
     ) -> Result<ServerTls, TlsError> {
@@ -179,7 +210,13 @@ impl ServerTls {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(ServerTls(ReloadableConfig::new(config)))
+
+        let trust = trust.filter(|_| client_auth != ClientAuth::None);
+        Ok(ServerTls(ReloadableConfig::new(config, describe_stores(Some(key), trust))))
+    }
+
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        self.0.certificates()
     }
 
     /// Replaces the configuration, for example by one with a newer certificate. Open connections are not
@@ -198,7 +235,7 @@ impl ClientTls {
     /// If the key, the certificates or the options cannot be used.
     pub fn new(
         key: Option<&KeyStore>,
-        trust: Option<&RootCertStore>,
+        trust: Option<&TrustStore>,
         verify_host_name: bool,
         options: &TlsOptions,
     ) -> Result<ClientTls, TlsError> {
@@ -219,7 +256,11 @@ impl ClientTls {
         };
 
         config.resumption = Resumption::disabled();
-        Ok(ClientTls(ReloadableConfig::new(config)))
+        Ok(ClientTls(ReloadableConfig::new(config, describe_stores(key, trust))))
+    }
+
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        self.0.certificates()
     }
 
     /// Replaces the configuration. Open connections are not affected.
@@ -228,9 +269,16 @@ impl ClientTls {
     }
 }
 
-fn required_roots(trust: Option<&RootCertStore>) -> Result<RootCertStore, TlsError> {
-    let trust = trust.filter(|roots| !roots.is_empty());
-    trust.cloned().ok_or(TlsError::NoTrust)
+fn required_roots(trust: Option<&TrustStore>) -> Result<RootCertStore, TlsError> {
+    let roots = trust.map(|trust| &trust.roots).filter(|roots| !roots.is_empty());
+    roots.cloned().ok_or(TlsError::NoTrust)
+}
+
+/// The certificates in the stores of a configuration.
+fn describe_stores(key: Option<&KeyStore>, trust: Option<&TrustStore>) -> Vec<LoadedCertificate> {
+    let chain = key.iter().flat_map(|key| &key.chain);
+    let own = chain.filter_map(|it| describe_certificate(it, CertificateStore::Key));
+    own.chain(trust.iter().flat_map(|trust| trust.certificates.clone())).collect()
 }
 
 impl TlsOptions {

@@ -1,14 +1,17 @@
-//! A certificate's subject as Java formats it (RFC 2253), the last part first.
+//! Describes certificates: their validity, and their subject as Java formats it (RFC 2253), the last part first.
 //!
 //! Example: `CN=alice,OU=people,O=quorate`. Attributes without a keyword in RFC 2253 are formatted
 //! as numbers and hexadecimal values.
 
 use std::fmt::Write;
 
+use quorate_node::certificates::{CertificateStore, LoadedCertificate};
+use quorate_types::WallTime;
 use rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::{BmpString, TeletexStringRef};
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
+use x509_cert::time::Time;
 
 /// The attributes that have a keyword.
 const ATTRIBUTE_KEYWORDS: [(&str, &str); 9] = [
@@ -38,6 +41,31 @@ pub fn certificate_subject(certificate: &CertificateDer<'_>) -> Option<String> {
         })
         .collect();
     (!parts.is_empty()).then(|| parts.join(","))
+}
+
+/// The description of a certificate, without a listener; `None` if it cannot be read.
+pub(super) fn describe_certificate(
+    certificate: &CertificateDer<'_>,
+    store: CertificateStore,
+) -> Option<LoadedCertificate> {
+    let fields = x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate;
+    let wall_time = |time: Time| {
+        WallTime(i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX))
+    };
+
+    // As OpenSSL prints it: without the zero byte that keeps the encoded number positive.
+    let serial = match fields.serial_number.as_bytes() {
+        [0, rest @ ..] if !rest.is_empty() => rest,
+        all => all,
+    };
+    Some(LoadedCertificate {
+        listener: None,
+        store,
+        subject: certificate_subject(certificate).unwrap_or_default(),
+        serial: serial.iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat(),
+        valid_from: wall_time(fields.validity.not_before),
+        expires: wall_time(fields.validity.not_after),
+    })
 }
 
 fn format_attribute(pair: &AttributeTypeAndValue) -> String {

@@ -23,7 +23,7 @@ fn read_key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()
 }
 
-fn read_root_store(pem: &[u8]) -> RootCertStore {
+fn read_root_store(pem: &[u8]) -> TrustStore {
     trust_from_pem(pem).unwrap()
 }
 
@@ -131,11 +131,11 @@ fn an_expired_client_certificate_is_rejected_in_a_resumed_session() {
         let mut client = (*client_tls(Some(ALICE), CA, true).0.current()).clone();
         // Other clients resume sessions.
         client.resumption = Resumption::in_memory_sessions(8);
-        let client = ClientTls(ReloadableConfig::new(client));
+        let client = ClientTls(ReloadableConfig::new(client, Vec::new()));
         let server_at = |time| {
             let mut config = (*server.0.current()).clone();
             config.time_provider = time;
-            ServerTls(ReloadableConfig::new(config))
+            ServerTls(ReloadableConfig::new(config, Vec::new()))
         };
         assert!(handshake(&server_at(before), &client).is_ok(), "{protocol}");
         let error = handshake(&server_at(after), &client).unwrap_err();
@@ -150,7 +150,7 @@ fn an_expired_server_certificate_is_rejected_in_a_resumed_session() {
     let client_at = |time| {
         let mut config = (*client.0.current()).clone();
         config.time_provider = time;
-        ClientTls(ReloadableConfig::new(config))
+        ClientTls(ReloadableConfig::new(config, Vec::new()))
     };
     let [before, after] = around_expiry(SERVER);
     assert!(handshake(&server, &client_at(before)).is_ok());
@@ -204,4 +204,31 @@ fn unsupported_protocols_and_cipher_suites_are_rejected() {
     assert!(old.to_string().contains("TLSv1.2 and TLSv1.3 are"), "{old}");
     let odd = tls_options(&[], &["TLS_NULL"]).select_protocols_and_ciphers().unwrap_err();
     assert!(odd.to_string().contains("TLS_AES_128_GCM_SHA256"), "{odd}");
+}
+
+/// The expected values are those of `openssl x509 -serial -dates`.
+#[test]
+fn the_loaded_certificates_follow_a_reload() {
+    let server = server_tls(SERVER, ClientAuth::Required);
+    let listeners = vec![("A".to_owned(), server.clone())];
+    let loaded = crate::LoadedCertificates::new(listeners, Some(client_tls(None, CA, true)));
+    let lines = || -> Vec<String> {
+        let line = |it: LoadedCertificate| {
+            format!("{:?} {} {} {}", it.listener, it.store.name(), it.subject, it.expires)
+        };
+        loaded.current().into_iter().map(line).collect()
+    };
+    let outbound = "None trust CN=test authority,O=quorate 4949687297000";
+    assert_eq!(
+        lines(),
+        [
+            outbound,
+            "Some(\"A\") key CN=localhost,O=quorate 4949687299000",
+            "Some(\"A\") trust CN=test authority,O=quorate 4949687297000",
+        ]
+    );
+    assert_eq!(loaded.current()[1].serial, "4A2173D1C5FA7F88D11BC8E271584F8A5A544831");
+
+    server.reload(&server_tls(OTHER_HOST, ClientAuth::None));
+    assert_eq!(lines(), [outbound, "Some(\"A\") key CN=elsewhere,O=quorate 4949687300000"]);
 }

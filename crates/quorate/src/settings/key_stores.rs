@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry};
-use quorate_runtime::tls::{KeyStore, RootCertStore};
+use quorate_runtime::tls::{KeyStore, TrustStore};
 use regex::Regex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -77,7 +77,7 @@ pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
     password: Option<&str>,
-) -> Result<RootCertStore, SettingsError> {
+) -> Result<TrustStore, SettingsError> {
     let certificates = match kind {
         KeyStoreKind::Pem => parse_certificates(&String::from_utf8_lossy(bytes))?,
         KeyStoreKind::Pkcs12 => {
@@ -93,11 +93,7 @@ pub fn parse_trust_store(
         return Err(SettingsError::new(NO_CERTIFICATE));
     }
 
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots.add(certificate).map_err(invalid_certificate)?;
-    }
-    Ok(roots)
+    TrustStore::new(&certificates).map_err(|error| SettingsError::new(error.to_string()))
 }
 
 const NO_KEY: &str = "it contains no private key";
@@ -190,7 +186,7 @@ mod tests {
         let trusted =
             parse_trust_store(KeyStoreKind::Pkcs12, TRUST_P12, Some("store-secret")).unwrap();
         let expected = parse_trust_store(KeyStoreKind::Pem, CA, None).unwrap();
-        assert_eq!(trusted.roots, expected.roots);
+        assert_eq!(trusted, expected);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions};
+use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
 
 use super::key_stores::{self, KeyStoreKind};
 use super::{Settings, SettingsError};
@@ -130,7 +130,7 @@ fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError
     })
 }
 
-fn read_trust_store(settings: &Settings) -> Result<Option<RootCertStore>, SettingsError> {
+fn read_trust_store(settings: &Settings) -> Result<Option<TrustStore>, SettingsError> {
     const CERTIFICATES: &str = "ssl.truststore.certificates";
     if let Some(certificates) = inline_store(settings, CERTIFICATES) {
         check_inline_store(settings, CERTIFICATES, "truststore")?;

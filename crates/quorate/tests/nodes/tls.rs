@@ -12,7 +12,7 @@ use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::node::events::NodeEvent;
 use quorate::runtime::tls::{
-    ClientAuth, ClientTls, KeyStore, RootCertStore, ServerTls, TlsOptions, trust_from_pem,
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore, trust_from_pem,
 };
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 use quorate::types::{Endpoint, ErrorCode, NodeId};
@@ -32,7 +32,7 @@ pub fn key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()
 }
 
-pub fn trust_store(pem: &[u8]) -> RootCertStore {
+pub fn trust_store(pem: &[u8]) -> TrustStore {
     trust_from_pem(pem).unwrap()
 }
 

@@ -1,0 +1,47 @@
+//! Lists the certificates that a node uses now.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_node::certificates::LoadedCertificate;
+
+use crate::tls::{ClientTls, ServerTls};
+
+/// The certificates of a node's listeners and of its connections to other nodes. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct LoadedCertificates {
+    listeners: Arc<Mutex<Vec<(String, ServerTls)>>>,
+    outbound: Option<ClientTls>,
+}
+
+impl LoadedCertificates {
+    /// The certificates of listeners with these names, and of the connections to other nodes.
+    pub fn new(
+        listeners: Vec<(String, ServerTls)>,
+        outbound: Option<ClientTls>,
+    ) -> LoadedCertificates {
+        LoadedCertificates { listeners: Arc::new(Mutex::new(listeners)), outbound }
+    }
+
+    /// The certificates that new connections use, also after a reload. It reads no file.
+    ///
+    /// They are sorted, and no two have the same listener, store, subject and serial number.
+    pub fn current(&self) -> Vec<LoadedCertificate> {
+        let mut all = self.outbound.as_ref().map(ClientTls::certificates).unwrap_or_default();
+        for (name, tls) in self.listeners.lock().iter() {
+            let named = |it| LoadedCertificate { listener: Some(name.clone()), ..it };
+            all.extend(tls.certificates().into_iter().map(named));
+        }
+
+        all.sort();
+        all.dedup_by(|a, b| {
+            (&a.listener, a.store, &a.subject, &a.serial)
+                == (&b.listener, b.store, &b.subject, &b.serial)
+        });
+        all
+    }
+
+    pub(crate) fn add_listener(&self, name: &str, tls: Option<&ServerTls>) {
+        self.listeners.lock().extend(tls.map(|tls| (name.to_owned(), tls.clone())));
+    }
+}
