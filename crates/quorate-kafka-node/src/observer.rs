@@ -141,6 +141,7 @@ impl ObserverNode {
                 QuorumEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }
+                QuorumEvent::Peer(event) => self.push_event(event),
                 QuorumEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
                 QuorumEvent::Fatal(reason) => self.stop_node(Some(reason)),
                 QuorumEvent::Stopped => self.stop_node(None),

@@ -23,6 +23,7 @@ use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, VersionRange};
 
 use crate::io::{Address, ConnId, NodeInput, NodeOutput};
+use crate::metrics::ChannelMetrics;
 
 /// The reason why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,6 +150,7 @@ pub struct ConnectionPool {
     handshake_timeout: Duration,
     connections: BTreeMap<Address, PeerConnection>,
     addresses: BTreeMap<ConnId, Address>,
+    metrics: ChannelMetrics,
     events: VecDeque<PoolEvent>,
     outputs: Vec<NodeOutput>,
 }
@@ -164,6 +166,7 @@ impl ConnectionPool {
             handshake_timeout: Duration::from_secs(2),
             connections: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            metrics: ChannelMetrics::default(),
             events: VecDeque::new(),
             outputs: Vec::new(),
         }
@@ -210,6 +213,11 @@ impl ConnectionPool {
     /// The current connection to that address, established or not.
     pub fn connection(&self, address: &Address) -> Option<ConnId> {
         self.connections.get(address)?.conn()
+    }
+
+    /// The traffic of all connections since the start.
+    pub fn metrics(&self) -> ChannelMetrics {
+        self.metrics
     }
 
     /// Whether an input is for one of these connections.
@@ -272,6 +280,8 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
+
+        self.metrics.record_response(frame);
 
         // The peer is alive.
         connection.may_be_down = false;
@@ -400,6 +410,7 @@ impl ConnectionPool {
                 connection
                     .sent
                     .push_back(SentRequest { id: None, expires: now + self.handshake_timeout });
+                self.metrics.record_request(&frame);
                 self.outputs.push(NodeOutput::Send { conn, frame });
             }
             Ok(ProtocolEvent::Ready { renew_after }) => {
@@ -454,6 +465,7 @@ impl ConnectionPool {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
                             connection.sent.push_back(SentRequest { id: Some(id), expires });
+                            self.metrics.record_request(&frame);
                             self.outputs.push(NodeOutput::Send { conn, frame });
                         }
                         Err(_) => {

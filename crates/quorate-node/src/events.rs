@@ -3,8 +3,11 @@
 //! They are reported after the fact and need no reaction. Tools print them, and tests wait for them.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_types::{Epoch, NodeId, OffsetAndEpoch};
+
+use crate::io::Address;
 
 /// An event of any node. Nodes may have more events of their own ([`Node::Event`](crate::io::Node::Event)).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +27,25 @@ pub enum NodeEvent {
     },
     /// This node is no longer the active controller.
     Inactive,
+    /// A voter has become silent; see [`VoterMetrics::is_silent`](crate::metrics::VoterMetrics::is_silent). It is
+    /// reported once, and [`PeerBack`](Self::PeerBack) follows if it returns while this node still watches it.
+    PeerLost {
+        /// The voter.
+        id: NodeId,
+        /// Its address, if known.
+        address: Option<Address>,
+        /// The time since the last contact, or since this node began to expect one.
+        silent_for: Duration,
+        /// Whether requests to it get no response. If not, it responds but does not fetch.
+        is_unreachable: bool,
+    },
+    /// A lost voter is in contact again.
+    PeerBack {
+        /// The voter.
+        id: NodeId,
+        /// How long it was silent.
+        silent_for: Duration,
+    },
     /// This node wrote a snapshot of its state.
     SnapshotWritten {
         /// The id of the snapshot: its end offset and epoch.
@@ -73,6 +95,21 @@ impl fmt::Display for NodeEvent {
             }
             NodeEvent::Active { epoch } => write!(f, "active controller in epoch {epoch}"),
             NodeEvent::Inactive => write!(f, "not the active controller any more"),
+            NodeEvent::PeerLost { id, address, silent_for, is_unreachable } => {
+                let at = address.as_ref().map(|it| format!(" at {it}")).unwrap_or_default();
+                let seconds = silent_for.as_secs();
+                if *is_unreachable {
+                    write!(
+                        f,
+                        "voter {id} does not respond{at}, and has been silent for {seconds} s"
+                    )
+                } else {
+                    write!(f, "voter {id}{at} has not fetched for {seconds} s; see its log")
+                }
+            }
+            NodeEvent::PeerBack { id, silent_for } => {
+                write!(f, "voter {id} is back after {} s", silent_for.as_secs())
+            }
             NodeEvent::SnapshotWritten { id } => write!(f, "snapshot {id} written"),
             NodeEvent::Connection { listener, from, what, .. } => {
                 write!(f, "connection from {from} on {listener} {what}")

@@ -24,6 +24,7 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTi
 use crate::batch_cache::EncodedBatch;
 pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;
+use crate::events::NodeEvent;
 use crate::io::{NodeFailure, Now};
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use crate::quorum_log::QuorumLog;
@@ -139,6 +140,8 @@ pub enum ReplicaEvent<C: CommandHandler> {
     },
     /// This node wrote a snapshot.
     SnapshotWritten(OffsetAndEpoch),
+    /// A voter is lost or back; see [`QuorumEvent::Peer`].
+    Peer(NodeEvent),
     /// A problem that an operator should look at. The node continues.
     Warning(String),
     /// The engine has reported an error.
@@ -302,6 +305,7 @@ impl<C: Codec> Replica<C> {
                     ReplicaEvent::ReadConfirmed { upto, end }
                 }
                 QuorumEvent::SnapshotWritten(id) => ReplicaEvent::SnapshotWritten(id),
+                QuorumEvent::Peer(event) => ReplicaEvent::Peer(event),
                 QuorumEvent::Warning(text) => ReplicaEvent::Warning(text),
                 QuorumEvent::Fatal(reason) => ReplicaEvent::Fatal(reason),
                 QuorumEvent::Stopped => ReplicaEvent::Stopped,

@@ -361,6 +361,7 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.report_event(NodeEvent::SnapshotWritten { id })
                 }
+                ReplicaEvent::Peer(event) => self.report_event(event),
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
 
                 // The state would be wrong from now on.

@@ -289,7 +289,9 @@ impl<S: StateMachine> Service<S> {
             let text = event_text(&event);
             match event {
                 NodeEvent::Fault(_) => tracing::error!(replica = id.0, "{text}"),
-                NodeEvent::Warning(_) => tracing::warn!(replica = id.0, "{text}"),
+                NodeEvent::Warning(_) | NodeEvent::PeerLost { .. } => {
+                    tracing::warn!(replica = id.0, "{text}")
+                }
                 _ => tracing::info!(replica = id.0, "{text}"),
             }
         });

@@ -229,6 +229,12 @@ fn log_node_event(event: &NodeEvent) {
             info!(target: QUORUM, event = "active", epoch = epoch.0, "{event}")
         }
         NodeEvent::Inactive => info!(target: QUORUM, event = "inactive", "{event}"),
+        NodeEvent::PeerLost { id, .. } => {
+            warn!(target: QUORUM, event = "peer_lost", voter = id.0, "{event}")
+        }
+        NodeEvent::PeerBack { id, .. } => {
+            info!(target: QUORUM, event = "peer_back", voter = id.0, "{event}")
+        }
 
         NodeEvent::Connection { listener, from, kind, .. } => {
             let (listener, from) = (listener.as_str(), from.as_str());

@@ -226,6 +226,7 @@ impl ControllerNode {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }
 
+                ReplicaEvent::Peer(event) => self.push_event(event),
                 ReplicaEvent::Warning(text) => self.push_event(NodeEvent::Warning(text)),
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
                 ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),

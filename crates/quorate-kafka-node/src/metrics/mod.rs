@@ -76,6 +76,9 @@ pub struct ControllerMetrics {
     pub partition_count: usize,
     /// The number of partitions without a leader.
     pub leaderless_partition_count: usize,
+    /// The number of partitions that have a leader and fewer in-sync replicas than their minimum ISR. Counting them
+    /// takes a pass over all partitions, so a node leaves it `None`; the HTTP listener adds it.
+    pub under_min_isr_partition_count: Option<usize>,
     /// The number of partitions whose leader is not the preferred replica, including those without a
     /// leader.
     pub preferred_replica_imbalance_count: usize,

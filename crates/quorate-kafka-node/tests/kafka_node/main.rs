@@ -12,6 +12,7 @@ mod malformed_requests;
 mod manager;
 mod membership;
 mod metrics;
+mod peer_contacts;
 mod recordings;
 mod recovery;
 mod shutdown;

@@ -86,7 +86,7 @@ fn the_quorum_metrics_show_the_leader_and_its_followers() {
     assert_eq!(leader.state, "leader");
     assert_eq!(leader.leader, Some(active));
     assert_eq!(leader.vote.map(|voted| voted.id), Some(active));
-    assert_eq!((leader.voter_count, leader.observer_count), (3, Some(1)));
+    assert_eq!((leader.voters.len(), leader.observer_count), (3, Some(1)));
     assert_eq!(leader.is_changing_voters, Some(false));
     assert!(leader.commit_latency.average_ms.is_some_and(|ms| ms > 0.0));
     assert!(leader.election_latency.max_ms.is_some_and(|ms| ms > 0.0));
@@ -213,6 +213,7 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
         longest_drive_ms: Some(1.5),
         longest_round_ms: Some(2.5),
     };
+    metrics.controller.as_mut().unwrap().under_min_isr_partition_count = Some(0);
     let text = prometheus_text(&metrics);
     for family in all_metrics() {
         let head = format!("# TYPE {} {}\n", family.name, family.kind);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_types::{NodeId, Offset, Uuid};
 
-use super::{Latency, MetricKind, NodeMetrics, PrometheusText};
+use super::{Latency, MetricKind, NodeMetrics, PrometheusText, Readiness};
 
 /// One metric, whose value is a part of `M`.
 pub struct MetricDefinition<M> {
@@ -85,7 +85,7 @@ pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
     MetricDefinition::new("kafka.server:type=raft-metrics, log-end-offset", "kafka_server_raftmetrics_log_end_offset", Gauge, "The end of the log.", Number(|m| m.quorum.log_end.offset.0 as f64)),
     MetricDefinition::new("kafka.server:type=raft-metrics, log-end-epoch", "kafka_server_raftmetrics_log_end_epoch", Gauge, "The epoch of the last record of the log.", Number(|m| f64::from(m.quorum.log_end.epoch.0))),
     MetricDefinition::new("kafka.server:type=raft-metrics, number-unknown-voter-connections", "kafka_server_raftmetrics_number_unknown_voter_connections", Gauge, "Voters without a known address; always 0.", Number(|_| 0.0)),
-    MetricDefinition::new("kafka.server:type=raft-metrics, number-of-voters", "kafka_server_raftmetrics_number_of_voters", Gauge, "Voters.", Number(|m| count_to_f64(m.quorum.voter_count))),
+    MetricDefinition::new("kafka.server:type=raft-metrics, number-of-voters", "kafka_server_raftmetrics_number_of_voters", Gauge, "Voters.", Number(|m| count_to_f64(m.quorum.voters.len()))),
     MetricDefinition::new("kafka.server:type=raft-metrics, number-of-observers", "kafka_server_raftmetrics_number_of_observers", Gauge, "Observers; only on the leader.", OptionalNumber(|m| m.quorum.observer_count.map(count_to_f64))),
     MetricDefinition::new("kafka.server:type=raft-metrics, uncommitted-voter-change", "kafka_server_raftmetrics_uncommitted_voter_change", Gauge, "1 while a voter change is uncommitted, 0 otherwise; only on the leader.", OptionalNumber(|m| m.quorum.is_changing_voters.map(f64::from))),
     MetricDefinition::new("kafka.server:type=raft-metrics, commit-latency-avg", "kafka_server_raftmetrics_commit_latency_avg", Gauge, "Average time from append to commit on the leader, in milliseconds: the time of a batch divided by its records.", Number(|m| average_ms(m.quorum.commit_latency))),
@@ -95,13 +95,22 @@ pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
     MetricDefinition::new("kafka.server:type=raft-metrics, fetch-records-rate", "kafka_server_raftmetrics_fetch_records_rate", Gauge, "Records fetched from the leader per second.", Number(|m| m.quorum.fetched_per_second)),
     MetricDefinition::new("kafka.server:type=raft-metrics, append-records-rate", "kafka_server_raftmetrics_append_records_rate", Gauge, "Records appended as the leader per second.", Number(|m| m.quorum.appended_per_second)),
     MetricDefinition::new("kafka.server:type=raft-metrics, poll-idle-ratio-avg", "kafka_server_raftmetrics_poll_idle_ratio_avg", Gauge, "Idle share of the thread that runs Raft, from 0 to 1.", OptionalNumber(|m| m.event_loop.idle_ratio)),
+    MetricDefinition::new("kafka.server:type=raft-channel-metrics, request-total", "kafka_server_raftchannelmetrics_request_total", Counter, "Requests sent to voters, since the start.", Number(|m| m.quorum.channel.request_count as f64)),
+    MetricDefinition::new("kafka.server:type=raft-channel-metrics, response-total", "kafka_server_raftchannelmetrics_response_total", Counter, "Responses received from voters, since the start.", Number(|m| m.quorum.channel.response_count as f64)),
+    MetricDefinition::new("kafka.server:type=raft-channel-metrics, outgoing-byte-total", "kafka_server_raftchannelmetrics_outgoing_byte_total", Counter, "Bytes of the requests sent to voters, since the start.", Number(|m| m.quorum.channel.outgoing_bytes as f64)),
+    MetricDefinition::new("kafka.server:type=raft-channel-metrics, incoming-byte-total", "kafka_server_raftchannelmetrics_incoming_byte_total", Counter, "Bytes of the responses received from voters, since the start.", Number(|m| m.quorum.channel.incoming_bytes as f64)),
     MetricDefinition::new("kafka.server:type=MetadataLoader,name=HandleLoadSnapshotCount", "kafka_server_metadataloader_handleloadsnapshotcount", Gauge, "Snapshots loaded since the start.", Number(|m| m.snapshots.loaded_count as f64)),
     MetricDefinition::new("kafka.server:type=SnapshotEmitter,name=LatestSnapshotGeneratedBytes", "kafka_server_snapshotemitter_latestsnapshotgeneratedbytes", Gauge, "The size of the last snapshot written since the start; 0 for none.", Number(|m| m.snapshots.last_snapshot_bytes as f64)),
     MetricDefinition::new("kafka.server:type=SnapshotEmitter,name=LatestSnapshotGeneratedAgeMs", "kafka_server_snapshotemitter_latestsnapshotgeneratedagems", Gauge, "Milliseconds since the last snapshot was written, or since the start.", Number(|m| m.snapshots.last_snapshot_age.as_millis() as f64)),
     MetricDefinition::new("kafka.network:type=RequestMetrics,name=RequestsPerSec,request=API,version=V", "kafka_network_requestmetrics_requests_total", Counter, "Completed requests, since the start; a forwarded request counts in addition to its Envelope.", Samples(write_request_counts)),
     MetricDefinition::new("kafka.network:type=RequestMetrics,name=TotalTimeMs,request=API", "kafka_network_requestmetrics_totaltimems", Summary, "Time from the receipt of a request to its response, in milliseconds.", Samples(write_request_times)),
-    MetricDefinition::new("–", "quorate_longest_turn_ms", Gauge, "The recent maximum duration of one round of the controller, in milliseconds.", OptionalNumber(|m| m.event_loop.longest_drive_ms)),
-    MetricDefinition::new("–", "quorate_longest_round_ms", Gauge, "The recent maximum time between two polls of the network, in milliseconds.", OptionalNumber(|m| m.event_loop.longest_round_ms)),
+    MetricDefinition::new("–", "quorate_ready", Gauge, "1 if this node has a live leader and has caught up with it, 0 otherwise.", Number(|m| f64::from(m.quorum.readiness.is_ready()))),
+    MetricDefinition::new("–", "quorate_has_leader", Gauge, "1 if this node leads a majority or its leader responds, 0 otherwise.", Number(|m| f64::from(m.quorum.readiness != Readiness::NoLeader))),
+    MetricDefinition::new("–", "quorate_voter_lag_records", Gauge, "Records by which the log of a voter is shorter than the leader's; only on the leader, after the voter's first fetch from it.", Samples(write_voter_lags)),
+    MetricDefinition::new("–", "quorate_voter_last_contact_seconds", Gauge, "Seconds since the last contact with a voter that this node watches.", Samples(write_voter_contacts)),
+    MetricDefinition::new("–", "quorate_voter_silent", Gauge, "1 if a voter that this node watches is silent, 0 otherwise.", Samples(write_silent_voters)),
+    MetricDefinition::new("–", "quorate_event_loop_round_max_seconds", Gauge, "The recent maximum duration of the node's work in one round of its event loop.", OptionalNumber(|m| m.event_loop.longest_drive_ms.map(|ms| ms / 1000.0))),
+    MetricDefinition::new("–", "quorate_event_loop_poll_interval_max_seconds", Gauge, "The recent maximum time that the event loop was busy between two polls of the network.", OptionalNumber(|m| m.event_loop.longest_round_ms.map(|ms| ms / 1000.0))),
 ];
 
 /// A number of things as the value of a metric.
@@ -130,6 +139,28 @@ fn max_ms(latency: Latency) -> f64 {
 fn voted_directory_id(metrics: &NodeMetrics) -> String {
     let directory = metrics.quorum.vote.and_then(|voted| voted.directory);
     directory.map_or(Uuid::ZERO, |directory| directory.0).to_string()
+}
+
+fn write_voter_lags(metrics: &NodeMetrics, text: &mut PrometheusText) {
+    for voter in &metrics.quorum.voters {
+        if let Some(lag) = voter.lag {
+            text.write_sample("", &[("voter", &voter.id)], lag as f64);
+        }
+    }
+}
+
+fn write_voter_contacts(metrics: &NodeMetrics, text: &mut PrometheusText) {
+    for voter in &metrics.quorum.voters {
+        if let Some(since) = voter.since_contact {
+            text.write_sample("", &[("voter", &voter.id)], since.as_secs_f64());
+        }
+    }
+}
+
+fn write_silent_voters(metrics: &NodeMetrics, text: &mut PrometheusText) {
+    for voter in metrics.quorum.voters.iter().filter(|voter| voter.since_contact.is_some()) {
+        text.write_sample("", &[("voter", &voter.id)], f64::from(voter.is_silent));
+    }
 }
 
 fn write_request_counts(metrics: &NodeMetrics, text: &mut PrometheusText) {

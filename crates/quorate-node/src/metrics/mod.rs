@@ -7,13 +7,14 @@
 //!
 //! ```
 //! use quorate_node::metrics::{NODE_METRICS, NodeMetrics, PrometheusText, QuorumMetrics, write_metrics};
+//! use quorate_types::Epoch;
 //!
 //! // A running node returns them from `Node::metrics`.
-//! let quorum = QuorumMetrics { voter_count: 3, ..Default::default() };
+//! let quorum = QuorumMetrics { epoch: Epoch(3), ..Default::default() };
 //! let metrics = NodeMetrics { quorum, ..Default::default() };
 //! let mut text = PrometheusText::default();
 //! write_metrics(&mut text, NODE_METRICS, &metrics);
-//! assert!(String::from(text).contains("\nkafka_server_raftmetrics_number_of_voters 3\n"));
+//! assert!(String::from(text).contains("\nkafka_server_raftmetrics_current_epoch 3\n"));
 //! ```
 
 mod definitions;
@@ -22,6 +23,7 @@ mod quorum;
 mod requests;
 mod windowed_stat;
 
+use std::fmt;
 use std::time::Duration;
 
 use quorate_types::{Epoch, NodeId, Offset, OffsetAndEpoch, ReplicaKey, WallTime};
@@ -35,6 +37,7 @@ pub(crate) use self::quorum::QuorumCounts;
 pub(crate) use self::requests::RequestCounts;
 pub use self::requests::RequestMetrics;
 pub use self::windowed_stat::WindowedStat;
+use crate::io::Address;
 
 /// The metrics of any node at one time.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -87,7 +90,7 @@ pub struct Latency {
 pub struct QuorumMetrics {
     /// The state, with Kafka's name.
     pub state: &'static str,
-    /// The leader, if known.
+    /// The leader of the epoch, if known. It may be dead; see [`readiness`](Self::readiness).
     pub leader: Option<NodeId>,
     /// The candidate that it voted for: itself if it leads or campaigns.
     pub vote: Option<ReplicaKey>,
@@ -97,8 +100,12 @@ pub struct QuorumMetrics {
     pub high_watermark: Option<Offset>,
     /// The end of the log and the epoch of the last record.
     pub log_end: OffsetAndEpoch,
-    /// The number of voters.
-    pub voter_count: usize,
+    /// All voters, in the order of their ids.
+    pub voters: Vec<VoterMetrics>,
+    /// Whether this node has a live leader and has caught up with it.
+    pub readiness: Readiness,
+    /// The requests that this node sends to voters.
+    pub channel: ChannelMetrics,
     /// The number of observers, if it leads.
     pub observer_count: Option<usize>,
     /// Whether a voter change is in progress, if it leads.
@@ -113,4 +120,84 @@ pub struct QuorumMetrics {
     pub fetched_per_second: f64,
     /// Records appended as the leader.
     pub appended_per_second: f64,
+}
+
+/// A voter as this node sees it.
+///
+/// The leader watches all voters, and a follower its leader. A voter without a live leader watches all voters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VoterMetrics {
+    /// The voter.
+    pub id: NodeId,
+    /// Its address on the controllers' listener, if known.
+    pub address: Option<Address>,
+    /// The number of records by which its log is shorter than the leader's. Only the leader knows it, after
+    /// the voter's first fetch in the epoch.
+    pub lag: Option<u64>,
+    /// The time since the last contact, or since this node began to watch the voter if that is shorter. It is zero
+    /// for this node, and `None` for a voter that it does not watch.
+    pub since_contact: Option<Duration>,
+    /// Whether there has been no contact for 2.5 fetch timeouts (5 s by default), although one was expected.
+    pub is_silent: bool,
+    /// Whether it is silent and requests to its address get no response.
+    pub is_unreachable: bool,
+}
+
+/// Whether a node can serve current state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Readiness {
+    /// It does not lead a majority, and no leader has responded to it within the fetch timeout.
+    #[default]
+    NoLeader,
+    /// It has a live leader, but has not applied the committed records yet, or has fallen behind by five fetch
+    /// timeouts (10 s by default).
+    CatchingUp,
+    /// It has a live leader and has caught up.
+    Ready,
+}
+
+impl Readiness {
+    /// Whether it is [`Ready`](Self::Ready).
+    pub fn is_ready(self) -> bool {
+        self == Readiness::Ready
+    }
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Readiness::NoLeader => "this node has no live leader",
+            Readiness::CatchingUp => "this node has not caught up with the leader",
+            Readiness::Ready => "this node has a leader and has caught up",
+        })
+    }
+}
+
+/// The traffic of outbound connections since the start: Kafka's `raft-channel-metrics`. Handshakes and logins count,
+/// the overhead of TLS does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ChannelMetrics {
+    /// The number of requests sent.
+    pub request_count: u64,
+    /// The number of responses received.
+    pub response_count: u64,
+    /// The size of the requests.
+    pub outgoing_bytes: u64,
+    /// The size of the responses.
+    pub incoming_bytes: u64,
+}
+
+impl ChannelMetrics {
+    /// The length before each frame, which the driver adds and removes.
+    const PREFIX_BYTES: u64 = 4;
+
+    pub(crate) fn record_request(&mut self, frame: &[u8]) {
+        self.request_count += 1;
+        self.outgoing_bytes += Self::PREFIX_BYTES + frame.len() as u64;
+    }
+
+    pub(crate) fn record_response(&mut self, frame: &[u8]) {
+        self.response_count += 1;
+        self.incoming_bytes += Self::PREFIX_BYTES + frame.len() as u64;
+    }
 }

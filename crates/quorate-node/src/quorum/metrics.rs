@@ -1,12 +1,15 @@
 //! The metrics of the quorum.
 
+use std::time::Duration;
+
 use quorate_raft::Role;
 use quorate_types::MonoTime;
 
 use super::Quorum;
 use crate::io::Now;
 use crate::metrics::{
-    EventLoopMetrics, Latency, NodeMetrics, QuorumMetrics, SnapshotMetrics, WindowedStat,
+    EventLoopMetrics, Latency, NodeMetrics, QuorumMetrics, SnapshotMetrics, VoterMetrics,
+    WindowedStat,
 };
 
 impl Quorum {
@@ -44,7 +47,9 @@ impl Quorum {
             epoch: raft.epoch(),
             high_watermark: raft.high_watermark(),
             log_end: raft.end_offset_and_epoch(),
-            voter_count: raft.voters().len(),
+            voters: self.voter_metrics(now),
+            readiness: self.readiness(now),
+            channel: self.pool.metrics(),
             observer_count: raft.observer_count(),
             is_changing_voters: raft.is_changing_voters(),
             ignores_static_voters: raft.ignores_static_voters(),
@@ -53,6 +58,28 @@ impl Quorum {
             fetched_per_second: counts.fetched_records.per_second(now),
             appended_per_second: counts.appended_records.per_second(now),
         }
+    }
+
+    fn voter_metrics(&self, now: MonoTime) -> Vec<VoterMetrics> {
+        // It lists no voters unless this node leads.
+        let progress = self.raft.describe_quorum(now).voters;
+
+        let voters = self.raft.voters().ids().map(|id| {
+            let log_end = progress.iter().find(|it| it.replica.id == id).and_then(|it| it.log_end);
+            let contact = self.peer_contacts.get(id);
+            let is_local = id == self.config.raft.local.id && self.raft.is_voter();
+            let is_silent = contact.is_some_and(|contact| contact.is_lost);
+            let since_contact = contact.map(|contact| now.since(contact.last_at));
+            VoterMetrics {
+                id,
+                address: self.voter_address(id),
+                lag: log_end.map(|end| u64::try_from(self.raft.log_end() - end).unwrap_or(0)),
+                since_contact: if is_local { Some(Duration::ZERO) } else { since_contact },
+                is_silent,
+                is_unreachable: is_silent && self.peer_contacts.is_unreachable(id),
+            }
+        });
+        voters.collect()
     }
 
     /// Kafka's name of the state.

@@ -17,12 +17,13 @@ mod log_reads;
 mod metrics;
 mod outbound_requests;
 mod peer_connections;
+mod peer_contacts;
 mod peer_errors;
+mod readiness;
 mod recovered_log;
 mod request_messages;
 mod requests;
 mod responses;
-mod silent_peers;
 mod snapshot_verifier;
 mod snapshots;
 
@@ -43,14 +44,16 @@ use quorate_types::{
 use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 use self::history_check::HistoryChecks;
 pub use self::history_conflict::HistoryConflict;
+use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
+use self::readiness::{CatchUp, LeaderResponse};
 use self::recovered_log::RecoveryChecks;
-use self::silent_peers::SilentPeers;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
 use crate::connection_pool::{ConnIdAllocator, ConnectionPool};
 use crate::disk::{self, DiskDone, DiskJob};
+use crate::events::NodeEvent;
 use crate::io::{Address, NodeFailure, NodeOutput, Now};
 use crate::metrics::QuorumCounts;
 use crate::snapshots::{SnapshotConfig, SnapshotScheduler};
@@ -106,6 +109,8 @@ pub enum QuorumEvent {
     },
     /// This node wrote a snapshot.
     SnapshotWritten(OffsetAndEpoch),
+    /// A voter is lost or back: [`NodeEvent::PeerLost`] or [`NodeEvent::PeerBack`].
+    Peer(NodeEvent),
     /// A problem that an operator should look at. The node continues.
     Warning(String),
     /// An error that stops the node.
@@ -144,7 +149,9 @@ pub struct Quorum {
     /// The ids of nodes by their addresses.
     node_ids: BTreeMap<Address, NodeId>,
     peer_errors: PeerErrors,
-    silent_peers: SilentPeers,
+    peer_contacts: PeerContacts,
+    leader_response: Option<LeaderResponse>,
+    catch_up: CatchUp,
     /// The conflict with another process that has been reported.
     identity_conflict: Option<IdentityConflict>,
     /// Checks the snapshot that is being fetched.
@@ -199,7 +206,9 @@ impl Quorum {
             outbound_requests: BTreeMap::new(),
             node_ids: BTreeMap::new(),
             peer_errors: PeerErrors::default(),
-            silent_peers: SilentPeers::default(),
+            peer_contacts: PeerContacts::default(),
+            leader_response: None,
+            catch_up: CatchUp::default(),
             identity_conflict: None,
             snapshot_verifier: SnapshotVerifier::default(),
             pending_requests: BTreeMap::new(),
@@ -228,6 +237,9 @@ impl Quorum {
         if self.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.step_raft(now, RaftInput::Tick);
         }
+
+        self.update_readiness(now.mono);
+        self.check_peer_contacts(now.mono);
     }
 
     /// When [`tick`](Quorum::tick) is due.
@@ -343,20 +355,7 @@ impl Quorum {
     /// The leader and its address on the controllers' listener, if known.
     pub fn leader_address(&self) -> Option<(NodeId, Address)> {
         let leader = self.raft.leader()?;
-        let listener = &self.config.listener;
-        let in_voter_set = self
-            .raft
-            .voters()
-            .get(leader)
-            .and_then(|voter| conversions::pick_endpoint(&voter.endpoints, listener));
-        if let Some(endpoint) = in_voter_set {
-            return Some((leader, Address::from(endpoint)));
-        }
-
-        // An observer may know the leader before it has fetched the voter set.
-        let endpoints = self.raft.leader_endpoints();
-        let endpoint = conversions::pick_endpoint(&endpoints, listener)?;
-        Some((leader, Address::from(endpoint)))
+        Some((leader, self.voter_address(leader)?))
     }
 
     fn on_disk_done(&mut self, now: Now, done: DiskDone) {
@@ -411,7 +410,6 @@ impl Quorum {
 
     /// This node leads or has received a response of a leader. Reports the deferred progress.
     fn on_leader_contact(&mut self) {
-        self.silent_peers.clear();
         if self.has_contacted_leader {
             return;
         }

@@ -105,7 +105,7 @@ impl Quorum {
         };
 
         if let Some(to) = &sent.to {
-            self.report_silent_peer(now, to, result.as_ref().err());
+            self.record_peer_response(now.mono, to, result.as_ref().err());
         }
 
         let mut peer_log = PeerLog::default();
@@ -142,6 +142,10 @@ impl Quorum {
             && fetch.error.is_none()
         {
             self.on_leader_fetched(leader, fetch.leadership.epoch);
+        }
+
+        if let Ok(response) = &result {
+            self.record_leader_response(now.mono, response);
         }
 
         let is_from_leader = matches!(

@@ -4,8 +4,8 @@ use quorate_raft::{self as raft, OutboundId};
 use quorate_sasl::{Credentials, Nonces};
 
 use super::{Quorum, QuorumEvent};
-use crate::connection_pool::{OutboundError, PoolEvent};
-use crate::io::{Address, NodeInput, Now};
+use crate::connection_pool::PoolEvent;
+use crate::io::{NodeInput, Now};
 
 impl Quorum {
     /// Processes the events of the connection pool.
@@ -25,25 +25,6 @@ impl Quorum {
                     }
                 }
             }
-        }
-    }
-
-    /// Warns if a peer stays silent while there is no leader. `error` is that of a request to it.
-    pub(super) fn report_silent_peer(
-        &mut self,
-        now: Now,
-        peer: &Address,
-        error: Option<&OutboundError>,
-    ) {
-        let is_silent =
-            matches!(error, Some(OutboundError::TimedOut | OutboundError::Disconnected));
-        if !is_silent || self.raft.role() == raft::Role::Leader {
-            return self.silent_peers.forget(peer);
-        }
-
-        let voter = self.node_ids.get(peer).copied();
-        if let Some(text) = self.silent_peers.record_failure(now.mono, peer, voter) {
-            self.events.push_back(QuorumEvent::Warning(text));
         }
     }
 

@@ -102,6 +102,7 @@ impl Quorum {
 
                 let pending = PendingRequest { version, listener, is_observer_fetch };
                 self.pending_requests.insert(from, pending);
+                self.record_peer_request(now.mono, &body);
                 self.handle_raft_request(now, from, body);
             }
             Err(response) => self.queue_response(token, *response),

@@ -44,6 +44,9 @@ impl Quorum {
             OffsetAndEpoch,
         ) -> Result<Box<dyn SnapshotContent>, CodecError>,
     ) {
+        self.catch_up.published_end = end;
+        self.update_readiness(now.mono);
+
         if !self.snapshot_scheduler.on_state_published(now.mono, end) {
             return;
         }

@@ -176,6 +176,12 @@ impl ObserverSpec {
                 }
             }
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
+            KafkaEvent::Node(lost @ NodeEvent::PeerLost { .. }) => {
+                tracing::warn!("observer: {lost}")
+            }
+            KafkaEvent::Node(back @ NodeEvent::PeerBack { .. }) => {
+                tracing::info!("observer: {back}")
+            }
             _ => {}
         };
 

@@ -112,7 +112,9 @@ pub(super) fn log_events(role: &'static str, node: NodeId) -> OnEvent {
     Box::new(move |event| match event {
         KafkaEvent::Published(_) => {}
         KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("{role} {node}: {event}"),
-        KafkaEvent::Node(NodeEvent::Warning(_)) => tracing::warn!("{role} {node}: {event}"),
+        KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
+            tracing::warn!("{role} {node}: {event}")
+        }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
         | KafkaEvent::TopicCreated { .. }

@@ -1,0 +1,225 @@
+//! The last contact with each voter that this node expects to hear from. A lost voter is reported once, and so is its
+//! return.
+//!
+//! | This node | watches | A contact is |
+//! |---|---|---|
+//! | leads | all voters | a fetch of the voter: one that only responds replicates nothing |
+//! | has a live leader | the leader | a response |
+//! | has none, and is a voter | all voters | a response, or a request of an election |
+//! | has none, and is an observer | its last leaders | a response |
+//!
+//! The silence of a voter counts from the last contact, or from the time at which this node began to watch it. So a
+//! new leader also reports a voter that it has never heard from.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::{Role, rpc};
+use quorate_types::{MonoTime, NodeId};
+
+use super::conversions::pick_endpoint;
+use super::{Quorum, QuorumEvent};
+use crate::connection_pool::OutboundError;
+use crate::events::NodeEvent;
+use crate::io::Address;
+
+/// Elections and restarts take less time than this.
+const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(10);
+
+/// The contacts of a node with its peers.
+#[derive(Debug, Default)]
+pub(super) struct PeerContacts {
+    watched: BTreeMap<NodeId, Contact>,
+    /// The addresses whose last request got no response, and their voters if those are known.
+    failed_addresses: BTreeMap<Address, Option<NodeId>>,
+    leads_since: Option<MonoTime>,
+    leaderless_since: Option<MonoTime>,
+    has_warned_of_no_leader: bool,
+}
+
+/// The contact with one voter.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Contact {
+    /// The last contact, or the start of the watch.
+    pub(super) last_at: MonoTime,
+    /// Whether the voter was reported as lost, and has not been in contact since.
+    pub(super) is_lost: bool,
+}
+
+impl PeerContacts {
+    /// The contact with a voter, if this node watches it.
+    pub(super) fn get(&self, voter: NodeId) -> Option<Contact> {
+        self.watched.get(&voter).copied()
+    }
+
+    /// Whether a request to the voter has got no response since the last contact.
+    pub(super) fn is_unreachable(&self, voter: NodeId) -> bool {
+        self.failed_addresses.values().any(|id| *id == Some(voter))
+    }
+
+    fn watch(&mut self, now: MonoTime, voter: NodeId) {
+        self.watched.entry(voter).or_insert(Contact { last_at: now, is_lost: false });
+    }
+}
+
+impl Quorum {
+    /// Records a request of a peer as a contact, if it counts as one.
+    pub(super) fn record_peer_request(&mut self, now: MonoTime, request: &rpc::Request) {
+        let leads = self.raft.role() == Role::Leader;
+        let sender = match request {
+            rpc::Request::Fetch(fetch) if leads => fetch.replica,
+            rpc::Request::FetchSnapshot(fetch) if leads => fetch.replica,
+            rpc::Request::Vote(vote) if !leads => Some(vote.candidate),
+            _ => None,
+        };
+
+        // A process with the id of a voter and another disk is not that voter.
+        if let Some(voter) = sender.filter(|sender| self.raft.voters().contains(*sender)) {
+            self.record_contact(now, voter.id);
+        }
+    }
+
+    /// Records the end of a request to `peer`.
+    pub(super) fn record_peer_response(
+        &mut self,
+        now: MonoTime,
+        peer: &Address,
+        error: Option<&OutboundError>,
+    ) {
+        let voter = self.node_ids.get(peer).copied();
+        if matches!(error, Some(OutboundError::TimedOut | OutboundError::Disconnected)) {
+            self.peer_contacts.failed_addresses.insert(peer.clone(), voter);
+            return;
+        }
+
+        self.peer_contacts.failed_addresses.remove(peer);
+        if let Some(voter) = voter
+            && self.raft.role() != Role::Leader
+        {
+            self.record_contact(now, voter);
+        }
+    }
+
+    fn record_contact(&mut self, now: MonoTime, id: NodeId) {
+        let contacts = &mut self.peer_contacts;
+        contacts.failed_addresses.retain(|_, voter| *voter != Some(id));
+        let Some(contact) = contacts.watched.get_mut(&id) else {
+            return;
+        };
+
+        if contact.is_lost {
+            let silent_for = now.since(contact.last_at);
+            self.events.push_back(QuorumEvent::Peer(NodeEvent::PeerBack { id, silent_for }));
+        }
+        *contact = Contact { last_at: now, is_lost: false };
+    }
+
+    /// Reports the peers that have become silent. It needs no timer: Raft sends or retries a request
+    /// at least once in each fetch timeout, in every role.
+    pub(super) fn check_peer_contacts(&mut self, now: MonoTime) {
+        let has_live_leader = self.live_high_watermark(now).is_some();
+        self.update_watched_voters(now, has_live_leader);
+        self.report_lost_voters(now);
+        self.report_missing_leader(now, has_live_leader);
+    }
+
+    /// Applies the table of the [module](self).
+    fn update_watched_voters(&mut self, now: MonoTime, has_live_leader: bool) {
+        let (local, voters) = (self.config.raft.local.id, self.raft.voters());
+        let leads = self.raft.role() == Role::Leader;
+        let contacts = &mut self.peer_contacts;
+        contacts.leads_since = leads.then(|| contacts.leads_since.unwrap_or(now));
+
+        let leader = self.raft.leader().filter(|leader| *leader != local);
+        if leads || (self.raft.is_voter() && !has_live_leader) {
+            contacts.watched.retain(|id, _| voters.contains_id(*id));
+            for id in voters.ids().filter(|id| *id != local) {
+                contacts.watch(now, id);
+            }
+        } else if let Some(leader) = leader {
+            if has_live_leader {
+                contacts.watched.retain(|id, _| *id == leader);
+            }
+            contacts.watch(now, leader);
+        }
+
+        // Nothing is sent to the other addresses now, so their failures would become stale.
+        if has_live_leader {
+            let watched = &contacts.watched;
+            let is_watched =
+                |voter: Option<NodeId>| voter.is_some_and(|id| watched.contains_key(&id));
+            contacts.failed_addresses.retain(|_, voter| is_watched(*voter));
+        }
+    }
+
+    fn report_lost_voters(&mut self, now: MonoTime) {
+        // Longer than an election and the check-quorum timeout: 5 s with Kafka's defaults.
+        let timeout = self.config.raft.fetch_timeout * 5 / 2;
+
+        // Only a leader gets requests without sending any. Another node must have tried the voter,
+        // because it may itself be the one that was silent, for example while its disk hung.
+        let contacts = &self.peer_contacts;
+        let expects_fetches = contacts.leads_since.is_some_and(|since| now.since(since) >= timeout);
+        let lost: Vec<(NodeId, MonoTime)> = contacts
+            .watched
+            .iter()
+            .filter(|(_, contact)| !contact.is_lost && now.since(contact.last_at) >= timeout)
+            .filter(|(id, _)| expects_fetches || contacts.is_unreachable(**id))
+            .map(|(id, contact)| (*id, contact.last_at))
+            .collect();
+
+        for (id, last_at) in lost {
+            self.peer_contacts.watched.insert(id, Contact { last_at, is_lost: true });
+            self.events.push_back(QuorumEvent::Peer(NodeEvent::PeerLost {
+                id,
+                address: self.voter_address(id),
+                silent_for: now.since(last_at),
+                is_unreachable: self.peer_contacts.is_unreachable(id),
+            }));
+        }
+    }
+
+    /// Warns once if there is no leader for long and addresses do not respond.
+    ///
+    /// Voters reach each other at the addresses in their logs, and only a leader can change those. So a
+    /// quorum whose addresses have all changed stays without a leader, and only an operator can help.
+    fn report_missing_leader(&mut self, now: MonoTime, has_live_leader: bool) {
+        let contacts = &mut self.peer_contacts;
+        if has_live_leader {
+            contacts.leaderless_since = None;
+            contacts.has_warned_of_no_leader = false;
+            return;
+        }
+
+        let since = *contacts.leaderless_since.get_or_insert(now);
+        let is_due = now.since(since) >= NO_LEADER_WARNING_DELAY;
+        if !is_due || contacts.has_warned_of_no_leader || contacts.failed_addresses.is_empty() {
+            return;
+        }
+        contacts.has_warned_of_no_leader = true;
+
+        let addresses: Vec<String> =
+            contacts.failed_addresses.keys().map(Address::to_string).collect();
+        self.events.push_back(QuorumEvent::Warning(format!(
+            "this node reaches no leader, and nothing responds at {}. If a majority of the voters is lost or \
+             has new addresses, recover the quorum from the directories that are left: with `quorate recover`, \
+             or for a service with backup_from_directory and restore",
+            addresses.join(", ")
+        )));
+    }
+
+    /// The address of a voter on the controllers' listener, if known.
+    pub(super) fn voter_address(&self, id: NodeId) -> Option<Address> {
+        let listener = &self.config.listener;
+        let voter = self.raft.voters().get(id);
+        if let Some(endpoint) = voter.and_then(|voter| pick_endpoint(&voter.endpoints, listener)) {
+            return Some(Address::from(endpoint));
+        }
+
+        // An observer may know the leader before it has fetched the voter set.
+        if self.raft.leader() != Some(id) {
+            return None;
+        }
+        pick_endpoint(&self.raft.leader_endpoints(), listener).map(Address::from)
+    }
+}
