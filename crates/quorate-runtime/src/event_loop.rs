@@ -50,7 +50,7 @@ pub(crate) struct EventLoop<N: Node> {
     pub(crate) connector: Connector,
     pub(crate) on_event: OnEvent<N::Event>,
     /// The callers that wait for metrics. Their type depends on the node, so they have a queue of their own.
-    pub(crate) metrics_requests: Receiver<oneshot::Sender<N::Metrics>>,
+    pub(crate) metrics_requests: Receiver<oneshot::Sender<Option<N::Metrics>>>,
     pub(crate) senders: BTreeMap<ConnId, FrameSender>,
     /// The inputs of accepted connections, which take turns.
     pub(crate) input_queue: FairQueue<ConnId, NodeInput>,
@@ -136,7 +136,7 @@ impl<N: Node> EventLoop<N> {
                 for response in self.metrics_requests.try_iter() {
                     let metrics = self.node.metrics(now, self.loop_times.metrics(now.mono));
                     // The caller may have stopped waiting.
-                    let _ = metrics.map(|metrics| response.send(metrics));
+                    let _ = response.send(metrics);
                 }
                 return Ok(());
             }

@@ -20,6 +20,7 @@
 //! - [`NodeHandle`] starts a node, reads its metrics, and stops it, cleanly or as in a crash.
 //! - [`message_channel`] delivers messages of other threads and tasks to a running node.
 //! - [`FramedStream`] is a connection that a task of yours serves, instead of a node.
+//! - `http` serves probes and metrics on a thread of its own. It needs the feature `http`.
 //! - [`tls`] configures the encryption of listeners and connections. It needs the feature `tls`.
 //!
 //! # Example
@@ -98,6 +99,8 @@ mod disk_thread;
 mod event_loop;
 mod fair_queue;
 mod framed_stream;
+#[cfg(feature = "http")]
+pub mod http;
 mod inbox;
 mod limits;
 mod loaded_certificates;

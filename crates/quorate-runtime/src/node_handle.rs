@@ -100,19 +100,27 @@ impl From<ListenerSocket> for Sockets {
 /// Reads a node's metrics, which are only computed when they are read.
 #[derive(Clone)]
 pub struct MetricsReader<M = NodeMetrics> {
-    requests: Sender<oneshot::Sender<M>>,
+    requests: Sender<oneshot::Sender<Option<M>>>,
     inbox: Inbox,
 }
 
 impl<M> MetricsReader<M> {
-    /// The current values, or `None` if the node has stopped.
+    /// The current values, or `None` if the node has stopped or has no metrics yet.
     pub async fn read(&self) -> Option<M> {
+        self.request_metrics().await.ok()?
+    }
+
+    /// The response of the event loop. A node that waits for its founders responds without metrics.
+    pub(crate) async fn request_metrics(&self) -> Result<Option<M>, EventLoopEnded> {
         let (response, metrics) = oneshot::channel();
-        self.requests.send(response).ok()?;
+        self.requests.send(response).map_err(|_| EventLoopEnded)?;
         self.inbox.send_message(EventLoopMessage::MetricsRequested);
-        metrics.await.ok()
+        metrics.await.map_err(|_| EventLoopEnded)
     }
 }
+
+/// The event loop cannot respond, because it has ended.
+pub(crate) struct EventLoopEnded;
 
 /// The reason why a node has failed, or was not stopped cleanly.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -434,7 +442,7 @@ impl SocketServer {
 }
 
 #[allow(clippy::disallowed_methods)]
-fn spawn_thread<T: Send + 'static>(
+pub(crate) fn spawn_thread<T: Send + 'static>(
     name: String,
     run: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {

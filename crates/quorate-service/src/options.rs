@@ -4,6 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use quorate_node::io::Address;
+#[cfg(feature = "http")]
+use quorate_runtime::http::HttpServer;
 use quorate_runtime::{SocketOptions, bind_listener};
 
 use crate::service::ConnectionSecurity;
@@ -16,12 +18,19 @@ use crate::service::ConnectionSecurity;
 #[derive(Clone)]
 pub struct ReplicaOptions {
     bind_address: Option<String>,
+    #[cfg(feature = "http")]
+    http_address: Option<String>,
     pub(crate) security: ConnectionSecurity,
 }
 
 impl Default for ReplicaOptions {
     fn default() -> ReplicaOptions {
-        ReplicaOptions { bind_address: None, security: ConnectionSecurity::plaintext() }
+        ReplicaOptions {
+            bind_address: None,
+            #[cfg(feature = "http")]
+            http_address: None,
+            security: ConnectionSecurity::plaintext(),
+        }
     }
 }
 
@@ -36,11 +45,25 @@ impl ReplicaOptions {
         ReplicaOptions { bind_address: Some(address.to_owned()), ..self }
     }
 
+    /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`, without authentication.
+    /// The listener opens before the replica reads its files, and closes with the replica.
+    #[cfg(feature = "http")]
+    #[must_use]
+    pub fn with_http_address(self, address: &str) -> ReplicaOptions {
+        ReplicaOptions { http_address: Some(address.to_owned()), ..self }
+    }
+
     /// Uses TLS between the replicas and to clients. All replicas need it.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: &crate::Tls) -> ReplicaOptions {
         ReplicaOptions { security: tls.security.clone(), ..self }
+    }
+
+    /// Starts the HTTP listener, if there is an address for it.
+    #[cfg(feature = "http")]
+    pub(crate) fn start_http_server(&self) -> io::Result<Option<HttpServer>> {
+        self.http_address.as_deref().map(|text| HttpServer::bind(&parse_address(text)?)).transpose()
     }
 
     /// Opens the listener of the replica that has this address in the peers.
@@ -65,14 +88,17 @@ fn default_host(advertised: &str) -> &str {
 
 /// Opens a listener at `HOST:PORT`. An empty host means all interfaces.
 pub(crate) fn bind(text: &str) -> io::Result<TcpListener> {
+    bind_address(&parse_address(text)?)
+}
+
+fn parse_address(text: &str) -> io::Result<Address> {
     let parsed = text.trim().rsplit_once(':').and_then(|(host, port)| {
         Some(Address::new(host.trim_matches(['[', ']']), port.parse().ok()?))
     });
-    let Some(address) = parsed else {
+    parsed.ok_or_else(|| {
         let reason = format!("cannot listen on {text:?}: write HOST:PORT, or :PORT");
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
-    };
-    bind_address(&address)
+        io::Error::new(io::ErrorKind::InvalidInput, reason)
+    })
 }
 
 fn bind_address(address: &Address) -> io::Result<TcpListener> {

@@ -76,6 +76,8 @@ pub struct Service<S: StateMachine> {
     committed_state: watch::Receiver<CommittedState<S>>,
     /// For connections of clients.
     client_listener_tls: Option<ServerTls>,
+    #[cfg(feature = "http")]
+    _http: Option<quorate_runtime::http::HttpServer>,
 }
 
 /// How connections are secured. Without the feature `tls` they are not.
@@ -248,6 +250,8 @@ impl<S: StateMachine> Service<S> {
     ) -> Result<Service<S>, StartError> {
         let id = *id;
         let socket = options.bind_replica_listener(address)?;
+        #[cfg(feature = "http")]
+        let http = options.start_http_server()?;
         let security = options.security;
         let client_config = ConnectionConfig {
             socket_address: Some(options::local_address(&socket)?),
@@ -295,11 +299,20 @@ impl<S: StateMachine> Service<S> {
                 _ => tracing::info!(replica = id.0, "{text}"),
             }
         });
+        let node = NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?;
+
+        #[cfg(feature = "http")]
+        if let Some(http) = &http {
+            http.set_starting("the replica waits for its peers; its log says for which");
+            http.serve_node(node.metrics().clone(), |metrics| metrics);
+        }
         Ok(Service {
-            node: NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?,
+            node,
             client: Client::new(&address.to_string()).with_config(client_config),
             committed_state: committed,
             client_listener_tls: security.client_listener_tls,
+            #[cfg(feature = "http")]
+            _http: http,
         })
     }
 

@@ -1,4 +1,4 @@
-//! IPv6, and replicas that listen on another address than their peers connect to.
+//! IPv6, replicas that listen on another address than their peers connect to, and the HTTP listener.
 
 mod common;
 
@@ -7,6 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use quorate_service::prelude::*;
 use quorate_service::{ReplicaOptions, found_alone};
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use common::{Words, free_port, peers, read_words, start_replica};
 
@@ -59,4 +60,43 @@ async fn a_replica_listens_on_its_bind_address_and_needs_no_route_to_its_own_nam
     let replica = start(&address).await.unwrap();
     replica.submit("from within".into()).await.unwrap();
     Client::<Words>::new(&address).submit("from outside".into()).await.unwrap();
+}
+
+/// Repeats a request until the response has this status code and contains this text.
+async fn wait_for_response(port: u16, path: &str, code: u16, text: &str) {
+    let mut response = String::new();
+    let repeat = async {
+        while !(response.starts_with(&format!("HTTP/1.1 {code} ")) && response.contains(text)) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();
+            response.clear();
+            stream.read_to_string(&mut response).await.unwrap();
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(60), repeat).await;
+    assert!(result.is_ok(), "{path}: {response}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_is_live_without_its_peers_and_ready_only_with_them() {
+    let (directory, peers, port) = (TempDir::new().unwrap(), peers(1..=2), free_port());
+    let options = ReplicaOptions::default().with_http_address(&format!("127.0.0.1:{port}"));
+    let first = Service::start_with_options(Words, 1, directory.path().join("1"), &peers, options);
+    let first = first.await.unwrap();
+    wait_for_response(port, "/readyz", 503, "waits for its peers").await;
+    wait_for_response(port, "/livez", 200, "").await;
+
+    let second = start_replica(&directory, 2, &peers).await;
+    wait_for_response(port, "/readyz", 200, "").await;
+    wait_for_response(port, "/metrics", 200, "\nkafka_server_raftmetrics_number_of_voters 2\n")
+        .await;
+    wait_for_response(port, "/", 404, "/metrics").await;
+
+    second.shutdown().await.unwrap();
+    wait_for_response(port, "/readyz", 503, "leader").await;
+    wait_for_response(port, "/livez", 200, "the event loop runs").await;
+
+    first.shutdown().await.unwrap();
+    assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "the listener is closed");
 }

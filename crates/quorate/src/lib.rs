@@ -5,7 +5,8 @@
 //! `docs/architecture.md` in the repository describes the crates and their dependencies.
 //!
 //! The program `quorate` is in the crate `quorate-cli`. With the feature `tls`, nodes and clients can encrypt their
-//! connections. With the feature `properties`, the module `settings` reads Kafka's properties files.
+//! connections. With the feature `properties`, the module `settings` reads Kafka's properties files. With the
+//! feature `http`, a controller can serve probes, metrics and a status page.
 //!
 //! | To … | start with |
 //! |---|---|

@@ -16,7 +16,6 @@ mod log_queue;
 mod log_rate_limit;
 mod loggers;
 mod logging;
-mod metrics_exporter;
 mod process_metrics;
 
 use std::path::PathBuf;
@@ -26,6 +25,8 @@ use anyhow::Context;
 use clap::{ArgAction, Args};
 use quorate::RunningNode;
 use quorate::kafka::Plugins;
+use quorate::node::io::Address;
+use quorate::runtime::http::HttpServer;
 use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate::settings::{
     ControllerSettings, SecuritySettings, Settings, connection_limits, controller_spec,
@@ -38,7 +39,7 @@ use tracing::{error, info, warn};
 use self::certificates::ReloadableCertificates;
 use self::dynamic_quotas::DynamicQuotas;
 use self::logging::{Log, LogFormat};
-use self::metrics_exporter::MetricsExporter;
+use self::process_metrics::ProcessMetrics;
 use crate::output::error_with_causes;
 
 /// How often to check whether the node has stopped by itself, and whether quotas have changed.
@@ -108,12 +109,12 @@ impl Start {
         };
 
         let listeners = open_listeners(&mut controller.listeners, &settings)?;
-        let exporter =
-            controller.metrics_address.as_ref().map(MetricsExporter::open).transpose()?;
+        let http = controller.metrics_address.as_ref().map(start_http_server).transpose()?;
 
         let mut spec = controller_spec(&settings, controller, security, &cluster_id);
         spec.settings.loggers = Some(log.loggers.clone());
         spec.settings.plugins = plugins;
+        spec.http = http;
         let quotas = DynamicQuotas::new(settings, spec.node, names);
 
         info!(
@@ -130,9 +131,6 @@ impl Start {
         let seed = os_seeded_rng().next_u64();
         let (on_event, writer) = event_log::start_event_log(runtime_config.clock)?;
         let node = spec.start_with_listeners(listeners, &runtime_config, seed, on_event)?;
-        if let Some(exporter) = exporter {
-            runtime.spawn(exporter.serve(node.metrics().clone()));
-        }
 
         let result = self.run_until_shutdown(node, hangup, &certificates, quotas, &runtime);
 
@@ -183,6 +181,15 @@ impl Start {
         }
         Ok(node.shutdown()?)
     }
+}
+
+/// Opens the listener for probes, metrics and the status page.
+fn start_http_server(address: &Address) -> std::io::Result<HttpServer> {
+    let server = HttpServer::bind(address)?;
+    let process = ProcessMetrics::started_now();
+    server.add_metrics(move || process.prometheus_text());
+    info!("status page at http://{}/, with /metrics, /livez and /readyz", server.address());
+    Ok(server)
 }
 
 /// Ends the process at the next signal.

@@ -80,28 +80,16 @@ fn each_controller_serves_metrics_and_one_is_active() {
 }
 
 #[test]
-fn only_metrics_are_served_and_idle_connections_are_closed() {
+fn the_listener_is_read_only_and_closes_with_the_controller() {
     let (mut cluster, ports) = start_with_metrics();
     let port = ports[0];
-    assert!(request(port, "GET", "/").starts_with("HTTP/1.1 404 "));
+    assert!(request(port, "GET", "/other").starts_with("HTTP/1.1 404 "));
     let rejected = request(port, "POST", "/metrics");
     assert!(rejected.starts_with("HTTP/1.1 405 ") && rejected.contains("allow: GET"), "{rejected}");
     let long = format!("GET /metrics HTTP/1.1\r\nA: {}\r\n\r\n", "a".repeat(100_000));
     let response = send(port, &long).unwrap_or_default();
     assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
-    // More idle connections than are allowed. They time out, and then a request is served.
-    let idle: Vec<TcpStream> = (0..20).map(|_| connect(port).unwrap()).collect();
-    assert!(is_served_within(port, Duration::from_secs(30)), "{}", cluster.logs());
-    drop(idle);
+    assert!(request(port, "GET", "/livez").starts_with("HTTP/1.1 200 "), "{}", cluster.logs());
     cluster.stop(1);
     assert!(connect(port).is_err(), "the listener is closed");
-}
-
-/// Whether a request gets the metrics within this time.
-fn is_served_within(port: u16, timeout: Duration) -> bool {
-    let mut stream = connect(port).unwrap();
-    stream.set_read_timeout(Some(timeout)).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).is_ok() && response.starts_with("HTTP/1.1 200 ")
 }

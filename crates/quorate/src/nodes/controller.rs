@@ -94,6 +94,10 @@ pub struct ControllerSpec {
     /// Settings of the controller, and its placer and policies ([`ControllerConfig::plugins`]). The node and cluster ids
     /// are set from the other fields.
     pub settings: ControllerConfig,
+    /// The listener that serves the controller's probes, metrics and status page. It responds from the time it is
+    /// opened, so also while the controller loads its log or waits for founders. The running node keeps it open.
+    #[cfg(feature = "http")]
+    pub http: Option<quorate_runtime::http::HttpServer>,
 }
 
 impl ControllerSpec {
@@ -117,6 +121,8 @@ impl ControllerSpec {
             log: LogConfig::default(),
             snapshots: SnapshotConfig::default(),
             settings: ControllerConfig::new(node, cluster_id),
+            #[cfg(feature = "http")]
+            http: None,
         }
     }
 
@@ -160,6 +166,8 @@ impl ControllerSpec {
         on_event: OnEvent,
     ) -> Result<(RunningNode, DirectoryLock), StartError> {
         let sockets = self.runtime_sockets(sockets);
+        #[cfg(feature = "http")]
+        let (http, on_event) = super::http::ControllerHttp::prepare(&self, on_event);
 
         // A stock node terminates on a fetch response that does not fit into one of its segments.
         let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
@@ -241,7 +249,10 @@ impl ControllerSpec {
         let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);
         let name = format!("controller-{}", self.node);
-        Ok((RunningNode::start(&name, node, worker, sockets, runtime, on_event)?, lock))
+        let running = RunningNode::start(&name, node, worker, sockets, runtime, on_event)?;
+        #[cfg(feature = "http")]
+        let running = running.with_http(http);
+        Ok((running, lock))
     }
 
     /// The sockets of the listeners, with their security.

@@ -139,6 +139,9 @@ impl ControllerSpec {
             )));
         }
 
+        #[cfg(feature = "http")]
+        super::http::report_founding(self);
+
         let new_cluster_id = os_seeded_rng().uuid().to_string();
         let discovery =
             Discovery::new(self.read_status()?, Some(new_cluster_id), runtime.clock.mono());

@@ -4,6 +4,8 @@ mod broker;
 mod controller;
 mod format;
 mod founding;
+#[cfg(feature = "http")]
+mod http;
 pub(crate) mod log_directories;
 mod observer;
 mod running_node;

@@ -39,6 +39,8 @@ pub struct RunningNode {
     handle: NodeHandle<KafkaMetrics>,
     published: LatestMetadata,
     stop_token: CancellationToken,
+    #[cfg(feature = "http")]
+    _http: Option<quorate_runtime::http::HttpServer>,
 }
 
 impl RunningNode {
@@ -71,7 +73,19 @@ impl RunningNode {
             on_event(event);
         });
         let handle = NodeHandle::start(name, node, worker, sockets, runtime, on_event)?;
-        Ok(RunningNode { handle, published, stop_token })
+        Ok(RunningNode {
+            handle,
+            published,
+            stop_token,
+            #[cfg(feature = "http")]
+            _http: None,
+        })
+    }
+
+    /// Serves this controller on its HTTP listener, if it has one.
+    #[cfg(feature = "http")]
+    pub(super) fn with_http(self, http: Option<super::http::ControllerHttp>) -> RunningNode {
+        RunningNode { _http: http.map(|http| http.serve(&self)), ..self }
     }
 
     /// The newest metadata that the node has published.

@@ -1,0 +1,88 @@
+//! Accepts the connections of the HTTP listener, and limits their number, their rate and their duration.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::debug;
+
+use super::{Content, responses};
+
+/// The maximum number of connections of an [`HttpServer`](super::HttpServer). Each needs a file descriptor.
+pub const CONNECTIONS_MAX: usize = 256;
+
+/// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up the CPU quota of a
+/// container, and every connection has more than 100 ms before newer ones replace it.
+const ACCEPTS_MAX: usize = 10;
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The pause after an error, such as a lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// How long a client may take to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum lifetime of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum size of a request's header. Browsers send the cookies of all ports of a host.
+const HEADER_BYTES_MAX: usize = 32 * 1024;
+
+/// Serves connections until the future is dropped.
+pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Content>) {
+    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        let interval_end = Instant::now() + ACCEPT_INTERVAL;
+        for _ in 0..ACCEPTS_MAX {
+            let stream = match socket.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    debug!("an HTTP connection was not accepted: {error}");
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+
+            // If the new connection had to wait, idle ones could make a probe fail and get the node killed.
+            open.retain(|task| !task.is_finished());
+            if open.len() >= CONNECTIONS_MAX
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
+            open.push_back(tokio::spawn(serve_connection(stream, content.clone())).abort_handle());
+        }
+        sleep_until(interval_end).await;
+    }
+}
+
+/// Serves the only request of a connection.
+async fn serve_connection(stream: TcpStream, content: Arc<Content>) {
+    let service = service_fn(|request| {
+        let content = content.clone();
+        let (head, _) = request.into_parts();
+        async move {
+            Ok::<_, Infallible>(responses::respond(&content, &head.method, head.uri.path()).await)
+        }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(REQUEST_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .half_close(true)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+
+    match timeout(CONNECTION_TIMEOUT, connection).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => debug!("an HTTP connection ended: {error}"),
+        Err(_) => debug!("an HTTP connection took too long"),
+    }
+}
