@@ -10,6 +10,7 @@
 //!   changes of the metadata to the active controller. [`broker::routing`] routes the requests of clients, on any thread.
 //! - [`codec::KafkaCodec`] stores the metadata records in Kafka's format.
 //! - [`events`] and [`metrics`] are those of these nodes, with Kafka's names.
+//! - [`health`] says what is wrong with a cluster.
 //! - [`startup`] reads what a log directory contains for the start of a node, beyond the log.
 //!
 //! Guarantees of both kinds of node:
@@ -101,6 +102,7 @@ pub mod codec;
 pub mod controller;
 pub mod delta_events;
 pub mod events;
+pub mod health;
 pub mod metrics;
 pub mod observer;
 pub mod recovery;

@@ -315,7 +315,8 @@ pub enum RaftAppendError {
     #[error("the batches do not start at the end of the log")]
     UnexpectedBaseOffset,
     /// Too many appends wait for the disk. Try again after the next [`RaftInput::Durable`].
-    #[error("too many appends wait for the disk")]
+    /// A transfer of the leadership also pauses appends, for at most the election timeout.
+    #[error("too many appends wait for the disk, or the leadership is being transferred")]
     Full,
     /// The batches are empty, not contiguous, or not of the leader's epoch.
     #[error("the batches are not contiguous records of the leader's epoch")]

@@ -191,6 +191,9 @@ impl<P> Raft<P> {
 
         self.record_contact(Some(replica));
         self.confirm_proposed_voter(replica);
+        if is_voter {
+            self.confirm_transfer_target(key, end);
+        }
         self.advance_high_watermark();
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Voter, VoterSet};
 
+use crate::leader_transfer::LeaderTransfer;
 use crate::linearizable_reads::PendingReads;
 use crate::membership::VoterChange;
 
@@ -44,6 +45,7 @@ pub(crate) struct LeaderState {
     pub(crate) reported_voters: BTreeMap<NodeId, Voter>,
     pub(crate) reads: PendingReads,
     pub(crate) voter_change: Option<VoterChange>,
+    pub(crate) transfer: Option<LeaderTransfer>,
     /// The largest epoch of observers that are ahead, and when the first fetch with it arrived.
     pub(crate) newer_observer_epoch: Option<(Epoch, MonoTime)>,
 }
@@ -61,6 +63,7 @@ impl LeaderState {
             reported_voters: BTreeMap::new(),
             reads: PendingReads::default(),
             voter_change: None,
+            transfer: None,
             newer_observer_epoch: None,
         }
     }

@@ -191,6 +191,7 @@ mod in_memory_cluster;
 mod io;
 mod leader;
 mod leader_state;
+mod leader_transfer;
 mod linearizable_reads;
 mod log;
 mod membership;

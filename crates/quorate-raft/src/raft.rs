@@ -218,9 +218,10 @@ impl<P> Raft<P> {
         self.log.end()
     }
 
-    /// Whether [`append`](Self::append) refuses batches because too many wait for the disk.
+    /// Whether [`append`](Self::append) refuses batches because too many wait for the disk, or
+    /// because the leadership is about to be transferred.
     pub fn is_full(&self) -> bool {
-        self.log.pending_len() >= self.config.max_unflushed_appends
+        self.log.pending_len() >= self.config.max_unflushed_appends || self.is_draining()
     }
 
     /// The end of the log and the epoch of its last record.
@@ -312,6 +313,7 @@ impl<P> Raft<P> {
             Request::AddVoter(add) => self.on_add_voter(from, add),
             Request::RemoveVoter(remove) => self.on_remove_voter(from, &remove),
             Request::UpdateVoter(update) => self.on_update_voter(from, update),
+            Request::TransferLeader(target) => self.on_transfer_leader(from, target),
             Request::ApiVersions => {
                 self.respond(from, Response::ApiVersions(ErrorCode::UnknownServerError));
             }
@@ -339,6 +341,7 @@ impl<P> Raft<P> {
             while self.handle_role_timeout() {}
             self.expire_pending_fetches();
             self.advance_voter_change();
+            self.advance_leader_transfer();
             self.report_stopped();
             if self.has_role_timer()
                 && let Some(at) = self.role_timeout()

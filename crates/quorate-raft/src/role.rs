@@ -42,7 +42,8 @@
 //!
 //! Two rows pass through Unattached: a Prospective voter that times out without a leader, and a
 //! Resigned one, which enters the next epoch. Both keep their expired deadline, so they campaign at
-//! once. A leader also resigns when its removal from the voter set is committed.
+//! once. A leader also resigns when its removal from the voter set is committed, and when it
+//! transfers the leadership.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -422,7 +423,7 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Replaces the role. Its pending requests, partial snapshot and voter change end.
+    /// Replaces the role. Its pending requests, partial snapshot, voter change and transfer end.
     fn set_role(&mut self, role: RoleState, deadline: MonoTime, reason: impl Display) {
         explain!(self, "{} -> {}: {reason}", self.role(), role.role());
         self.requests.on_role_change();
@@ -430,7 +431,10 @@ impl<P> Raft<P> {
 
         match std::mem::replace(&mut self.role, role) {
             RoleState::Follower(follower) => self.drop_partial_snapshot(follower.partial_snapshot),
-            RoleState::Leader(leader_state) => self.fail_voter_change(leader_state.voter_change),
+            RoleState::Leader(leader_state) => {
+                self.fail_voter_change(leader_state.voter_change);
+                self.fail_leader_transfer(leader_state.transfer);
+            }
             _ => {}
         }
     }

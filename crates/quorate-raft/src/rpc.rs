@@ -34,6 +34,9 @@ pub enum Request {
     RemoveVoter(RemoveVoterRequest),
     /// UpdateRaftVoter (82).
     UpdateVoter(UpdateVoterRequest),
+    /// TransferLeader, which Kafka does not have: resign in favour of that voter, or of any other;
+    /// only received.
+    TransferLeader(Option<NodeId>),
     /// ApiVersions (18), which a leader sends to a new voter; only sent.
     ApiVersions,
 }
@@ -59,6 +62,8 @@ pub enum Response {
     RemoveVoter(VoterChangeResponse),
     /// To [`Request::UpdateVoter`].
     UpdateVoter(QuorumEpochResponse),
+    /// To [`Request::TransferLeader`].
+    TransferLeader(TransferLeaderResponse),
     /// To [`Request::ApiVersions`], which only the driver can answer.
     ApiVersions(ErrorCode),
 }
@@ -315,6 +320,18 @@ pub struct VoterChangeResponse {
     pub message: Option<String>,
 }
 
+/// The response to TransferLeader. Without an error the leader has resigned, unless it is the
+/// successor itself. After an error the request has changed nothing.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TransferLeaderResponse {
+    /// The error of the request.
+    pub error: ErrorCode,
+    /// The error message.
+    pub message: Option<String>,
+    /// The voter that campaigns first. Another one can still win.
+    pub successor: Option<NodeId>,
+}
+
 /// The response to ApiVersions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApiVersionsResponse {
@@ -393,6 +410,9 @@ impl Request {
             Request::RemoveVoter(_) => {
                 Response::RemoveVoter(VoterChangeResponse::from_error(error))
             }
+            Request::TransferLeader(_) => {
+                Response::TransferLeader(TransferLeaderResponse::from_error(error))
+            }
             Request::ApiVersions => Response::ApiVersions(error),
         }
     }
@@ -402,7 +422,7 @@ impl Response {
     /// The response as the requesting node receives it, for drivers without Kafka's wire format.
     ///
     /// `read_log` returns the batches in a range of the log. `read_snapshot` returns the bytes of a chunk and
-    /// their number. `None` for a DescribeQuorum response, which no node requests.
+    /// their number. `None` for the responses to DescribeQuorum and TransferLeader, which no node requests.
     ///
     /// Call it before the next input of Raft. A driver that reads the log later must send no records if the node
     /// has lost its leadership meanwhile: they may be those that replaced its own.
@@ -421,7 +441,7 @@ impl Response {
             Response::ApiVersions(error) => {
                 PeerResponse::ApiVersions(ApiVersionsResponse { error, kraft_versions: None })
             }
-            Response::DescribeQuorum(_) => return None,
+            Response::DescribeQuorum(_) | Response::TransferLeader(_) => return None,
 
             Response::Fetch(response) => {
                 let epoch = response.leadership.epoch;
@@ -471,6 +491,20 @@ impl VoterChangeResponse {
     /// An error without a message.
     pub fn from_error(error: ErrorCode) -> VoterChangeResponse {
         VoterChangeResponse { error, message: None }
+    }
+}
+
+impl TransferLeaderResponse {
+    pub(crate) fn with_successor(successor: NodeId) -> TransferLeaderResponse {
+        TransferLeaderResponse { error: ErrorCode::None, message: None, successor: Some(successor) }
+    }
+
+    pub(crate) fn refusal(error: ErrorCode, message: impl Into<String>) -> TransferLeaderResponse {
+        TransferLeaderResponse { error, message: Some(message.into()), successor: None }
+    }
+
+    pub(crate) fn from_error(error: ErrorCode) -> TransferLeaderResponse {
+        TransferLeaderResponse { error, message: None, successor: None }
     }
 }
 

@@ -259,6 +259,9 @@ fn is_not_controller_response(response: &Response) -> bool {
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             return partitions.any(|it| it.error_code == ErrorCode::NotLeaderOrFollower);
         }
+        Response::TransferLeader(response) => {
+            return response.error_code == ErrorCode::NotLeaderOrFollower;
+        }
         Response::Fetch(response) => {
             let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             return partitions.any(|it| it.error_code == ErrorCode::NotLeaderOrFollower);

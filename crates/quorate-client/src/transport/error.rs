@@ -118,6 +118,7 @@ fn unsupported_api_hint(api: ApiKey) -> &'static str {
     match api {
         ApiKey::Metadata => ", as controllers do not; use the address of a broker",
         ApiKey::CallManager => "; use the addresses of controllers that have a manager",
+        ApiKey::TransferLeader => "; only a controller of quorate can transfer its leadership",
         _ => "",
     }
 }

@@ -52,14 +52,16 @@ pub const APIS: [ApiKey; 42] = [
     ApiKey::UnregisterController,
 ];
 
-/// The APIs of this controller. Without a manager it offers exactly Kafka's.
-fn offered_apis(config: &ControllerConfig) -> impl Iterator<Item = ApiKey> {
-    APIS.into_iter().chain(config.plugins.has_manager().then_some(ApiKey::CallManager))
+/// The APIs of this controller. Without a manager it offers exactly Kafka's to the clients of others.
+fn offered_apis(config: &ControllerConfig, is_own_client: bool) -> impl Iterator<Item = ApiKey> {
+    APIS.into_iter()
+        .chain(config.plugins.has_manager().then_some(ApiKey::CallManager))
+        .chain(is_own_client.then_some(ApiKey::TransferLeader))
 }
 
 /// Whether the listener accepts that version of the API.
 pub fn is_supported_api(config: &ControllerConfig, api: ApiKey, version: i16) -> bool {
-    offered_apis(config).any(|offered| offered == api)
+    offered_apis(config, true).any(|offered| offered == api)
         && api.versions().is_some_and(|range| range.contains(version))
 }
 
@@ -73,7 +75,10 @@ pub fn api_versions_response(
     end: Option<Offset>,
     kraft_version: KRaftVersion,
 ) -> ApiVersionsResponse {
-    let apis = offered_apis(config).filter_map(|api| Some((api.code(), api.versions()?)));
+    let is_own_client =
+        request.client_software_name == ApiVersionsRequest::from_quorate().client_software_name;
+    let apis =
+        offered_apis(config, is_own_client).filter_map(|api| Some((api.code(), api.versions()?)));
     let features = image.features();
     // A cluster without a metadata.version is at the lowest one.
     let minimum = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());

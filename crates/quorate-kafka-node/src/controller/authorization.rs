@@ -105,6 +105,7 @@ pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Respo
         Request::UpdateRaftVoter(_) => with_code!(UpdateRaftVoterResponse, error),
         Request::AddRaftVoter(_) => with_message!(AddRaftVoterResponse, error),
         Request::RemoveRaftVoter(_) => with_message!(RemoveRaftVoterResponse, error),
+        Request::TransferLeader(_) => with_message!(TransferLeaderResponse, error),
         Request::DescribeQuorum(_) => with_message!(DescribeQuorumResponse, error),
         Request::DescribeCluster(_) => with_message!(DescribeClusterResponse, error),
         Request::SaslHandshake(_) => with_code!(SaslHandshakeResponse, error),

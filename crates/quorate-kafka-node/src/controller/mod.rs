@@ -4,6 +4,7 @@ mod api_versions;
 mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod caller;
+mod health_checks;
 mod kraft_version;
 mod metrics;
 mod recovered_brokers;
@@ -39,6 +40,7 @@ use quorate_types::{MonoTime, Offset, Rng};
 
 use self::authentication::Authenticator;
 pub use self::authentication::{ListenerConfig, SecurityConfig};
+use self::health_checks::HealthChecks;
 use self::kraft_version::KRaftVersionUpgrades;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
@@ -92,6 +94,7 @@ pub struct ControllerNode {
     last_feature_change: Option<Offset>,
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
+    health_checks: HealthChecks,
     counts: ControllerCounts,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
@@ -141,6 +144,7 @@ impl ControllerNode {
             published_image: MetadataImage::default(),
             last_feature_change: None,
             status: None,
+            health_checks: HealthChecks::default(),
             counts: ControllerCounts::default(),
             is_stopping: false,
             events: VecDeque::new(),
@@ -210,6 +214,7 @@ impl ControllerNode {
 
                 ReplicaEvent::Leader { epoch, leader } => {
                     self.fail_kraft_version_upgrades();
+                    self.fail_health_confirmations();
                     self.registration.on_leader_changed(now.mono);
                     self.counts.new_active_controllers += u64::from(leader.is_some());
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
@@ -220,8 +225,10 @@ impl ControllerNode {
                 }
                 ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
 
-                // Reads use the published metadata, as in Kafka.
-                ReplicaEvent::ReadConfirmed { .. } => {}
+                // Kafka's reads use the published metadata without a confirmation.
+                ReplicaEvent::ReadConfirmed { upto, .. } => {
+                    self.health_checks.on_read_confirmed(upto)
+                }
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }
@@ -359,6 +366,7 @@ impl ControllerNode {
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
         self.connections.remove_connection(conn);
         self.authenticator.on_closed(conn);
+        self.health_checks.on_connection_closed(conn);
         let pending: Vec<u64> = self
             .quorum_requests
             .iter()
@@ -413,6 +421,8 @@ impl Node for ControllerNode {
         while self.replica.continue_round(now) {
             self.process_replica_events(now);
         }
+        self.confirm_health_checks(now);
+        self.run_health_scans(now);
         self.send_due_registration(now);
         self.connections.drain_outputs(&mut self.outputs);
         self.replica.quorum.drain_outputs(&mut self.outputs);
@@ -428,10 +438,15 @@ impl Node for ControllerNode {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        [self.replica.deadline(), self.registration.deadline(), self.authenticator.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.replica.deadline(),
+            self.registration.deadline(),
+            self.authenticator.deadline(),
+            self.health_checks.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {

@@ -29,6 +29,7 @@ use quorate_types::{ErrorCode, NodeId, catch_panic};
 use super::authorization::error_response;
 use super::caller;
 use super::{ControllerNode, PendingCommand, api_versions};
+use crate::health::HealthRequest;
 
 /// The maximum size of a request in bytes. A request is handled in one piece on the thread that Raft needs
 /// too, so a larger one would delay the quorum.
@@ -214,13 +215,18 @@ impl ControllerNode {
     ) {
         let has_authorizer = self.config().authorizer.is_some();
         match request {
+            Request::DescribeQuorum(request) => match HealthRequest::from_request(&request) {
+                Some(health) => self.handle_health_request(now, to, health, context),
+                None => self.submit_quorum_request(now, to, request.into(), context.listener),
+            },
+
             // Raft.
             Request::Vote(_)
             | Request::BeginQuorumEpoch(_)
             | Request::EndQuorumEpoch(_)
             | Request::Fetch(_)
             | Request::FetchSnapshot(_)
-            | Request::DescribeQuorum(_)
+            | Request::TransferLeader(_)
             | Request::AddRaftVoter(_)
             | Request::RemoveRaftVoter(_)
             | Request::UpdateRaftVoter(_) => {

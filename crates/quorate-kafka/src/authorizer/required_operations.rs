@@ -38,6 +38,7 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
         | ApiKey::UnregisterController
         | ApiKey::AddRaftVoter
         | ApiKey::RemoveRaftVoter
+        | ApiKey::TransferLeader
         | ApiKey::CallManager => AclOperation::ALTER,
         ApiKey::AlterClientQuotas => AclOperation::ALTER_CONFIGS,
         ApiKey::DescribeAcls | ApiKey::DescribeQuorum | ApiKey::ListPartitionReassignments => {

@@ -180,6 +180,11 @@ impl Topics {
         self.indexes.leaderless().len()
     }
 
+    /// Whether every replica of every partition is in its ISR, without iterating over them.
+    pub fn are_all_in_sync(&self) -> bool {
+        self.indexes.are_all_in_sync()
+    }
+
     /// The number of partitions whose leader is not the first replica.
     pub fn not_preferred_count(&self) -> usize {
         self.indexes.not_preferred().len()

@@ -138,6 +138,10 @@ impl TopicIndexes {
         self.brokers.get(&broker).map(counts).unwrap_or_default()
     }
 
+    pub(super) fn are_all_in_sync(&self) -> bool {
+        self.brokers.values().all(|shares| shares.isr_member_count == shares.replicas.len())
+    }
+
     pub(super) fn leaderless(&self) -> &Bitmap {
         &self.leaderless
     }

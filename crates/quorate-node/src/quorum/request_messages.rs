@@ -53,7 +53,9 @@ impl Quorum {
                 Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))
             }
 
-            rpc::Request::DescribeQuorum | rpc::Request::ApiVersions => {
+            rpc::Request::DescribeQuorum
+            | rpc::Request::TransferLeader(_)
+            | rpc::Request::ApiVersions => {
                 // The pool has requested this when it connected, but keeps only the versions. Raft
                 // needs the features.
                 Request::ApiVersions(ApiVersionsRequest::from_quorate())

@@ -83,6 +83,9 @@ impl Quorum {
             Request::AddRaftVoter(request) => self.add_voter_request_from_wire(request),
             Request::RemoveRaftVoter(request) => self.remove_voter_request_from_wire(request),
             Request::UpdateRaftVoter(request) => self.update_voter_request_from_wire(request),
+            Request::TransferLeader(request) => {
+                Ok(rpc::Request::TransferLeader(NodeId::from_wire(request.target_id)))
+            }
             other => unreachable!("{} is not a request to the quorum", other.key()),
         };
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_protocol::messages::{
     self, AddRaftVoterResponse, DescribeQuorumResponse, FetchResponse, FetchSnapshotResponse,
-    RemoveRaftVoterResponse, Response, UpdateRaftVoterResponse,
+    RemoveRaftVoterResponse, Response, TransferLeaderResponse, UpdateRaftVoterResponse,
 };
 use quorate_raft::RequestId;
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
@@ -59,6 +59,11 @@ macro_rules! epoch_response {
 }
 
 impl Quorum {
+    /// The response to a DescribeQuorum request of that version.
+    pub fn describe(&self, now: Now, version: i16) -> DescribeQuorumResponse {
+        describe_quorum_response_to_wire(now, &self.raft.describe_quorum(now.mono), version)
+    }
+
     /// Sends a response of Raft.
     pub(super) fn send_response(&mut self, now: Now, to: RequestId, mut response: rpc::Response) {
         // The request may have been cancelled.
@@ -106,6 +111,12 @@ impl Quorum {
             rpc::Response::UpdateVoter(response) => {
                 Response::UpdateRaftVoter(update_voter_response_to_wire(&response, listener))
             }
+            rpc::Response::TransferLeader(response) => Response::from(TransferLeaderResponse {
+                error_code: response.error,
+                error_message: response.message,
+                successor_id: NodeId::to_wire(response.successor),
+                ..Default::default()
+            }),
             // Raft never receives an ApiVersions request.
             rpc::Response::ApiVersions(_) => return,
         };

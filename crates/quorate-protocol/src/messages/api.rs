@@ -268,6 +268,7 @@ apis! {
     UpdateRaftVoter(UpdateRaftVoterRequest, UpdateRaftVoterResponse) = 82,
     UnregisterController(UnregisterControllerRequest, UnregisterControllerResponse) = 94,
     CallManager(CallManagerRequest, CallManagerResponse) = 10000,
+    TransferLeader(TransferLeaderRequest, TransferLeaderResponse) = 10001,
 }
 
 /// A request of one API, or a [`Request`] of any.

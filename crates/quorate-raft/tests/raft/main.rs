@@ -6,6 +6,7 @@ mod driver;
 mod durability;
 mod elections_and_commits;
 mod invariants;
+mod leader_transfer;
 mod lease;
 mod malformed_messages;
 mod membership;

@@ -150,13 +150,14 @@ impl MessageGenerator {
             _ => [
                 rpc::Request::DescribeQuorum,
                 rpc::Request::ApiVersions,
+                rpc::Request::TransferLeader(Some(key.id)),
                 rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter: key }),
                 rpc::Request::AddVoter(rpc::AddVoterRequest {
                     voter: key,
                     endpoints: vec![endpoint(4)],
                     ack_when_committed: self.rng.one_in(2),
                 }),
-            ][self.rng.index(4)]
+            ][self.rng.index(5)]
             .clone(),
         }
     }

@@ -67,6 +67,12 @@ fn inject_fault(cluster: &mut Cluster, rng: &mut Rng) {
             }
         }
         9 if rng.one_in(3) => cluster.set_disk_health(id, DiskHealth::Failing),
+        10 if rng.one_in(2) => {
+            if let Some(leader) = cluster.leader() {
+                let target = rng.one_in(2).then_some(other);
+                cluster.send_request(leader, rpc::Request::TransferLeader(target));
+            }
+        }
         10 if runs => {
             let epoch = cluster.raft(id).epoch();
             cluster.handle_input(id, Input::Resign { epoch });

@@ -39,7 +39,9 @@ pub fn describe_request(body: &rpc::Request) -> String {
         rpc::Request::AddVoter(add) => format!("add-voter {}", add.voter.id),
         rpc::Request::RemoveVoter(remove) => format!("remove-voter {}", remove.voter.id),
         rpc::Request::UpdateVoter(update) => format!("update-voter {}", update.voter.id),
-        rpc::Request::DescribeQuorum | rpc::Request::ApiVersions => format!("{body:?}"),
+        rpc::Request::DescribeQuorum
+        | rpc::Request::TransferLeader(_)
+        | rpc::Request::ApiVersions => format!("{body:?}"),
     }
 }
 
@@ -165,6 +167,7 @@ pub fn describe_response(body: &rpc::Response) -> String {
         rpc::Response::DescribeQuorum(reply) => {
             (reply.error, Some(&reply.leadership), String::new())
         }
+        rpc::Response::TransferLeader(reply) => (reply.error, None, format_node(reply.successor)),
         rpc::Response::ApiVersions(error) => (*error, None, String::new()),
     };
     let leadership =

@@ -245,6 +245,8 @@ impl ControllerSpec {
         if let Some(status) = status {
             node.set_status(status, &first.endpoint.name);
         }
+        let certificates = sockets.certificates();
+        node.set_certificates(move || certificates.current());
 
         let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);

@@ -1,0 +1,375 @@
+//! Responds to `quorate health`.
+//!
+//! Any controller reports its view of the quorum at once, and checks its published metadata on request. The question
+//! whether a node may stop needs current facts, so the active controller takes these steps:
+//!
+//! 1. It waits for a heartbeat of each other broker. One that was just killed is neither fenced nor out of its ISRs
+//!    yet, and must not be counted.
+//! 2. A majority confirms that it still leads, and the records that those heartbeats have caused are committed.
+//! 3. It checks the partitions of the published metadata, [`PARTITIONS_PER_ROUND`] in each round of the event loop.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_kafka::RequestContext;
+use quorate_metadata::{AclOperation, MetadataImage};
+use quorate_node::certificates::LoadedCertificate;
+use quorate_node::io::{Address, ConnId, Now};
+use quorate_node::metrics::{EventLoopMetrics, Readiness};
+use quorate_node::responder::Responder;
+use quorate_protocol::messages::DescribeQuorumResponse;
+use quorate_raft::ReadId;
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
+
+use super::ControllerNode;
+use crate::health::{
+    EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
+    PartitionScan, Problem, ProblemData, VoterAddress, broker_problems, certificate_problems,
+    default_min_isr, format_count, quorum_problems,
+};
+
+/// Less than a millisecond of work.
+const PARTITIONS_PER_ROUND: usize = 2_000;
+
+/// Each check holds an image, and with it the memory of replaced partitions.
+const CHECKS_MAX: usize = 16;
+
+type CertificateSource = Box<dyn Fn() -> Vec<LoadedCertificate> + Send>;
+
+/// The requests that check the metadata.
+#[derive(Default)]
+pub(super) struct HealthChecks {
+    certificates: Option<CertificateSource>,
+    /// In the order of their arrival.
+    pending: Vec<HealthCheck>,
+    confirmed_read: ReadId,
+}
+
+struct HealthCheck {
+    to: Responder,
+    request: HealthRequest,
+    context: RequestContext,
+    stage: Stage,
+}
+
+enum Stage {
+    AwaitingHeartbeats { since: MonoTime, until: MonoTime },
+    Confirming { read: ReadId, end: Offset, silent_brokers: BTreeSet<NodeId> },
+    Scanning(Box<Scan>),
+}
+
+struct Scan {
+    partitions: PartitionScan,
+    /// The end of the metadata that is checked.
+    end: Offset,
+    /// The result without the partitions.
+    report: MetadataReport,
+}
+
+impl HealthChecks {
+    pub(super) fn on_read_confirmed(&mut self, upto: ReadId) {
+        self.confirmed_read = upto;
+    }
+
+    pub(super) fn on_connection_closed(&mut self, conn: ConnId) {
+        self.pending.retain(|check| check.to.conn() != conn);
+    }
+
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        let deadlines = self.pending.iter().filter_map(|check| match check.stage {
+            Stage::AwaitingHeartbeats { until, .. } => Some(until),
+            Stage::Confirming { .. } => None,
+            Stage::Scanning(_) => Some(MonoTime::ZERO),
+        });
+        deadlines.min()
+    }
+}
+
+impl ControllerNode {
+    /// Sets the function that returns the certificates in use, whose expiry `quorate health` reports. It is called on
+    /// the event loop and must not block.
+    pub fn set_certificates(
+        &mut self,
+        source: impl Fn() -> Vec<LoadedCertificate> + Send + 'static,
+    ) {
+        self.health_checks.certificates = Some(Box::new(source));
+    }
+
+    pub(super) fn handle_health_request(
+        &mut self,
+        now: Now,
+        to: Responder,
+        request: HealthRequest,
+        context: RequestContext,
+    ) {
+        if !request.checks_metadata {
+            let report = self.health_report(now, &request, &context);
+            return self.send_health_report(now, &to, &report);
+        }
+        if self.health_checks.pending.len() >= CHECKS_MAX {
+            let response = DescribeQuorumResponse {
+                error_code: ErrorCode::ThrottlingQuotaExceeded,
+                error_message: Some(format!("{CHECKS_MAX} other health checks are running")),
+                ..Default::default()
+            };
+            return to.send_response(&response.into(), &mut self.connections);
+        }
+
+        let stage = if request.without().is_some() && self.is_active() {
+            let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+            let until = now.mono + wait.min(self.config().broker_session_timeout);
+            Stage::AwaitingHeartbeats { since: now.mono, until }
+        } else {
+            self.start_scan(&request, None)
+        };
+        self.health_checks.pending.push(HealthCheck { to, request, context, stage });
+    }
+
+    /// The reads that would confirm the checks have failed with the epoch.
+    pub(super) fn fail_health_confirmations(&mut self) {
+        let mut checks = std::mem::take(&mut self.health_checks.pending);
+        for check in checks.iter_mut().filter(|it| !matches!(it.stage, Stage::Scanning(_))) {
+            check.stage = self.start_scan(&check.request, None);
+        }
+        self.health_checks.pending = checks;
+    }
+
+    /// Starts the confirmation of the checks that have waited for heartbeats.
+    pub(super) fn confirm_health_checks(&mut self, now: Now) {
+        let mut has_begun_read = false;
+        let mut checks = std::mem::take(&mut self.health_checks.pending);
+        for check in &mut checks {
+            let Stage::AwaitingHeartbeats { since, until } = check.stage else {
+                continue;
+            };
+
+            // A paused command may be halfway through the ISRs of a broker that stops.
+            let without = check.request.without();
+            let is_paused = self.replica.engine.paused_job_count() > 0;
+            let is_waiting = is_paused || self.silent_brokers(since, without).next().is_some();
+            if is_waiting && now.mono < until {
+                continue;
+            }
+            has_begun_read = true;
+
+            let (silent_brokers, end) =
+                (self.silent_brokers(since, without).collect(), self.applied_end());
+            check.stage = match self.replica.quorum.begin_linearizable_read(now) {
+                Some(read) if !is_paused => Stage::Confirming { read, end, silent_brokers },
+                _ => self.start_scan(&check.request, None),
+            };
+        }
+        self.health_checks.pending = checks;
+
+        // A single voter confirms a read at once.
+        while has_begun_read && self.replica.continue_round(now) {
+            self.process_replica_events(now);
+        }
+    }
+
+    /// Starts the scans that are confirmed, and runs a step of the oldest scan.
+    pub(super) fn run_health_scans(&mut self, now: Now) {
+        let mut checks = std::mem::take(&mut self.health_checks.pending);
+        for check in &mut checks {
+            if let Stage::Confirming { read, end, silent_brokers } = &check.stage
+                && *read <= self.health_checks.confirmed_read
+                && *end <= self.replica.engine.stable_end()
+            {
+                check.stage = self.start_scan(&check.request, Some(silent_brokers));
+            }
+        }
+
+        if let Some(oldest) = checks.iter().position(|it| matches!(it.stage, Stage::Scanning(_)))
+            && let Stage::Scanning(scan) = &mut checks[oldest].stage
+            && scan.partitions.run_step(PARTITIONS_PER_ROUND)
+            && let HealthCheck { to, request, context, stage: Stage::Scanning(scan) } =
+                checks.remove(oldest)
+        {
+            let report = HealthReport {
+                metadata_end: scan.end.0,
+                metadata: self.finish_scan(*scan, &request, &context),
+                ..self.health_report(now, &request, &context)
+            };
+            self.send_health_report(now, &to, &report);
+        }
+        self.health_checks.pending = checks;
+    }
+
+    /// The active brokers other than `without` that have sent no heartbeat after `since`.
+    fn silent_brokers(
+        &self,
+        since: MonoTime,
+        without: Option<NodeId>,
+    ) -> impl Iterator<Item = NodeId> {
+        let sessions = self.replica.engine.soft_state().map(|state| &state.managers.sessions);
+        let active = self.published_image.brokers().filter(|broker| broker.is_active());
+        active.map(|broker| broker.id).filter(move |id| {
+            let last_heartbeat = sessions.and_then(|it| it.get(*id)?.last_heartbeat);
+            Some(*id) != without && last_heartbeat <= Some(since)
+        })
+    }
+
+    /// Starts to check the published metadata. `silent_brokers` is `None` unless steps 1 and 2 have succeeded.
+    fn start_scan(
+        &self,
+        request: &HealthRequest,
+        silent_brokers: Option<&BTreeSet<NodeId>>,
+    ) -> Stage {
+        let image = &self.published_image;
+        let default_min_isr = default_min_isr(self.config());
+        let mut report = MetadataReport {
+            broker_count: i32::try_from(image.brokers().count()).unwrap_or(i32::MAX),
+            partition_count: i64::try_from(image.topics().partition_count()).unwrap_or(i64::MAX),
+            ..Default::default()
+        };
+
+        let outage = request.without().map(|without| {
+            report.is_broker = image.broker(without).is_some();
+            report.is_controller = image.controller(without).is_some();
+            report.is_current = silent_brokers.is_some();
+            report.notes = outage_notes(image, without, silent_brokers, default_min_isr);
+
+            let is_silent = |id| silent_brokers.is_some_and(|silent| silent.contains(&id));
+            let active = image.brokers().filter(|broker| broker.is_active()).map(|it| it.id);
+            Outage {
+                live_brokers: active.filter(|id| *id != without && !is_silent(*id)).collect(),
+                ignores_non_redundant: request.ignores_non_redundant,
+            }
+        });
+        if outage.is_none() {
+            report.problems = problems_to_wire(broker_problems(image));
+        }
+
+        let partitions = PartitionScan::new(image.clone(), default_min_isr, outage);
+        Stage::Scanning(Box::new(Scan { partitions, end: self.published_end(), report }))
+    }
+
+    fn finish_scan(
+        &self,
+        scan: Scan,
+        request: &HealthRequest,
+        context: &RequestContext,
+    ) -> MetadataReport {
+        let Scan { partitions, mut report, .. } = scan;
+        let mut problems = match request.without() {
+            Some(node) => partitions.health.problems_without(node),
+            None => partitions.health.problems(),
+        };
+
+        // Describe on the cluster does not allow the client to learn the names of topics.
+        let authorizer =
+            self.replica.engine.controller().authorizer_for(&self.published_image, context);
+        for problem in &mut problems {
+            let examples = &mut problem.partitions.examples;
+            examples.retain(|it| authorizer.allows_topic(AclOperation::DESCRIBE, &it.topic));
+        }
+        report.problems.extend(problems_to_wire(problems));
+
+        if partitions.non_redundant_count > 0 {
+            let count = partitions.non_redundant_count;
+            let subject =
+                format_count(count, "partition needs all its", "partitions need all their");
+            let consequence = if request.ignores_non_redundant {
+                "That is ignored, and writes to them can fail"
+            } else {
+                "Waiting does not help; --ignore-non-redundant accepts that writes to them fail"
+            };
+            report.notes.push(format!("{subject} replicas. {consequence}."));
+        }
+        report
+    }
+
+    /// The end of the published metadata; zero if there is none yet.
+    fn published_end(&self) -> Offset {
+        let has_metadata = self.published_image.features().has_metadata_version();
+        if has_metadata { self.replica.engine.stable_end() } else { Offset::ZERO }
+    }
+
+    /// The report without brokers and partitions.
+    fn health_report(
+        &self,
+        now: Now,
+        request: &HealthRequest,
+        context: &RequestContext,
+    ) -> HealthReport {
+        let (node, cluster_id) = (self.config().node_id, self.config().cluster_id.clone());
+        let quorum = self.replica.quorum.metrics(now, EventLoopMetrics::default()).quorum;
+        let has_leader = quorum.readiness != Readiness::NoLeader;
+
+        let certificates = self.health_checks.certificates.as_ref().map(|source| source());
+        let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);
+        let certificate_problems = certificate_problems(
+            node,
+            &certificates.unwrap_or_default(),
+            now.wall,
+            Duration::from_millis(warning_ms),
+        );
+
+        let voters = self.voter_ids().into_iter().map(|id| VoterAddress {
+            id: id.0,
+            address: self.voter_address(id, &context.listener).map(|it| it.to_string()),
+            ..Default::default()
+        });
+        HealthReport {
+            node_id: node.0,
+            cluster_id,
+            has_leader,
+            is_ready: quorum.readiness.is_ready(),
+            voters: voters.collect(),
+            quorum_problems: problems_to_wire(quorum_problems(has_leader, &quorum.voters)),
+            certificate_problems: problems_to_wire(certificate_problems),
+            metadata_end: self.published_end().0,
+            ..Default::default()
+        }
+    }
+
+    /// The address of a voter on a listener. Static voters have only their first listener in the voter set.
+    fn voter_address(&self, id: NodeId, listener: &str) -> Option<Address> {
+        let endpoints = &self.replica.quorum.raft().voters().get(id)?.endpoints;
+        if let Some(endpoint) = endpoints.iter().find(|it| it.name == listener) {
+            return Some(Address::from(endpoint));
+        }
+
+        let registered = &self.published_image.controller(id)?.endpoints;
+        let endpoint = registered.iter().find(|it| it.name == listener)?;
+        Some(Address::new(endpoint.host.clone(), endpoint.port))
+    }
+
+    fn send_health_report(&mut self, now: Now, to: &Responder, report: &HealthReport) {
+        let mut response = self.replica.quorum.describe(now, to.api_version());
+        report.add_to_response(&mut response);
+        to.send_response(&response.into(), &mut self.connections);
+    }
+}
+
+/// Sentences about the brokers that do not count besides `without`, and about settings that cannot be known.
+fn outage_notes(
+    image: &MetadataImage,
+    without: NodeId,
+    silent_brokers: Option<&BTreeSet<NodeId>>,
+    default_min_isr: usize,
+) -> Vec<String> {
+    let inactive = broker_problems(image).into_iter().filter(|it| it.node != Some(without));
+    let mut notes: Vec<String> = inactive.map(|problem| problem.to_string()).collect();
+
+    let silent = silent_brokers.into_iter().flatten().take(EXAMPLES_MAX);
+    notes.extend(silent.map(|id| {
+        format!(
+            "Broker {id} has sent no heartbeat during this check, so its replicas do not count."
+        )
+    }));
+
+    if image.broker(without).is_some()
+        && image.configs().cluster_config(MIN_INSYNC_REPLICAS).is_none()
+    {
+        notes.push(format!(
+            "The cluster has no default for {MIN_INSYNC_REPLICAS}, so the controller's {default_min_isr} is \
+             assumed. A value in a broker's properties file is not known here."
+        ));
+    }
+    notes
+}
+
+fn problems_to_wire(problems: Vec<Problem>) -> Vec<ProblemData> {
+    problems.into_iter().map(ProblemData::from).collect()
+}

@@ -1,0 +1,119 @@
+//! What is wrong with a cluster, in sentences. `quorate health`, the status page and the metrics all use these
+//! functions, so they agree.
+//!
+//! | Function | reports | cost |
+//! |---|---|---|
+//! | [`quorum_problems`] | no leader, silent and lagging voters | the voters |
+//! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
+//! | [`certificate_problems`] | certificates that expire | the certificates |
+//! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR | the partitions |
+
+mod messages;
+mod partitions;
+mod problem;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_metadata::MetadataImage;
+use quorate_node::certificates::{CertificateStore, LoadedCertificate};
+use quorate_node::metrics::VoterMetrics;
+use quorate_types::{NodeId, WallTime};
+
+pub use self::messages::{HealthReport, HealthRequest, MetadataReport, ProblemData, VoterAddress};
+pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};
+pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, default_min_isr};
+pub(crate) use self::problem::format_count;
+use self::problem::format_duration;
+pub use self::problem::{Problem, ProblemKind};
+
+/// A certificate is a problem this long before it expires.
+pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The largest number of brokers or partitions that are named for one kind of problem. The others are counted.
+pub const EXAMPLES_MAX: usize = 20;
+
+/// A voter that lacks more records than this lags. One that keeps up lacks a few rounds of the engine at most.
+const VOTER_LAG_MAX: u64 = 50_000;
+
+/// The problems of the quorum as one node sees it. Only the leader watches all voters.
+pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if !has_leader {
+        let summary = "The quorum has no leader, so no metadata can change";
+        problems.push(Problem::new(ProblemKind::NoLeader, None, summary));
+    }
+
+    for voter in voters {
+        let id = voter.id;
+        if voter.is_silent {
+            let silence = voter.since_contact.map_or("an unknown time".into(), format_duration);
+            let summary = format!("Voter {id} has been silent for {silence}");
+            let address = voter.address.as_ref().filter(|_| voter.is_unreachable);
+            problems.push(Problem {
+                detail: address.map(|address| format!("its peers cannot reach {address}")),
+                ..Problem::new(ProblemKind::SilentVoter, Some(id), summary)
+            });
+        } else if let Some(lag) = voter.lag.filter(|lag| *lag > VOTER_LAG_MAX) {
+            let summary = format!("Voter {id} is {lag} records behind the leader");
+            problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
+        }
+    }
+    problems
+}
+
+/// The registered brokers that cannot lead partitions. At most [`EXAMPLES_MAX`] are named.
+pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
+    let mut inactive = image.brokers().filter(|broker| !broker.is_active());
+
+    let mut problems = Vec::new();
+    for broker in inactive.by_ref().take(EXAMPLES_MAX) {
+        let id = broker.id;
+        let (kind, summary) = if broker.fenced {
+            let causes = "it has stopped, is starting, or does not reach the active controller";
+            (ProblemKind::FencedBroker, format!("Broker {id} is fenced: {causes}"))
+        } else {
+            (ProblemKind::StoppingBroker, format!("Broker {id} is in controlled shutdown"))
+        };
+        problems.push(Problem::new(kind, Some(id), summary));
+    }
+
+    let others = inactive.count();
+    if others > 0 {
+        let others = format_count(others, "more broker is", "more brokers are");
+        let summary = format!("{others} fenced or in controlled shutdown");
+        problems.push(Problem::new(ProblemKind::FencedBroker, None, summary));
+    }
+    problems
+}
+
+/// The node's own certificates that have expired, or expire within `warning_period`.
+///
+/// Authorities are left out: an old one stays in the trust store during a rotation, and peers do not check its expiry.
+pub fn certificate_problems(
+    node: NodeId,
+    certificates: &[LoadedCertificate],
+    now: WallTime,
+    warning_period: Duration,
+) -> Vec<Problem> {
+    // Several listeners and the outbound connections often share one certificate.
+    let own = certificates.iter().filter(|it| it.store == CertificateStore::Key);
+    let distinct: BTreeSet<_> = own.map(|it| (it.expires, &it.subject, &it.serial)).collect();
+
+    let mut problems = Vec::new();
+    for (expires, subject, serial) in distinct {
+        let distance = Duration::from_millis(expires.0.abs_diff(now.0));
+        let (kind, when) = if expires <= now {
+            (ProblemKind::ExpiredCertificate, format!("expired {} ago", format_duration(distance)))
+        } else if distance <= warning_period {
+            (ProblemKind::ExpiringCertificate, format!("expires in {}", format_duration(distance)))
+        } else {
+            continue;
+        };
+        problems.push(Problem {
+            detail: Some(format!("subject \"{subject}\", serial number {serial}")),
+            ..Problem::new(kind, Some(node), format!("A certificate of controller {node} {when}"))
+        });
+    }
+    problems
+}

@@ -1,0 +1,261 @@
+//! The partitions that need attention, now or after some brokers have stopped.
+//!
+//! The minimum ISR of a partition is `min.insync.replicas` as its leader resolves it: from the topic, the broker, the
+//! cluster, or the properties file. It is at most the number of replicas, as in Kafka. The metadata does not contain
+//! the files of brokers, so the controller's own file stands in for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_kafka::ControllerConfig;
+use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
+use quorate_types::NodeId;
+
+use super::{EXAMPLES_MAX, Problem, ProblemKind, format_count};
+
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+
+/// `min.insync.replicas` in the controller's properties file, or else Kafka's default.
+pub fn default_min_isr(config: &ControllerConfig) -> usize {
+    config.static_configs.get(MIN_INSYNC_REPLICAS).and_then(|it| parse_min_isr(it)).unwrap_or(1)
+}
+
+fn parse_min_isr(value: &str) -> Option<usize> {
+    value.trim().parse().ok()
+}
+
+/// A partition that needs attention. It is displayed as one line with its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionExample {
+    /// The name of its topic.
+    pub topic: Arc<str>,
+    /// Its index.
+    pub index: i32,
+    /// Its leader.
+    pub leader: Option<NodeId>,
+    /// Its replicas.
+    pub replicas: Vec<NodeId>,
+    /// Its in-sync replicas.
+    pub isr: Vec<NodeId>,
+    /// Its effective minimum ISR.
+    pub min_isr: usize,
+}
+
+impl fmt::Display for PartitionExample {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |ids: &[NodeId]| match ids {
+            [] => "none".to_owned(),
+            ids => ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","),
+        };
+        let PartitionExample { topic, index, leader, replicas, isr, min_isr } = self;
+        let (leader, replicas, isr) = (list(leader.as_slice()), list(replicas), list(isr));
+        write!(f, "{topic}-{index}: leader {leader}, replicas {replicas}, ")?;
+        write!(f, "ISR {isr}, minimum ISR {min_isr}")
+    }
+}
+
+/// The partitions in one state.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PartitionList {
+    /// Their number.
+    pub count: usize,
+    /// The first [`EXAMPLES_MAX`] of them, by name and index.
+    pub examples: Vec<PartitionExample>,
+}
+
+/// The partitions that need attention. Each is in one list.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PartitionHealth {
+    /// Those without a leader.
+    pub offline: PartitionList,
+    /// Those with a leader that refuses writes with `acks=all`.
+    pub below_min_isr: PartitionList,
+    /// Those that have their minimum ISR, but a replica outside the ISR. They are no problem.
+    pub under_replicated: PartitionList,
+}
+
+impl PartitionHealth {
+    /// Checks all partitions. `default_min_isr` applies where the metadata sets no `min.insync.replicas`; see
+    /// [`default_min_isr`].
+    ///
+    /// This takes about a second for ten million partitions, unless all of them are in sync. Do not call it on the event
+    /// loop of a node.
+    pub fn scan(image: &MetadataImage, default_min_isr: usize) -> PartitionHealth {
+        let mut scan = PartitionScan::new(image.clone(), default_min_isr, None);
+        scan.run_step(usize::MAX);
+        scan.health
+    }
+
+    /// The offline partitions and those below their minimum ISR.
+    pub fn problems(&self) -> Vec<Problem> {
+        let count =
+            |list: &PartitionList| format_count(list.count, "partition is", "partitions are");
+        self.problems_with_summaries(
+            format!("{} offline", count(&self.offline)),
+            format!(
+                "{} below the minimum ISR, so writes with acks=all fail",
+                count(&self.below_min_isr)
+            ),
+        )
+    }
+
+    /// The same for the result of a scan without `node`.
+    pub(crate) fn problems_without(&self, node: NodeId) -> Vec<Problem> {
+        let start = |list: &PartitionList| {
+            format!("Without node {node}, {}", format_count(list.count, "partition", "partitions"))
+        };
+        self.problems_with_summaries(
+            format!("{} would be offline", start(&self.offline)),
+            format!("{} would be below the minimum ISR", start(&self.below_min_isr)),
+        )
+    }
+
+    fn problems_with_summaries(&self, offline: String, below_min_isr: String) -> Vec<Problem> {
+        let lists = [
+            (ProblemKind::OfflinePartitions, &self.offline, offline),
+            (ProblemKind::PartitionsBelowMinIsr, &self.below_min_isr, below_min_isr),
+        ];
+        let problems = lists.into_iter().filter(|(_, list, _)| list.count > 0);
+        problems
+            .map(|(kind, list, summary)| Problem {
+                partitions: list.clone(),
+                ..Problem::new(kind, None, summary)
+            })
+            .collect()
+    }
+}
+
+/// The assumption that only some brokers remain.
+#[derive(Debug, Clone)]
+pub(crate) struct Outage {
+    pub(crate) live_brokers: BTreeSet<NodeId>,
+    /// Whether to leave out the partitions that need all their replicas.
+    pub(crate) ignores_non_redundant: bool,
+}
+
+/// A check of all partitions of an image, in steps.
+#[derive(Debug)]
+pub(crate) struct PartitionScan {
+    pub(crate) health: PartitionHealth,
+    /// The partitions that need all their replicas and lose one in the outage, ignored or not.
+    pub(crate) non_redundant_count: usize,
+    image: MetadataImage,
+    outage: Option<Outage>,
+    cluster_min_isr: usize,
+    broker_min_isr: BTreeMap<NodeId, usize>,
+    /// The topic and the partition at which the next step begins; `None` at the end.
+    next: Option<(Arc<str>, i32)>,
+}
+
+impl PartitionScan {
+    pub(crate) fn new(
+        image: MetadataImage,
+        default_min_isr: usize,
+        outage: Option<Outage>,
+    ) -> PartitionScan {
+        let configs = image.configs();
+        let cluster_min_isr = configs.cluster_config(MIN_INSYNC_REPLICAS).and_then(parse_min_isr);
+        let broker_min_isr = configs.resources_of(ConfigKind::BROKER).filter_map(|broker| {
+            let value = parse_min_isr(configs.get(broker, MIN_INSYNC_REPLICAS)?)?;
+            Some((NodeId(broker.name.parse().ok()?), value))
+        });
+
+        // The indexes show a healthy cluster without a look at any partition.
+        let topics = image.topics();
+        let loses_broker = outage.as_ref().is_some_and(|outage| {
+            image.brokers().any(|broker| !outage.live_brokers.contains(&broker.id))
+        });
+        let is_healthy =
+            !loses_broker && topics.leaderless_count() == 0 && topics.are_all_in_sync();
+
+        PartitionScan {
+            health: PartitionHealth::default(),
+            non_redundant_count: 0,
+            cluster_min_isr: cluster_min_isr.unwrap_or(default_min_isr),
+            broker_min_isr: broker_min_isr.collect(),
+            next: (!is_healthy).then(|| ("".into(), 0)),
+            image,
+            outage,
+        }
+    }
+
+    /// Checks at most `limit` more partitions. Returns whether the scan is complete.
+    pub(crate) fn run_step(&mut self, mut limit: usize) -> bool {
+        let Some((first_topic, mut first_index)) = self.next.take() else {
+            return true;
+        };
+
+        let image = self.image.clone();
+        for topic in image.topics().iter_from(&first_topic) {
+            let own = image.configs().topic_config(topic.name(), MIN_INSYNC_REPLICAS);
+            let topic_min_isr = own.and_then(parse_min_isr);
+
+            for (index, partition) in topic.partitions_from(std::mem::take(&mut first_index)) {
+                if limit == 0 {
+                    self.next = Some((topic.name().clone(), index));
+                    return false;
+                }
+                limit -= 1;
+                self.check_partition(topic, index, &partition, topic_min_isr);
+            }
+        }
+        true
+    }
+
+    fn check_partition(
+        &mut self,
+        topic: Topic<'_>,
+        index: i32,
+        partition: &Partition,
+        topic_min_isr: Option<usize>,
+    ) {
+        let is_live = |id: &&NodeId| {
+            self.outage.as_ref().is_none_or(|outage| outage.live_brokers.contains(*id))
+        };
+        let in_sync = partition.isr.iter().filter(is_live).count();
+        let replicas = partition.replicas.len();
+        let is_offline = partition.leader.is_none() || in_sync == 0;
+        if !is_offline && in_sync >= replicas {
+            return;
+        }
+
+        // If the leader stops, any replica can succeed it, so the strictest setting counts.
+        let of_broker = |id| self.broker_min_isr.get(id).copied().unwrap_or(self.cluster_min_isr);
+        let of_leader = || match partition.leader.as_ref().filter(is_live) {
+            Some(leader) => of_broker(leader),
+            None => partition.replicas.iter().map(of_broker).max().unwrap_or(1),
+        };
+        let min_isr = topic_min_isr.unwrap_or_else(of_leader).min(replicas);
+
+        // Waiting does not help such a partition. It does help one of several replicas that would go offline.
+        if let Some(outage) = &self.outage
+            && min_isr == replicas
+            && (!is_offline || replicas == 1)
+        {
+            self.non_redundant_count += 1;
+            if outage.ignores_non_redundant {
+                return;
+            }
+        }
+
+        let list = if is_offline {
+            &mut self.health.offline
+        } else if in_sync < min_isr {
+            &mut self.health.below_min_isr
+        } else {
+            &mut self.health.under_replicated
+        };
+        list.count += 1;
+        if list.examples.len() < EXAMPLES_MAX {
+            list.examples.push(PartitionExample {
+                topic: topic.name().clone(),
+                index,
+                leader: partition.leader,
+                replicas: partition.replicas.to_vec(),
+                isr: partition.isr.to_vec(),
+                min_isr,
+            });
+        }
+    }
+}

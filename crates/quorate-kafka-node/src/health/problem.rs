@@ -1,0 +1,118 @@
+//! One thing that is wrong.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate_types::NodeId;
+
+use super::PartitionList;
+
+macro_rules! problem_kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
+        /// The kind of a [`Problem`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum ProblemKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl ProblemKind {
+            /// The name in JSON, such as `noLeader`.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(ProblemKind::$kind => $name,)*
+                }
+            }
+
+            /// The kind with that name. The kinds of later versions are [`Unknown`](ProblemKind::Unknown).
+            pub fn from_name(name: &str) -> ProblemKind {
+                match name {
+                    $($name => ProblemKind::$kind,)*
+                    _ => ProblemKind::Unknown,
+                }
+            }
+        }
+    };
+}
+
+problem_kinds! {
+    /// The quorum has no leader.
+    NoLeader = "noLeader",
+    /// Too few live voters would remain.
+    NoMajority = "noMajority",
+    /// Its peers do not hear from a voter.
+    SilentVoter = "silentVoter",
+    /// No controller of the cluster responds at an address.
+    UnreachableAddress = "unreachableAddress",
+    /// A controller has not caught up with the leader.
+    LaggingController = "laggingController",
+    /// A broker is fenced.
+    FencedBroker = "fencedBroker",
+    /// A broker is in controlled shutdown.
+    StoppingBroker = "stoppingBroker",
+    /// Partitions have no leader.
+    OfflinePartitions = "offlinePartitions",
+    /// Partitions have a leader, and fewer in-sync replicas than their minimum.
+    PartitionsBelowMinIsr = "partitionsBelowMinIsr",
+    /// A certificate has expired.
+    ExpiredCertificate = "expiredCertificate",
+    /// A certificate expires soon.
+    ExpiringCertificate = "expiringCertificate",
+    /// Something could not be checked.
+    Unknown = "unknown",
+}
+
+impl ProblemKind {
+    /// Whether requests fail because of it. The other kinds only make the next failure worse.
+    pub fn is_critical(self) -> bool {
+        use ProblemKind::{ExpiredCertificate, NoLeader, OfflinePartitions, PartitionsBelowMinIsr};
+        matches!(self, NoLeader | OfflinePartitions | PartitionsBelowMinIsr | ExpiredCertificate)
+    }
+}
+
+/// One thing that is wrong. It is displayed as a sentence of the summary and the detail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// Its kind.
+    pub kind: ProblemKind,
+    /// The controller or broker that it is about.
+    pub node: Option<NodeId>,
+    /// A sentence without the full stop. It contains ids and numbers, but no names of topics, hosts or principals.
+    pub summary: String,
+    /// Addresses, subjects and errors. They may come from the network, so they have to be escaped.
+    pub detail: Option<String>,
+    /// The partitions that it is about.
+    pub partitions: PartitionList,
+}
+
+impl Problem {
+    /// A problem without a detail and without partitions.
+    pub fn new(kind: ProblemKind, node: Option<NodeId>, summary: impl Into<String>) -> Problem {
+        let partitions = PartitionList::default();
+        Problem { kind, node, summary: summary.into(), detail: None, partitions }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.detail {
+            Some(detail) => write!(f, "{}: {detail}.", self.summary),
+            None => write!(f, "{}.", self.summary),
+        }
+    }
+}
+
+/// A number with the words that fit it.
+pub(crate) fn format_count(count: usize, one: &str, several: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { several })
+}
+
+/// A duration in the largest unit of which it has two, rounded down.
+pub(crate) fn format_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} minutes", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} hours", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
