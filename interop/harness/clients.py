@@ -24,15 +24,20 @@ class Clients:
         """Installs kcat and the Python clients if they are missing."""
         if not shutil.which("kcat"):
             self._must(["apt-get", "install", "-y", "-q", "kcat"], ["apt-get", "update", "-q"])
-        wanted = REQUIREMENTS.read_text()
-        done = CACHE / "venv" / "installed.txt"
-        if not done.exists() or done.read_text() != wanted:
-            shutil.rmtree(CACHE / "venv", ignore_errors=True)
-            self._must([sys.executable, "-m", "venv", str(CACHE / "venv")])
-            pip = [str(self.python), "-m", "pip", "install", "-q", "--disable-pip-version-check"]
-            self._must([*pip, "-r", str(REQUIREMENTS)])
-            done.write_text(wanted)
+        self.install_packages("venv", REQUIREMENTS)
         return self
+
+    def install_packages(self, name, requirements):
+        """Installs Python packages into a virtual environment in the cache; returns the directory of its programs."""
+        home, wanted = CACHE / name, requirements.read_text()
+        done = home / "installed.txt"
+        if not done.exists() or done.read_text() != wanted:
+            shutil.rmtree(home, ignore_errors=True)
+            self._must([sys.executable, "-m", "venv", str(home)])
+            pip = [str(home / "bin" / "python"), "-m", "pip", "install", "-q", "--disable-pip-version-check"]
+            self._must([*pip, "-r", str(requirements)])
+            done.write_text(wanted)
+        return home / "bin"
 
     def kcat(self, *args, seconds=30, stdin="", ok=True):
         """Runs kcat; returns its output."""

@@ -2,6 +2,7 @@
 
 from .broker import BrokerSuite
 from .clients import ClientsSuite
+from .containers import ContainersSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
 from .histories import HistoriesSuite
@@ -20,6 +21,6 @@ from .verdicts import VerdictsSuite
 
 SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
-    ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite,
+    ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip

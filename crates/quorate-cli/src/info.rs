@@ -4,11 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use quorate::metadata::directory::StoredMetadata;
-use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
+use quorate::settings::{ControllerSettings, SecuritySettings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
 
 use crate::output;
+use crate::settings_source::load_settings;
 
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
@@ -17,15 +18,15 @@ use crate::output;
 /// code is 1 if there is a problem.
 #[derive(Debug, clap::Args)]
 pub struct Info {
-    /// The controller's configuration (a Kafka properties file).
+    /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
     #[arg(short, long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
 }
 
 impl Info {
     /// Prints the report. Returns false if there are problems.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let settings = Settings::load_file(&self.config, &[])?;
+        let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
 

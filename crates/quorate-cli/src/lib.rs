@@ -35,6 +35,7 @@ mod json;
 mod output;
 mod recover;
 mod remote;
+mod settings_source;
 mod show_settings;
 mod snapshot;
 mod start;

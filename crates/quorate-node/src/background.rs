@@ -63,7 +63,10 @@ impl BackgroundWorker {
                 Some(DiskDone::Cleaned { result })
             }
 
-            DiskJob::Write { .. } | DiskJob::Snapshot { .. } | DiskJob::WriteOnClose { .. } => None,
+            DiskJob::Write { .. }
+            | DiskJob::Snapshot { .. }
+            | DiskJob::SetMarker { .. }
+            | DiskJob::WriteOnClose { .. } => None,
         }
     }
 

@@ -72,6 +72,13 @@ pub enum DiskJob {
         /// The current time.
         now: WallTime,
     },
+    /// Create or delete an empty file in the log directory, durably; only a failure is reported.
+    SetMarker {
+        /// The name of the file.
+        name: &'static str,
+        /// Whether it exists afterwards.
+        exists: bool,
+    },
     /// Write a file to the log directory after the log is closed; not reported.
     WriteOnClose {
         /// The name of the file.
@@ -94,7 +101,9 @@ impl DiskJob {
             DiskJob::Read { .. } | DiskJob::ReadSnapshot { .. } | DiskJob::Clean { .. } => true,
             // Creating and publishing a snapshot change the directory of the log.
             DiskJob::Snapshot { step, .. } => matches!(step, SnapshotStep::NextBatch),
-            DiskJob::Write { .. } | DiskJob::WriteOnClose { .. } => false,
+            DiskJob::Write { .. } | DiskJob::SetMarker { .. } | DiskJob::WriteOnClose { .. } => {
+                false
+            }
         }
     }
 }
@@ -289,7 +298,7 @@ impl DiskWorker {
         for job in jobs {
             match job {
                 // The state of the files is unknown, so a later write could follow a gap.
-                DiskJob::Write { .. } if self.has_failed => {}
+                DiskJob::Write { .. } | DiskJob::SetMarker { .. } if self.has_failed => {}
                 DiskJob::Write { seq, op } => {
                     self.last_write = seq;
                     match self.apply_write(seq, op) {
@@ -300,6 +309,11 @@ impl DiskWorker {
                         }
                         Ok(None) => written = Some(seq),
                         Err(error) => done.push(self.fail_write(seq, error)),
+                    }
+                }
+                DiskJob::SetMarker { name, exists } => {
+                    if let Err(error) = self.set_marker(name, exists) {
+                        done.push(self.fail_write(self.last_write, error));
                     }
                 }
                 DiskJob::WriteOnClose { name, content } => {
@@ -393,6 +407,17 @@ impl DiskWorker {
             self.has_failed = true;
             done.push(DiskDone::Failed { seq: self.last_write, error });
         }
+    }
+
+    fn set_marker(&self, name: &str, exists: bool) -> Result<(), StorageError> {
+        let (vfs, directory) = self.log.vfs_and_log_dir();
+        let path = directory.join(name);
+        let (operation, result) = if exists {
+            ("write", replace_file(&*vfs, &path, &[]))
+        } else {
+            ("remove", vfs.remove(&path).and_then(|()| vfs.sync_dir(&directory)))
+        };
+        result.map_err(|error| StorageError::Io { operation, path, error })
     }
 
     fn sync_log(&mut self, upto: DiskSeq) -> DiskDone {

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quorate_types::{Endpoint, KRaftVersion, ReplicaKey, VersionRange};
 
+use crate::DiskReplacement;
+
 /// The identity and the timeouts of a node. [`Config::new`] uses Kafka's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -23,6 +25,8 @@ pub struct Config {
     /// Whether a controller outside the voter set requests to join
     /// (`controller.quorum.auto.join.enable`).
     pub auto_join: bool,
+    /// Whether a controller without auto-join takes the place of its previous disk among the voters.
+    pub disk_replacement: DiskReplacement,
     /// The election timeout of a node without a leader. Each timeout is drawn from one to two times
     /// this.
     pub election_timeout: Duration,
@@ -64,6 +68,7 @@ impl Config {
             },
             bootstrap_server_count: 0,
             auto_join: false,
+            disk_replacement: DiskReplacement::Disabled,
             election_timeout: Duration::from_millis(1000),
             fetch_timeout: Duration::from_millis(2000),
             request_timeout: Duration::from_millis(2000),

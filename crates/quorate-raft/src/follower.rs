@@ -206,6 +206,7 @@ impl<P> Raft<P> {
     /// The leader has responded, and this log is a prefix of the leader's log.
     fn on_fetch_succeeded(&mut self, leader_hw: Option<Offset>) {
         self.on_leader_contact();
+        self.has_fetched_since_join_request = true;
 
         // It may have responded as a bootstrap server. A further search would let the lease expire.
         if let Some(leader) = self.election.leader {
@@ -318,17 +319,23 @@ impl<P> Raft<P> {
     /// Requests to become a voter.
     fn send_join_request(&mut self, leader: Peer) {
         let local = self.config.local;
+        self.has_fetched_since_join_request = false;
 
         // An id is in the voter set only once, so the entry of a previous disk is removed first
         // (KIP-853).
         if let Some(previous) = self.voters().get(local.id) {
             let voter = ReplicaKey::new(local.id, previous.directory);
             explain!(self, "requesting the removal of {voter}, a previous disk of this node");
+            self.begin_disk_replacement();
             let remove = Request::RemoveVoter(RemoveVoterRequest { voter });
             return self.send_request(leader, RequestKind::RemoveVoter, remove);
         }
 
-        explain!(self, "requesting to become a voter, because auto-join is enabled");
+        let reason = match self.config.auto_join {
+            true => "auto-join is enabled",
+            false => "this node has removed its previous disk",
+        };
+        explain!(self, "requesting to become a voter, because {reason}");
 
         // The commit may need a fetch of this node, which sends none before it has the response.
         let add = AddVoterRequest {
@@ -339,10 +346,11 @@ impl<P> Raft<P> {
         self.send_request(leader, RequestKind::AddVoter, Request::AddVoter(add));
     }
 
-    /// Whether this node is an observer that auto-join should make a voter.
+    /// Whether this node is an observer that should request to become a voter.
     pub(crate) fn wants_to_join(&self) -> bool {
         let config = &self.config;
-        let can_join = config.auto_join && config.is_controller && !config.endpoints.is_empty();
+        let may_join = config.auto_join || self.can_replace_previous_disk();
+        let can_join = may_join && config.is_controller && !config.endpoints.is_empty();
         can_join && self.kraft_version() > KRaftVersion::STATIC && !self.is_voter()
     }
 
@@ -364,9 +372,13 @@ impl<P> Raft<P> {
             // voter set in this log may be outdated, and the previous disk may still return.
             let has_caught_up = follower.leader_hw.is_some_and(|end| self.log.end() >= end);
             let has_previous_entry = self.voters().contains_id(self.config.local.id);
-            return self.wants_to_join()
-                && self.has_address_to_itself()
-                && (has_caught_up || !has_previous_entry);
+            let is_log_recent = if self.config.auto_join {
+                has_caught_up || !has_previous_entry
+            } else {
+                // The last request may have succeeded, and an operator may have removed this node since.
+                has_caught_up && self.has_fetched_since_join_request
+            };
+            return self.wants_to_join() && self.has_address_to_itself() && is_log_recent;
         }
         if self.kraft_version() > KRaftVersion::STATIC {
             return self.own_voter_if_changed().is_some();

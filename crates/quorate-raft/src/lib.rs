@@ -182,6 +182,7 @@
 mod config;
 mod describe_quorum;
 mod disk_queue;
+mod disk_replacement;
 mod election;
 mod explain;
 mod follower;
@@ -209,6 +210,7 @@ mod voter_set_history;
 mod votes;
 
 pub use config::Config;
+pub use disk_replacement::DiskReplacement;
 pub use identity::IdentityConflict;
 pub use in_memory_cluster::{ClusterEvent, InMemoryCluster};
 pub use io::{

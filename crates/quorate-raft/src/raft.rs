@@ -22,8 +22,8 @@ use crate::role::{Role, RoleState};
 use crate::rpc::{LeaderAndEpoch, Request, Response};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
-    Config, Destination, DiskOp, DiskSeq, ElectionState, FatalError, OutboundId, PersistentState,
-    RaftInput, RaftOutput, RecoveryError, RequestId,
+    Config, Destination, DiskOp, DiskReplacement, DiskSeq, ElectionState, FatalError, OutboundId,
+    PersistentState, RaftInput, RaftOutput, RecoveryError, RequestId,
 };
 
 /// The Raft state machine of a node. The [crate](crate) documentation describes how it is driven.
@@ -48,6 +48,9 @@ pub struct Raft<P> {
     pub(crate) log: Log,
     pub(crate) voter_set_history: VoterSetHistory,
     pub(crate) identity: IdentityState,
+    pub(crate) disk_replacement: DiskReplacement,
+    /// Whether a fetch has succeeded since this node last requested a change of its own voter.
+    pub(crate) has_fetched_since_join_request: bool,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
     pub(crate) pending_fetches: PendingFetches,
@@ -89,6 +92,8 @@ impl<P> Raft<P> {
 
         let fallback = state.static_voters.unwrap_or_default();
         let mut raft = Raft {
+            disk_replacement: config.disk_replacement,
+            has_fetched_since_join_request: true,
             config,
             rng,
             now,
@@ -336,6 +341,7 @@ impl<P> Raft<P> {
 
         if !self.failed {
             self.update_foreign_entry();
+            self.update_disk_replacement();
 
             // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}

@@ -9,7 +9,7 @@
 //! Records of a snapshot have the offset before the end of the snapshot, so the voter set of a `0-0`
 //! checkpoint has offset −1.
 
-use quorate_types::{ControlRecord, KRaftVersion, Offset, VoterSet};
+use quorate_types::{ControlRecord, KRaftVersion, Offset, ReplicaKey, VoterSet};
 
 /// The voter sets and versions with their offsets.
 #[derive(Debug, Clone, Default)]
@@ -94,6 +94,11 @@ impl VoterSetHistory {
             version.map_or(KRaftVersion::STATIC, |(_, version)| *version),
             voters.map_or(&self.static_voters, |(_, set)| set),
         )
+    }
+
+    /// Whether a voter set before `end` contains this replica.
+    pub(crate) fn had_voter_before(&self, replica: ReplicaKey, end: Offset) -> bool {
+        self.voters.iter().any(|(at, set)| *at < end && set.contains(replica))
     }
 
     /// The offset of the last voter set.

@@ -100,7 +100,7 @@ pub mod settings;
 pub use nodes::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,
     LatestMetadata, ListenerSecurity, ListenerSpec, MetadataUpdate, Observer, ObserverError,
-    ObserverSpec, OnEvent, Routed, RunningBroker, RunningNode, Session,
+    ObserverSpec, OnEvent, Routed, RunningBroker, RunningDiscovery, RunningNode, Session,
 };
 #[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, SessionError};

@@ -15,12 +15,13 @@ use quorate::kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
 use quorate::node::io::Address;
 use quorate::runtime::{Clock, os_seeded_rng};
-use quorate::settings::{NodeSettings, Settings, parse_initial_controller, voter_at};
+use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
 use quorate::types::{DirectoryId, Rng, VoterSet};
 
 use crate::output;
+use crate::settings_source::load_settings;
 
 const ELR_FEATURE: &str = "eligible.leader.replicas.version";
 const KRAFT_FEATURE: &str = "kraft.version";
@@ -35,9 +36,9 @@ const KRAFT_FEATURE: &str = "kraft.version";
 /// --no-initial-controllers for a controller that joins an existing quorum.
 #[derive(Debug, Args)]
 pub struct Format {
-    /// The node's configuration (a Kafka properties file).
+    /// The node's configuration (a Kafka properties file) [default: the KAFKA_* variables, with a dynamic quorum].
     #[arg(short, long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// The cluster's id, which all of its nodes share. `quorate random-uuid` generates one.
     #[arg(short = 't', long, value_name = "ID", allow_hyphen_values = true)]
     cluster_id: String,
@@ -67,9 +68,12 @@ pub struct Format {
 impl Format {
     /// Formats the directories.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let settings = Settings::load_file(&self.config, &[])?;
+        let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
-        let node = NodeSettings::new(&settings)?;
+        let mut node = NodeSettings::new(&settings)?;
+        if settings.is_from_environment() {
+            node.quorum.static_voters = None;
+        }
         if self.cluster_id.trim().is_empty() {
             bail!("the cluster id is empty; create one with `quorate random-uuid`");
         }
@@ -158,7 +162,7 @@ impl Format {
 
         if !self.no_initial_controllers {
             bail!(
-                "controller.quorum.voters is not set, so one of these options is required: \
+                "the quorum is dynamic, so one of these options is required: \
                  --standalone, --initial-controllers, or --no-initial-controllers"
             );
         }

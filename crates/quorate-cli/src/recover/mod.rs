@@ -23,13 +23,14 @@ use quorate::kafka_node::recovery::{find_conflicts, recovered_snapshot};
 use quorate::metadata::MetadataImage;
 use quorate::node::recovery::{RecoveryPlan, check_target, write_directory};
 use quorate::runtime::{Clock, os_seeded_rng};
-use quorate::settings::{ControllerSettings, SecuritySettings, Settings, parse_address, voter_at};
+use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, voter_at};
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
 use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
 
 use self::sources::SurvivingLog;
 use crate::output;
+use crate::settings_source::load_settings;
 
 /// The bytes between two lines about the progress.
 const PROGRESS_BYTES: u64 = 8 * 1024 * 1024;
@@ -46,9 +47,9 @@ const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 /// All old controllers must be stopped, and their directories must never be started again.
 #[derive(Debug, Args)]
 pub struct Recover {
-    /// The configuration of the controller to recover.
+    /// The configuration of the controller to recover [default: the KAFKA_* variables].
     #[arg(short, long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// The log directory of a controller or of a broker, which may be running, or a backup. It is only
     /// read. Name all that are left.
     #[arg(long, value_name = "PATH", required = true, num_args = 1..)]
@@ -74,7 +75,7 @@ pub struct Recover {
 impl Recover {
     /// Prints the plan, and executes it if that was requested.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let settings = Settings::load_file(&self.config, &[])?;
+        let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
         self.check_configuration(&controller)?;
@@ -102,15 +103,16 @@ impl Recover {
 
         write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
-        output::print_progress(report::next_steps_text(&self.config, cluster_id, &plan));
+        output::print_progress(report::next_steps_text(self.config.as_deref(), cluster_id, &plan));
         Ok(true)
     }
 
     fn check_configuration(&self, controller: &ControllerSettings) -> anyhow::Result<()> {
-        let file = self.config.display();
+        let file = self.config.as_deref().unwrap_or(Path::new("KAFKA_LISTENERS")).display();
 
         // Static voters have no directory ids. Two empty ones would elect each other, and an old one would have a vote.
-        if controller.quorum.static_voters.is_some() {
+        // In the environment the key only names founders.
+        if self.config.is_some() && controller.quorum.static_voters.is_some() {
             bail!(
                 "{file} sets controller.quorum.voters, but a recovered quorum is dynamic. On all controllers, \
                  replace it by controller.quorum.bootstrap.servers=HOST:PORT,… with the same addresses. \

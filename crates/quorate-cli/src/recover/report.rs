@@ -130,11 +130,22 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
 }
 
 /// What to do after the directories are written.
-pub fn next_steps_text(config: &Path, cluster_id: &str, plan: &RecoveryPlan) -> String {
+pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryPlan) -> String {
     let brokers = if plan.point.is_from_backup {
         "Check the replicas as described above, and start the brokers. None may still be running."
     } else {
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
+    };
+
+    let Some(config) = config else {
+        return format!(
+            "\nRecovered. Next:\n\
+             1. Start this controller.\n\
+             2. {brokers}\n\
+             3. Start each other controller with an empty directory, and run with its variables:\n     \
+                  quorate quorum add --bootstrap-controller HOST:PORT\n\
+             Do not run `quorate recover` for them: each would be a quorum of its own."
+        );
     };
     format!(
         "\nRecovered. Next:\n\

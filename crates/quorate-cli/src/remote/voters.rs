@@ -11,7 +11,7 @@ use quorate::protocol::messages::{
     AddRaftVoterRequest, ApiKey, ApiRequest, RemoveRaftVoterRequest,
 };
 use quorate::raft::rpc::VoterChangeResponse;
-use quorate::settings::{ControllerSettings, Settings};
+use quorate::settings::ControllerSettings;
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, Uuid};
@@ -19,6 +19,7 @@ use serde::Serialize;
 
 use super::{ClientArgs, error_text, reject_retriable_error};
 use crate::output;
+use crate::settings_source::load_settings;
 
 /// Make a running controller a voter.
 ///
@@ -29,9 +30,9 @@ use crate::output;
 pub struct AddVoter {
     #[command(flatten)]
     client: ClientArgs,
-    /// The configuration of the new voter.
+    /// The configuration of the new voter [default: the KAFKA_* variables].
     #[arg(short, long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -60,7 +61,7 @@ pub struct RemoveVoter {
 impl AddVoter {
     /// Sends the request and prints the result.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let controller = ControllerSettings::new(&Settings::load_file(&self.config, &[])?)?;
+        let controller = ControllerSettings::new(&load_settings(self.config.as_deref(), &[])?)?;
         let meta = MetaProperties::read(&OsVfs, &controller.metadata_log_dir)?;
         let directory = meta.directory.with_context(|| {
             let dir = controller.metadata_log_dir.display();

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, bail};
 use quorate::runtime::tls::{ClientTls, ServerTls};
-use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
+use quorate::settings::{ControllerSettings, SecuritySettings};
 
 use super::Start;
 
@@ -37,7 +37,7 @@ impl ReloadableCertificates {
     /// # Errors
     /// If one of them is invalid. Then none is replaced.
     pub fn reload_certificates(&self, start: &Start) -> anyhow::Result<usize> {
-        let settings = Settings::load_file(&start.config, &start.overrides)?;
+        let settings = start.load_settings()?;
         let controller = ControllerSettings::new(&settings)?;
         let new = ReloadableCertificates::new(
             &controller,

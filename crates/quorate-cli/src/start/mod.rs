@@ -1,9 +1,9 @@
-//! `quorate start`: runs a controller with a properties file until a signal stops it.
+//! `quorate start`: runs a controller with a properties file or environment variables until a signal stops it.
 //!
 //! 1. Read the configuration, and check that the log directories belong to this node.
 //! 2. Read the certificates and open all listeners, including that for metrics, so that a port in use is
 //!    reported before the node starts.
-//! 3. Start the node and log its events.
+//! 3. Without a file, found or find the cluster if the directory is empty. Then start the node and log its events.
 //! 4. After SIGHUP, reload the certificates.
 //! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends the process
 //!    at once.
@@ -12,11 +12,14 @@ mod certificates;
 mod dynamic_quotas;
 mod event_log;
 mod file_descriptors;
+mod founding;
 mod log_queue;
 mod log_rate_limit;
 mod loggers;
 mod logging;
 mod process_metrics;
+mod signals;
+mod systemd;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +35,6 @@ use quorate::settings::{
     ControllerSettings, SecuritySettings, Settings, connection_limits, controller_spec,
     open_listeners,
 };
-use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
@@ -40,22 +42,31 @@ use self::certificates::ReloadableCertificates;
 use self::dynamic_quotas::DynamicQuotas;
 use self::logging::{Log, LogFormat};
 use self::process_metrics::ProcessMetrics;
+use self::signals::StopSignals;
+use self::systemd::Notifier;
 use crate::output::error_with_causes;
+use crate::settings_source;
 
 /// How often to check whether the node has stopped by itself, and whether quotas have changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Run a controller until a signal stops it.
 ///
-/// Its directories must be formatted (`quorate format`). SIGTERM or Ctrl-C transfers the leadership and stops
+/// With a file, its directories must be formatted (`quorate format`).
+///
+/// Without a file, the settings are the variables KAFKA_* and CLUSTER_ID, as in the image apache/kafka. The
+/// controllers in KAFKA_CONTROLLER_QUORUM_VOTERS found a dynamic quorum when all of them run and are empty. If
+/// the cluster exists, a controller with an empty directory takes the place of the voter with its id.
+///
+/// SIGTERM or Ctrl-C transfers the leadership and stops
 /// the controller within a second; SIGHUP reloads certificates. It logs to stderr, one line for each event;
 /// RUST_LOG selects the level (debug, info, warn).
 #[derive(Debug, Args)]
 pub struct Start {
-    /// The controller's configuration (a Kafka properties file).
+    /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
     #[arg(value_name = "FILE")]
-    config: PathBuf,
-    /// A setting that overrides the file's; may be repeated.
+    config: Option<PathBuf>,
+    /// A setting that overrides the file or the variables; may be repeated.
     #[arg(long = "override", value_name = "KEY=VALUE", action = ArgAction::Append)]
     overrides: Vec<String>,
     /// The format of log lines.
@@ -77,14 +88,33 @@ impl Start {
         }
     }
 
-    fn run_controller(&self, log: &Log, plugins: Plugins) -> anyhow::Result<bool> {
-        let settings = Settings::load_file(&self.config, &self.overrides)?;
+    fn load_settings(&self) -> anyhow::Result<Settings> {
+        Ok(settings_source::load_settings(self.config.as_deref(), &self.overrides)?)
+    }
+
+    fn log_setting_warnings(&self, settings: &Settings) {
         for warning in settings.warnings() {
             warn!("{warning}");
         }
 
+        // The image apache/kafka would append them to the file.
+        let ignored = settings_source::environment().known_variables().join(", ");
+        if self.config.is_some() && !ignored.is_empty() {
+            warn!(
+                "with a properties file these variables have no effect: {ignored}; use --override"
+            );
+        }
+    }
+
+    fn run_controller(&self, log: &Log, plugins: Plugins) -> anyhow::Result<bool> {
+        let settings = self.load_settings()?;
+        self.log_setting_warnings(&settings);
+
         let mut controller = ControllerSettings::new(&settings)?;
-        let cluster_id = controller.check_log_directories()?;
+        let cluster_id = match self.config {
+            Some(_) => controller.check_log_directories()?,
+            None => controller.prepare_log_directories(&settings)?,
+        };
         let security = SecuritySettings::new(&settings, &controller)?;
         for warning in &security.warnings {
             warn!("{warning}");
@@ -107,6 +137,8 @@ impl Start {
             let _entered = runtime.enter();
             signal(SignalKind::hangup())?
         };
+        let mut signals = StopSignals::new(&runtime)?;
+        let notifier = Notifier::from_environment();
 
         let listeners = open_listeners(&mut controller.listeners, &settings)?;
         let http = controller.metrics_address.as_ref().map(start_http_server).transpose()?;
@@ -128,11 +160,43 @@ impl Start {
         }
 
         let runtime_config = RuntimeConfig { tokio: runtime.handle(), clock: Clock::new(), limits };
+        if self.config.is_none()
+            && !founding::wait_for_cluster(
+                &spec,
+                &listeners,
+                &runtime_config,
+                &mut signals,
+                &notifier,
+            )?
+        {
+            runtime.shutdown_background();
+            info!("stopped");
+            return Ok(true);
+        }
+
         let seed = os_seeded_rng().next_u64();
         let (on_event, writer) = event_log::start_event_log(runtime_config.clock)?;
-        let node = spec.start_with_listeners(listeners, &runtime_config, seed, on_event)?;
+        notifier.notify_status("looking for the leader");
+        let on_event = notifier.with_leader_status(on_event);
+        let node = match self.config {
+            Some(_) => spec.start_with_listeners(listeners, &runtime_config, seed, on_event)?,
+            None => spec.start_member(listeners, &runtime_config, seed, on_event)?,
+        };
+        notifier.notify_ready();
 
-        let result = self.run_until_shutdown(node, hangup, &certificates, quotas, &runtime);
+        let signal = runtime.block_on(self.run_until_stopped(
+            &node,
+            hangup,
+            &mut signals,
+            &certificates,
+            quotas,
+        ));
+        if let Some(name) = signal {
+            info!("{name}: stopping");
+            runtime.spawn(signals.exit_at_next());
+        }
+        notifier.notify_stopping();
+        let result = node.shutdown().map_err(anyhow::Error::from);
 
         // Logs the remaining events. A panic was logged already.
         let _ = writer.join();
@@ -144,42 +208,31 @@ impl Start {
         Ok(result.is_ok())
     }
 
-    /// Waits until there is a signal or the node has stopped by itself, and shuts it down.
-    fn run_until_shutdown(
+    /// Waits for a signal that stops the node, and returns its name; `None` if the node has stopped by itself.
+    async fn run_until_stopped(
         &self,
-        node: RunningNode,
+        node: &RunningNode,
         mut hangup: Signal,
+        signals: &mut StopSignals,
         certificates: &ReloadableCertificates,
         mut quotas: DynamicQuotas,
-        runtime: &Runtime,
-    ) -> anyhow::Result<()> {
-        let stop_signal = runtime.block_on(async {
-            let mut terminate = signal(SignalKind::terminate())?;
-            let mut interrupt = signal(SignalKind::interrupt())?;
-            let mut interval = tokio::time::interval(CHECK_INTERVAL);
-            loop {
-                tokio::select! {
-                    _ = terminate.recv() => return anyhow::Ok(Some("SIGTERM")),
-                    _ = interrupt.recv() => return anyhow::Ok(Some("SIGINT")),
-                    _ = hangup.recv() => match certificates.reload_certificates(self) {
-                        Ok(listeners) => info!("SIGHUP: reloaded the certificates of {listeners} listeners"),
-                        Err(error) => error!("SIGHUP: the certificates are unchanged: {}", error_with_causes(&error)),
-                    },
-                    _ = interval.tick() => {
-                        if node.has_ended() {
-                            return Ok(None);
-                        }
-                        quotas.update_quotas(&node);
+    ) -> Option<&'static str> {
+        let mut interval = tokio::time::interval(CHECK_INTERVAL);
+        loop {
+            tokio::select! {
+                name = signals.receive() => return Some(name),
+                _ = hangup.recv() => match certificates.reload_certificates(self) {
+                    Ok(listeners) => info!("SIGHUP: reloaded the certificates of {listeners} listeners"),
+                    Err(error) => error!("SIGHUP: the certificates are unchanged: {}", error_with_causes(&error)),
+                },
+                _ = interval.tick() => {
+                    if node.has_ended() {
+                        return None;
                     }
+                    quotas.update_quotas(node);
                 }
             }
-        })?;
-
-        if let Some(signal_name) = stop_signal {
-            info!("{signal_name}: stopping");
-            runtime.spawn(exit_on_signal());
         }
-        Ok(node.shutdown()?)
     }
 }
 
@@ -190,18 +243,4 @@ fn start_http_server(address: &Address) -> std::io::Result<HttpServer> {
     server.add_metrics(move || process.prometheus_text());
     info!("status page at http://{}/, with /metrics, /livez and /readyz", server.address());
     Ok(server)
-}
-
-/// Ends the process at the next signal.
-async fn exit_on_signal() {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return;
-    };
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    std::process::exit(130);
 }

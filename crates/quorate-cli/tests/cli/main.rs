@@ -4,6 +4,7 @@ mod cluster;
 mod damaged_files;
 mod data_dir;
 mod dump;
+mod environment;
 mod failures;
 mod format;
 mod metrics;

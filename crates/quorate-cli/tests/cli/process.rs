@@ -64,17 +64,15 @@ impl Process {
         config: &str,
         arguments: &[&str],
     ) -> Process {
-        let log = directory.join(format!("{config}.log"));
+        program.current_dir(directory).args(["start", config]).args(arguments);
+        Process::spawn_with_log(&mut program, directory.join(format!("{config}.log")))
+    }
+
+    /// Runs a complete command, and appends its log to a file.
+    pub fn spawn_with_log(command: &mut Command, log: PathBuf) -> Process {
         let file = File::options().create(true).append(true).open(&log);
         let log_start = fs::read(&log).unwrap().len();
-        let child = program
-            .current_dir(directory)
-            .args(["start", config])
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stderr(file.unwrap())
-            .spawn()
-            .unwrap();
+        let child = command.stdin(Stdio::null()).stderr(file.unwrap()).spawn().unwrap();
         Process { child, log_file: log, log_start }
     }
 

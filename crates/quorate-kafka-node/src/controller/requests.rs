@@ -13,7 +13,7 @@ use quorate_kafka::{
     not_controller_error,
 };
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
-use quorate_node::founding::StatusRequest;
+use quorate_node::founding::{NodeStatus, StatusRequest};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
@@ -24,7 +24,7 @@ use quorate_protocol::messages::{
     IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Request, RequestHeader,
     Response, UpdateFeaturesRequest,
 };
-use quorate_types::{ErrorCode, NodeId, catch_panic};
+use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::error_response;
 use super::caller;
@@ -433,6 +433,7 @@ impl ControllerNode {
         if let Some((status, listener)) = &self.status
             && *listener == *context.listener
             && StatusRequest::from_request(request).is_some()
+            && can_be_joined(status, self.replica.quorum.raft().kraft_version())
         {
             status.add_to_response(&mut response);
         }
@@ -530,4 +531,9 @@ fn unwrap_envelope(
         ..broker
     };
     Ok((to.for_enveloped_request(&header), body, request, client))
+}
+
+/// Whether the quorum is known to be dynamic. A static one would count an empty directory as the voter with its id.
+fn can_be_joined(status: &NodeStatus, version: KRaftVersion) -> bool {
+    version > KRaftVersion::STATIC || status.founding().is_some_and(|it| !it.founders.is_empty())
 }

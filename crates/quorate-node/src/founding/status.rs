@@ -42,7 +42,7 @@ pub type Founders = BTreeMap<NodeId, (Address, DirectoryId)>;
 pub struct Founding {
     /// The id of the cluster.
     pub cluster_id: String,
-    /// The first voters.
+    /// The first voters. Empty if the cluster was formatted or recovered, so that only its log has them.
     pub founders: Founders,
 }
 
@@ -316,7 +316,7 @@ fn parse_founders(text: &str) -> Option<Founders> {
         let (id, address) = parse_peer(peer)?;
         Some((id, (address, parse_directory(directory)?)))
     };
-    text.trim().split(',').map(founder).collect()
+    text.trim().split_terminator(',').map(founder).collect()
 }
 
 fn parse_directory(text: &str) -> Option<DirectoryId> {

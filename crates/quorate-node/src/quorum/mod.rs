@@ -11,6 +11,7 @@
 
 mod conversions;
 mod disk_reads;
+mod disk_replacement;
 mod history_check;
 mod history_conflict;
 mod log_reads;
@@ -42,6 +43,7 @@ use quorate_types::{
 };
 
 use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
+pub use self::disk_replacement::read_disk_replacement;
 use self::history_check::HistoryChecks;
 pub use self::history_conflict::HistoryConflict;
 use self::peer_contacts::PeerContacts;
@@ -154,6 +156,7 @@ pub struct Quorum {
     catch_up: CatchUp,
     /// The conflict with another process that has been reported.
     identity_conflict: Option<IdentityConflict>,
+    has_reported_missing_voter: bool,
     /// Checks the snapshot that is being fetched.
     snapshot_verifier: SnapshotVerifier,
     pending_requests: BTreeMap<RequestId, requests::PendingRequest>,
@@ -210,6 +213,7 @@ impl Quorum {
             leader_response: None,
             catch_up: CatchUp::default(),
             identity_conflict: None,
+            has_reported_missing_voter: false,
             snapshot_verifier: SnapshotVerifier::default(),
             pending_requests: BTreeMap::new(),
             disk_reads: DiskReads::default(),
@@ -476,6 +480,8 @@ impl Quorum {
             self.send_response(now, to, body);
         }
         self.report_identity_conflict();
+        self.save_disk_replacement();
+        self.report_missing_voter();
         self.process_pool_events(now);
     }
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disk;
+mod disk_replacement;
 mod driver;
 mod durability;
 mod elections_and_commits;

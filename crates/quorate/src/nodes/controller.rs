@@ -19,7 +19,7 @@ use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::{conflicting_directory_id, initial_raft_state};
 use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
+use quorate_raft::{Config, DiskReplacement};
 use quorate_runtime::tls::ServerTls;
 use quorate_runtime::{
     BATCH_CACHE_BYTES, ClientSecurity, ListenerSocket, LogDirectory, RuntimeConfig, Sockets,
@@ -28,7 +28,9 @@ use quorate_runtime::{
 use quorate_sasl::SaslConfig;
 use quorate_storage::LogConfig;
 use quorate_storage::vfs::{OsVfs, Vfs};
-use quorate_types::{Endpoint, IncarnationId, NodeId, Offset, ReplicaKey, Rng, VoterSet};
+use quorate_types::{
+    ControlRecord, Endpoint, IncarnationId, NodeId, Offset, ReplicaKey, Rng, VoterSet,
+};
 
 use super::log_directories::DirectoryLock;
 use super::{OnEvent, RunningNode};
@@ -199,7 +201,9 @@ impl ControllerSpec {
         }
 
         let local = ReplicaKey::new(self.node, Some(files.id));
-        if let Some(known) = conflicting_directory_id(&files.recovered_state, local) {
+        if let Some(known) = conflicting_directory_id(&files.recovered_state, local)
+            && self.raft.disk_replacement == DiskReplacement::Disabled
+        {
             tracing::warn!(
                 "the quorum knows controller {} by directory {known}, but this one is {}, which is not a \
                  voter; remove the old directory from the voters and add this one, or restore the old one",
@@ -239,6 +243,13 @@ impl ControllerSpec {
         let mut boot = initial_raft_state(&files.recovered_state, self.static_voters, true)?;
         if let Some(founding) = status.as_ref().and_then(NodeStatus::founding) {
             founding.add_initial_voters(local, &first.endpoint.name, &mut boot);
+
+            // The configured voters only name the founders, unless the log is that of an existing static quorum.
+            let has_voters =
+                |(_, record): &(Offset, ControlRecord)| matches!(record, ControlRecord::Voters(_));
+            if boot.log.end == Offset::ZERO || boot.log.control_records.iter().any(has_voters) {
+                boot.static_voters = None;
+            }
         }
         let mut node = ControllerNode::new(config, boot, rng, runtime.clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;

@@ -4,6 +4,7 @@
 //! cluster. [`quorate_node::founding`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
@@ -11,26 +12,51 @@ use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{DirectoryState, Discovery, DiscoveryNode, Founding, NodeStatus};
 use quorate_node::io::Address;
+use quorate_node::quorum::read_disk_replacement;
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{ApiKey, ApiVersionsResponse};
 use quorate_runtime::{
-    Clock, Limits, LogDirectory, NodeHandle, RuntimeConfig, SocketOptions, StartError,
+    Clock, Limits, LogDirectory, NodeError, NodeHandle, RuntimeConfig, SocketOptions, StartError,
     bind_listener, os_seeded_rng,
 };
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{MetaProperties, RecoveredVote, StorageError};
 use quorate_types::{DirectoryId, Endpoint, NodeId};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 
 use super::running_node::log_events;
-use super::{BrokerSpec, ControllerSpec, FormatOptions, ObserverSpec, RunningNode, run_blocking};
+use super::{
+    BrokerSpec, ControllerSpec, FormatOptions, ObserverSpec, OnEvent, RunningNode, run_blocking,
+};
 
 /// The cluster id of a directory that belongs to no cluster yet.
-const NO_CLUSTER_ID: &str = "not-founded-yet";
+pub(crate) const NO_CLUSTER_ID: &str = "not-founded-yet";
 
 /// The name in the status of every controller. That of a service's replica is another.
 const STATUS_NAME: &str = "metadata controller";
+
+/// A controller with an empty directory that founds or finds its cluster. Dropping it stops it as in a crash.
+pub struct RunningDiscovery {
+    node: NodeHandle,
+    /// Nothing is ever sent: the sender is dropped with the node.
+    ended: watch::Receiver<()>,
+}
+
+impl RunningDiscovery {
+    /// Completes when the directory belongs to a cluster, or the discovery has failed.
+    pub async fn ended(&mut self) {
+        let _ = self.ended.changed().await;
+    }
+
+    /// Stops the discovery, and releases the directory. The listeners stay open.
+    ///
+    /// # Errors
+    /// If it has failed.
+    pub fn shutdown(self) -> Result<(), NodeError> {
+        self.node.shutdown()
+    }
+}
 
 impl ControllerSpec {
     /// One of the controllers at these addresses, for [`found_or_join`](Self::found_or_join). The addresses are
@@ -79,23 +105,25 @@ impl ControllerSpec {
     pub async fn found_or_join(self) -> Result<RunningNode, StartError> {
         let (tokio, clock) = (Handle::current(), Clock::new());
         let (spec, on_thread) = (self.clone(), tokio.clone());
-        let (running, ended) = oneshot::channel();
-        let (sockets, discovery) = run_blocking(move || {
+        let (sockets, mut discovery) = run_blocking(move || {
             let sockets = spec.bind_listeners()?;
             let runtime = RuntimeConfig { tokio: &on_thread, clock, limits: Limits::default() };
-            let discovery = spec.start_discovery(&sockets, &runtime, running)?;
+            let discovery = spec.start_discovery(&sockets, &runtime)?;
             Ok::<_, StartError>((sockets, discovery))
         })
         .await??;
 
-        // Nothing is ever sent: the sender is dropped with the node.
-        let _ = ended.await;
+        if let Some(discovery) = &mut discovery {
+            discovery.ended().await;
+        }
         run_blocking(move || {
             if let Some(discovery) = discovery {
                 discovery.shutdown().map_err(StartError::other)?;
             }
             let runtime = RuntimeConfig { tokio: &tokio, clock, limits: Limits::default() };
-            self.start_member(sockets, &runtime)
+            let (seed, on_event) =
+                (os_seeded_rng().next_u64(), log_events("controller", self.node));
+            self.start_member(sockets, &runtime, seed, on_event)
         })
         .await?
     }
@@ -109,24 +137,33 @@ impl ControllerSpec {
         self.listeners.iter().map(|listener| bind(&listener.endpoint)).collect()
     }
 
-    /// Starts the node that founds or finds the cluster, unless the directory belongs to one. The node holds `running`.
-    fn start_discovery(
+    /// The first step of [`found_or_join`](Self::found_or_join), for a caller with its own sockets and runtime: begins to
+    /// found or find the cluster. Returns `None` if the directory belongs to one.
+    ///
+    /// If the spec has a [`cluster_id`](Self::cluster_id), only that cluster is founded or joined, and the founders are
+    /// its [`static_voters`](Self::static_voters). The quorum is dynamic all the same.
+    ///
+    /// # Errors
+    /// If the files or threads cannot be used, or if there are fewer than two founders.
+    pub fn start_discovery(
         &self,
         sockets: &[TcpListener],
         runtime: &RuntimeConfig<'_>,
-        running: oneshot::Sender<()>,
-    ) -> Result<Option<NodeHandle>, StartError> {
+    ) -> Result<Option<RunningDiscovery>, StartError> {
         let (node, path) = (self.node, &self.metadata_log_dir);
-        if self.bootstrap_servers.len() < 2 {
+        let cluster_id = read_cluster_id(&*self.vfs, path)?;
+        if cluster_id.as_ref().is_some_and(|id| id != NO_CLUSTER_ID) {
+            return Ok(None);
+        }
+
+        if self.founders().len() < 2 {
             return Err(StartError::other(
                 "a cluster is founded by two or more controllers; format the directory of a single one with \
                  FormatOptions, and call ControllerSpec::start",
             ));
         }
-        match read_cluster_id(&*self.vfs, path)?.as_deref() {
-            None => format_directory(&*self.vfs, path, NO_CLUSTER_ID, node, runtime.clock)?,
-            Some(NO_CLUSTER_ID) => {}
-            Some(_) => return Ok(None),
+        if cluster_id.is_none() {
+            format_directory(&*self.vfs, path, NO_CLUSTER_ID, node, runtime.clock)?;
         }
 
         let files =
@@ -142,10 +179,14 @@ impl ControllerSpec {
         #[cfg(feature = "http")]
         super::http::report_founding(self);
 
-        let new_cluster_id = os_seeded_rng().uuid().to_string();
+        let new_cluster_id = match self.configured_cluster_id() {
+            Some(id) => id.to_owned(),
+            None => os_seeded_rng().uuid().to_string(),
+        };
         let discovery =
             Discovery::new(self.read_status()?, Some(new_cluster_id), runtime.clock.mono());
         let discovery = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
+        let (running, ended) = watch::channel(());
         let on_event = Box::new(move |event: NodeEvent| {
             let _held = &running;
             tracing::warn!("controller {node}: {event}");
@@ -155,21 +196,41 @@ impl ControllerSpec {
         let sockets = sockets.iter().map(TcpListener::try_clone).collect::<Result<_, _>>()?;
         let (sockets, worker) = (self.runtime_sockets(sockets), DiskWorker::new(files.log));
         let name = format!("controller-{node}");
-        Ok(Some(NodeHandle::start(&name, discovery, worker, sockets, runtime, on_event)?))
+        let node = NodeHandle::start(&name, discovery, worker, sockets, runtime, on_event)?;
+        Ok(Some(RunningDiscovery { node, ended }))
     }
 
-    fn start_member(
+    /// The second step, after the [discovery](Self::start_discovery) has ended: starts the controller like
+    /// [`start_with_listeners`](Self::start_with_listeners). It tells empty peers about its cluster.
+    ///
+    /// If a voter has its id and another directory, it takes the place of that voter. Otherwise it joins the voters only
+    /// with auto-join.
+    ///
+    /// # Errors
+    /// If its files, sockets or threads cannot be used, or the directory belongs to no cluster or to another one.
+    pub fn start_member(
         mut self,
         sockets: Vec<TcpListener>,
         runtime: &RuntimeConfig<'_>,
+        seed: u64,
+        on_event: OnEvent,
     ) -> Result<RunningNode, StartError> {
         let status = self.read_status()?;
         let Some(founding) = status.founding() else {
             return Err(StartError::other("the controller has stopped before it had a cluster"));
         };
-        self.cluster_id.clone_from(&founding.cluster_id);
+        if self.configured_cluster_id().is_none() {
+            self.cluster_id.clone_from(&founding.cluster_id);
+        }
 
-        let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", self.node));
+        // A directory that has founded or joined belongs to a dynamic quorum, even if its log does not show that yet.
+        if Founding::read(&*self.vfs, &self.metadata_log_dir, &self.cluster_id).is_ok() {
+            self.static_voters = None;
+        }
+        if !self.raft.auto_join {
+            self.raft.disk_replacement = read_disk_replacement(&*self.vfs, &self.metadata_log_dir);
+        }
+
         let (node, _) =
             self.start_and_share_lock(sockets, Some(status), runtime, seed, on_event)?;
         Ok(node)
@@ -188,15 +249,50 @@ impl ControllerSpec {
 
         let state = match properties.cluster_id.unwrap_or_default().as_str() {
             NO_CLUSTER_ID => DirectoryState::Empty,
-            cluster_id => DirectoryState::Member(Founding::read(vfs, path, cluster_id).map_err(|error| {
-                StartError::other(format!(
-                    "{error}; this is not the directory of a controller that has founded or joined its \
-                     cluster. Use an empty directory, or ControllerSpec::start for a formatted one"
-                ))
-            })?),
+            cluster_id => DirectoryState::Member(self.read_founding(cluster_id)?),
         };
-        let (name, peers) = (STATUS_NAME.to_owned(), number_addresses(&self.bootstrap_servers));
-        Ok(NodeStatus { name, node: self.node, directory, peers, state })
+
+        // Answers with another name do not count, so this controller takes no part in a cluster with another id.
+        let name = match self.configured_cluster_id() {
+            Some(id) => format!("{STATUS_NAME} of cluster {id}"),
+            None => STATUS_NAME.to_owned(),
+        };
+        Ok(NodeStatus { name, node: self.node, directory, peers: self.founders(), state })
+    }
+
+    fn read_founding(&self, cluster_id: &str) -> Result<Founding, StartError> {
+        match Founding::read(&*self.vfs, &self.metadata_log_dir, cluster_id) {
+            Ok(founding) => Ok(founding),
+            // Kafka, `format` or a recovery has written the directory, and the id shows that it is the right one.
+            Err(StorageError::Io { error, .. })
+                if error.kind() == io::ErrorKind::NotFound && self.cluster_id == cluster_id =>
+            {
+                Ok(Founding { cluster_id: cluster_id.to_owned(), founders: BTreeMap::new() })
+            }
+            Err(error) => Err(StartError::other(format!(
+                "{error}; this is not the directory of a controller that has founded or joined its \
+                 cluster. Use an empty directory, or ControllerSpec::start for a formatted one"
+            ))),
+        }
+    }
+
+    /// A controller [from addresses](Self::from_addresses) has none.
+    fn configured_cluster_id(&self) -> Option<&str> {
+        Some(self.cluster_id.as_str()).filter(|id| !id.is_empty())
+    }
+
+    /// The controllers that found the cluster if all are empty.
+    fn founders(&self) -> BTreeMap<NodeId, Address> {
+        if self.configured_cluster_id().is_none() {
+            return number_addresses(&self.bootstrap_servers);
+        }
+
+        // Bootstrap servers have no ids, so without voters this controller knows only itself.
+        let own = self.listeners.first().map(|it| (self.node, Address::from(&it.endpoint)));
+        let voters = self.static_voters.iter().flat_map(|voters| voters.iter());
+        let voters =
+            voters.filter_map(|(id, voter)| Some((id, Address::from(voter.endpoints.first()?))));
+        own.into_iter().chain(voters).collect()
     }
 }
 
@@ -267,7 +363,7 @@ fn number_addresses(addresses: &[Address]) -> BTreeMap<NodeId, Address> {
 }
 
 /// The cluster id of a directory, or `None` if it is not formatted.
-fn read_cluster_id(vfs: &dyn Vfs, path: &Path) -> Result<Option<String>, StorageError> {
+pub(crate) fn read_cluster_id(vfs: &dyn Vfs, path: &Path) -> Result<Option<String>, StorageError> {
     match MetaProperties::read(vfs, path) {
         Ok(properties) => Ok(Some(properties.cluster_id.unwrap_or_default())),
         Err(StorageError::NotFormatted { .. } | StorageError::DirectoryNotFound { .. }) => Ok(None),
@@ -290,7 +386,7 @@ fn read_broker_cluster_id(path: &Path) -> Result<Option<String>, StartError> {
     Ok(Some(cluster_id))
 }
 
-fn format_directory(
+pub(crate) fn format_directory(
     vfs: &dyn Vfs,
     path: &Path,
     cluster_id: &str,

@@ -3,7 +3,7 @@
 mod broker;
 mod controller;
 mod format;
-mod founding;
+pub(crate) mod founding;
 #[cfg(feature = "http")]
 mod http;
 pub(crate) mod log_directories;
@@ -21,6 +21,7 @@ pub use broker::{
 };
 pub use controller::{ControllerSpec, ListenerSecurity, ListenerSpec};
 pub use format::FormatOptions;
+pub use founding::RunningDiscovery;
 pub use observer::{MetadataUpdate, Observer, ObserverError, ObserverSpec};
 pub use running_node::{LatestMetadata, OnEvent, RunningNode};
 

@@ -132,6 +132,10 @@ pub(super) fn read_quorum(
     }
 
     let mut bootstrap = settings.parse_list(BOOTSTRAP, addresses::parse_controller)?;
+    if voters.is_empty() && bootstrap.is_empty() && settings.is_from_environment() {
+        let problem = "set it to the ids and addresses of the controllers (id@host:port,…)";
+        return Err(settings.setting_error(VOTERS, problem));
+    }
     if voters.is_empty() && bootstrap.is_empty() {
         return Err(settings.setting_error(
             BOOTSTRAP,

@@ -2,11 +2,17 @@
 
 use std::path::Path;
 
+use quorate_runtime::Clock;
 use quorate_storage::MetaProperties;
 use quorate_storage::vfs::OsVfs;
 
-use super::{ControllerSettings, SettingsError};
+use super::environment::CLUSTER_ID;
+use super::{ControllerSettings, Settings, SettingsError};
+use crate::nodes::founding::{self, NO_CLUSTER_ID};
 use crate::nodes::log_directories::check_log_directories;
+
+/// The id that the image `apache/kafka` uses without `CLUSTER_ID`, so that its brokers have the same.
+const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 
 impl ControllerSettings {
     /// Checks that all directories belong to this node, and returns the cluster id that they were formatted with.
@@ -23,6 +29,78 @@ impl ControllerSettings {
         check_log_directories(self.node, &cluster_id, &self.metadata_log_dir, &self.log_dirs)
             .map_err(SettingsError::new)?;
         Ok(cluster_id)
+    }
+
+    /// The same for [settings from the environment](Settings::from_environment), whose directories may be empty. Formats
+    /// those, except that of the metadata log, which [the discovery](crate::ControllerSpec::start_discovery) formats.
+    ///
+    /// # Errors
+    /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no other founders to ask.
+    /// Nothing is formatted then.
+    pub fn prepare_log_directories(&self, settings: &Settings) -> Result<String, SettingsError> {
+        let (mut formatted, mut empty) = (Vec::new(), Vec::new());
+        let mut stored_id = None;
+        for directory in &self.log_dirs {
+            let found = founding::read_cluster_id(&OsVfs, directory).map_err(SettingsError::new)?;
+            match found.filter(|id| id != NO_CLUSTER_ID) {
+                Some(id) => {
+                    stored_id = stored_id.or(Some((directory.as_path(), id)));
+                    formatted.push(directory.clone());
+                }
+                None => empty.push(directory),
+            }
+        }
+
+        let cluster_id = choose_cluster_id(settings, stored_id)?;
+        check_log_directories(self.node, &cluster_id, &self.metadata_log_dir, &formatted)
+            .map_err(SettingsError::new)?;
+        if empty.contains(&&self.metadata_log_dir) {
+            self.check_founders(settings)?;
+        }
+
+        for directory in empty.into_iter().filter(|it| **it != self.metadata_log_dir) {
+            founding::format_directory(&OsVfs, directory, &cluster_id, self.node, Clock::new())
+                .map_err(SettingsError::new)?;
+        }
+        Ok(cluster_id)
+    }
+
+    fn check_founders(&self, settings: &Settings) -> Result<(), SettingsError> {
+        if self.quorum.static_voters.as_ref().is_some_and(|founders| founders.len() >= 2) {
+            return Ok(());
+        }
+
+        let problem = format!(
+            "{} is empty, and only other controllers can tell a new cluster from a lost disk; list all of them \
+             here. For a cluster with a single controller, run `quorate format --standalone --cluster-id ID` once",
+            self.metadata_log_dir.display()
+        );
+        Err(settings.setting_error("controller.quorum.voters", problem))
+    }
+}
+
+/// The id in `CLUSTER_ID`, or else the one that is stored in a directory.
+fn choose_cluster_id(
+    settings: &Settings,
+    stored: Option<(&Path, String)>,
+) -> Result<String, SettingsError> {
+    match (&settings.cluster_id, stored) {
+        (Some(id), Some((directory, stored))) if *id != stored => Err(SettingsError::new(format!(
+            "{CLUSTER_ID}={id}: {} belongs to the cluster {stored}; correct the variable, or mount the right disk",
+            directory.display()
+        ))),
+        (_, Some((_, stored))) => Ok(stored),
+        (Some(id), None) if id == NO_CLUSTER_ID => {
+            Err(SettingsError::new(format!("{CLUSTER_ID}={id}: this id is reserved")))
+        }
+        (Some(id), None) => Ok(id.clone()),
+        (None, None) => {
+            tracing::warn!(
+                "{CLUSTER_ID} is not set, so the id is {DEFAULT_CLUSTER_ID} as in the image apache/kafka. Nodes of \
+                 clusters with the same id can mix; `quorate random-uuid` prints a new one"
+            );
+            Ok(DEFAULT_CLUSTER_ID.to_owned())
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads and validates Kafka's configuration files.
+//! Reads and validates Kafka's configuration, from files or from the [`Environment`].
 //!
 //! Errors contain the file, the line and the allowed values, and all errors of a file are reported
 //! together. Keys for brokers are accepted, so that brokers and controllers can share a file. Unknown keys
@@ -16,6 +16,7 @@ mod config_providers;
 mod controller;
 mod controller_keys;
 mod controller_spec;
+mod environment;
 mod jaas;
 mod key_stores;
 mod listeners;
@@ -46,6 +47,7 @@ pub use addresses::{AddressError, parse_address, parse_initial_controller};
 pub use command_config::load_connection_config;
 pub use controller::{ControllerSettings, QuorumServers, voter_at};
 pub use controller_spec::{connection_limits, controller_spec};
+pub use environment::Environment;
 pub use listeners::ListenerSettings;
 pub use node::NodeSettings;
 pub use quotas::{DynamicConfigs, is_dynamic_key, read_quotas};
@@ -70,7 +72,10 @@ impl SettingsError {
 /// A configuration whose values have been validated.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    file: PathBuf,
+    /// `None` for settings from the environment.
+    file: Option<PathBuf>,
+    /// `CLUSTER_ID` of the environment.
+    cluster_id: Option<String>,
     entries: BTreeMap<String, SettingEntry>,
     /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise empty.
     prefix: String,
@@ -80,8 +85,15 @@ pub struct Settings {
 #[derive(Debug, Clone)]
 struct SettingEntry {
     value: String,
-    /// `None` for a value from the command line.
-    line: Option<usize>,
+    origin: SettingOrigin,
+}
+
+/// Where a key is set.
+#[derive(Debug, Clone)]
+enum SettingOrigin {
+    Line(usize),
+    Variable(String),
+    Override,
 }
 
 impl Settings {
@@ -111,29 +123,37 @@ impl Settings {
         bytes: &[u8],
         overrides: &[String],
     ) -> Result<Settings, SettingsError> {
-        let mut settings = Settings {
-            file: file.to_owned(),
-            entries: BTreeMap::new(),
-            prefix: String::new(),
-            warnings: Vec::new(),
-        };
-
+        let mut settings = Settings::empty(Some(file.to_owned()));
         let assignments = properties::parse_properties(bytes)
             .map_err(|bad| SettingsError::new(format!("{}:{}: {bad}", file.display(), bad.line)))?;
         for it in assignments {
-            settings.insert_entry(it.key, it.value, Some(it.line));
+            settings.insert_entry(it.key, it.value, SettingOrigin::Line(it.line));
         }
 
+        settings.insert_overrides(overrides)?;
+        Ok(settings)
+    }
+
+    fn empty(file: Option<PathBuf>) -> Settings {
+        Settings {
+            file,
+            cluster_id: None,
+            entries: BTreeMap::new(),
+            prefix: String::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn insert_overrides(&mut self, overrides: &[String]) -> Result<(), SettingsError> {
         for assignment in overrides {
             let Some((key, value)) = assignment.split_once('=') else {
                 return Err(SettingsError::new(format!(
                     "--override {assignment}: expected KEY=VALUE"
                 )));
             };
-            settings.insert_entry(key.to_owned(), value.to_owned(), None);
+            self.insert_entry(key.to_owned(), value.to_owned(), SettingOrigin::Override);
         }
-
-        Ok(settings)
+        Ok(())
     }
 
     /// The contents of a file `c.properties`.
@@ -154,7 +174,7 @@ impl Settings {
             let key = setting_key::find_controller_setting(name)
                 .or_else(|| setting_key::find_listener_setting(name));
             if key.is_some_and(|key| setting_key::value_problem(key, value).is_none()) {
-                settings.insert_entry(name.clone(), value.clone(), None);
+                settings.insert_entry(name.clone(), value.clone(), SettingOrigin::Override);
             }
         }
         settings
@@ -285,8 +305,8 @@ impl Settings {
         SettingsError::new(format!("{}: {value}: {problem}", self.setting_location(name)))
     }
 
-    fn insert_entry(&mut self, key: String, value: String, line: Option<usize>) {
-        self.entries.insert(key, SettingEntry { value, line });
+    fn insert_entry(&mut self, key: String, value: String, origin: SettingOrigin) {
+        self.entries.insert(key, SettingEntry { value, origin });
     }
 
     /// Replaces references to config providers.
@@ -344,12 +364,14 @@ impl Settings {
         Ok(())
     }
 
-    /// The file and line where a key is set.
+    /// The file and line or the variable where a key is set, or would have to be.
     fn setting_location(&self, name: &str) -> String {
-        match self.effective_entry(name).map(|(_, entry)| entry.line) {
-            Some(None) => "--override".into(),
-            Some(Some(line)) => format!("{}:{line}", self.file.display()),
-            None => self.file.display().to_string(),
+        match (self.effective_entry(name).map(|(_, entry)| &entry.origin), &self.file) {
+            (Some(SettingOrigin::Override), _) => "--override".into(),
+            (Some(SettingOrigin::Variable(variable)), _) => variable.clone(),
+            (Some(SettingOrigin::Line(line)), Some(file)) => format!("{}:{line}", file.display()),
+            (None, Some(file)) => file.display().to_string(),
+            (_, None) => environment::variable_of_key(name),
         }
     }
 }

@@ -1,0 +1,90 @@
+//! Reports the state of the controller to systemd (`Type=notify`; see sd_notify(3)).
+//!
+//! "Ready" means that the start has succeeded on this machine: the settings are valid, the listeners are open, and the
+//! log is loaded or the controller waits for the other founders. It does not depend on a leader. Otherwise the first of
+//! three controllers that are started in turn would block its `systemctl start`, and be killed at the timeout.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Arc;
+
+use quorate::OnEvent;
+use quorate::kafka_node::events::KafkaEvent;
+use quorate::node::events::NodeEvent;
+use tracing::warn;
+
+/// Sends notifications to the socket in `NOTIFY_SOCKET`, or does nothing without that variable.
+#[derive(Clone)]
+pub struct Notifier {
+    socket: Option<Arc<UnixDatagram>>,
+}
+
+impl Notifier {
+    /// Connects to the socket. A failure is logged.
+    pub fn from_environment() -> Notifier {
+        let name = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty());
+        let socket = name.and_then(|name| {
+            connect(&name)
+                .inspect_err(|error| {
+                    warn!("cannot notify systemd at NOTIFY_SOCKET={}: {error}", name.display())
+                })
+                .ok()
+        });
+        Notifier { socket: socket.map(Arc::new) }
+    }
+
+    /// Reports that the start has succeeded.
+    pub fn notify_ready(&self) {
+        if let Err(error) = self.send("READY=1") {
+            warn!("cannot notify systemd of the start: {error}");
+        }
+    }
+
+    /// Sets the line that `systemctl status` shows. Nothing depends on it, so a failure is ignored.
+    pub fn notify_status(&self, status: &str) {
+        let _ = self.send(&format!("STATUS={status}"));
+    }
+
+    /// Reports that the controller stops. systemd also notices the exit, so a failure is ignored.
+    pub fn notify_stopping(&self) {
+        let _ = self.send("STOPPING=1\nSTATUS=stopping");
+    }
+
+    /// Shows each change of the leader as the status, and passes all events on.
+    pub fn with_leader_status(&self, mut on_event: OnEvent) -> OnEvent {
+        let notifier = self.clone();
+        Box::new(move |event| {
+            if let KafkaEvent::Node(change @ NodeEvent::QuorumLeader { .. }) = &event {
+                notifier.notify_status(&change.to_string());
+            }
+            on_event(event);
+        })
+    }
+
+    fn send(&self, message: &str) -> io::Result<()> {
+        match &self.socket {
+            Some(socket) => socket.send(message.as_bytes()).map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
+    let socket = UnixDatagram::unbound()?;
+    socket.connect_addr(&socket_address(name)?)?;
+
+    // The event loop sends, and must not wait for systemd.
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// A path, or after `@` a name in the abstract namespace of Linux.
+fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(name)
+}

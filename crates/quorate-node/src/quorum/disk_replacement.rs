@@ -1,0 +1,68 @@
+//! Stores the state of a [`DiskReplacement`] as an empty file, and warns if there is no voter to replace.
+
+use std::path::Path;
+
+use quorate_raft::DiskReplacement;
+use quorate_storage::vfs::Vfs;
+
+use super::{Quorum, QuorumEvent};
+use crate::disk::DiskJob;
+use crate::io::NodeOutput;
+
+/// The file beside `meta.properties` that exists while the replacement is in progress.
+const MARKER_FILE: &str = "replacing-voter";
+
+/// The state with which a controller starts that replaces its previous disks.
+pub fn read_disk_replacement(vfs: &dyn Vfs, log_dir: &Path) -> DiskReplacement {
+    if vfs.exists(&log_dir.join(MARKER_FILE)) {
+        DiskReplacement::InProgress
+    } else {
+        DiskReplacement::Enabled
+    }
+}
+
+impl Quorum {
+    /// Stores a new state.
+    pub(super) fn save_disk_replacement(&mut self) {
+        let state = self.raft.disk_replacement();
+        if state == self.config.raft.disk_replacement {
+            return;
+        }
+        self.config.raft.disk_replacement = state;
+
+        let exists = state == DiskReplacement::InProgress;
+        self.outputs.push(NodeOutput::Disk(DiskJob::SetMarker { name: MARKER_FILE, exists }));
+        if exists {
+            let id = self.config.raft.local.id;
+            let text = format!(
+                "this directory is new, and takes the place of the previous one as voter {id}"
+            );
+            self.events.push_back(QuorumEvent::Warning(text));
+        }
+    }
+
+    /// Warns once when this node learns that it stays an observer. Its operator may expect it to join.
+    pub(super) fn report_missing_voter(&mut self) {
+        let (config, voters) = (&self.config.raft, self.raft.voters());
+        if config.disk_replacement != DiskReplacement::Enabled || config.auto_join {
+            return;
+        }
+
+        let id = config.local.id;
+        if voters.is_empty() || voters.contains_id(id) {
+            self.has_reported_missing_voter = false;
+            return;
+        }
+
+        // Until then the voter set may be outdated.
+        let has_caught_up =
+            self.raft.leader_high_watermark().is_some_and(|end| self.raft.log_end() >= end);
+        if has_caught_up && !self.has_reported_missing_voter {
+            self.has_reported_missing_voter = true;
+            self.events.push_back(QuorumEvent::Warning(format!(
+                "controller {id} was removed from the voters or never added, and stays an observer; \
+                 `quorate quorum add` makes it a voter"
+            )));
+        }
+    }
+}

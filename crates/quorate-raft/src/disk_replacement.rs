@@ -1,0 +1,61 @@
+//! A controller with a new disk takes the place of its previous one among the voters.
+//!
+//! Kafka's auto-join (KIP-853) also does that, but it adds every controller that is no voter, so it undoes each
+//! removal. Here the operator decides which ids are voters, and a controller only renews the directory of its own id.
+//!
+//! That takes two voter changes, a removal and an addition (`follower.rs`). Between them the log looks as if an
+//! operator had removed the voter, so the node remembers that the removal was its own.
+//!
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | `Enabled` | the node requests the removal of its previous disk | `InProgress` |
+//! | `InProgress` | a voter set with its directory is committed | `Enabled` |
+
+use crate::Raft;
+
+/// Whether a controller replaces the voter that has its id and another directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DiskReplacement {
+    /// It does not, unless [`auto_join`](crate::Config::auto_join) is set.
+    #[default]
+    Disabled,
+    /// It does. If no voter has its id, it stays an observer.
+    Enabled,
+    /// It has requested the removal of that voter, so it joins even if no voter has its id.
+    InProgress,
+}
+
+impl<P> Raft<P> {
+    /// The state of the replacement. The driver stores it and passes it as
+    /// [`Config::disk_replacement`](crate::Config::disk_replacement) at the next start. If `InProgress` is lost, the node
+    /// may stay an observer until an operator adds it.
+    pub fn disk_replacement(&self) -> DiskReplacement {
+        self.disk_replacement
+    }
+
+    /// Whether this node, which is no voter, has a place among the voters to take.
+    pub(crate) fn can_replace_previous_disk(&self) -> bool {
+        match self.disk_replacement {
+            DiskReplacement::Disabled => false,
+            DiskReplacement::Enabled => self.voters().contains_id(self.config.local.id),
+            DiskReplacement::InProgress => true,
+        }
+    }
+
+    pub(crate) fn begin_disk_replacement(&mut self) {
+        if self.disk_replacement == DiskReplacement::Enabled {
+            self.disk_replacement = DiskReplacement::InProgress;
+        }
+    }
+
+    /// Ends the replacement once the addition cannot be truncated. From then on a removal is an operator's, and it may
+    /// have arrived in the same fetch.
+    pub(crate) fn update_disk_replacement(&mut self) {
+        if self.disk_replacement == DiskReplacement::InProgress
+            && let Some(committed) = self.high_watermark.max(self.leader_high_watermark())
+            && self.voter_set_history.had_voter_before(self.config.local, committed)
+        {
+            self.disk_replacement = DiskReplacement::Enabled;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+# Three controllers, for Kubernetes 1.28 or later; see docs/operations/containers.md.
+# Set the image and CLUSTER_ID before you apply it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  clusterIP: None
+  # A controller is ready only when there is a leader, and the election needs the addresses.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - name: controller
+      port: 9093
+    - name: http
+      port: 9404
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  serviceName: quorate
+  replicas: 3
+  # The first pod cannot become ready without the others.
+  podManagementPolicy: Parallel
+  # A controller with a new disk is ready some seconds before it is a voter again.
+  minReadySeconds: 15
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quorate
+    spec:
+      automountServiceAccountToken: false
+      # A service named kafka would add variables such as KAFKA_PORT.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      # Two controllers on one node would fail together. Remove this to try it on a single node.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: quorate
+      containers:
+        - name: controller
+          image: registry.example.com/quorate:VERSION
+          args: [start, --log-format, json]
+          env:
+            # Each cluster needs its own id; `quorate random-uuid` prints one.
+            - name: CLUSTER_ID
+              value: Hn4xW0bUSdeY7pKf3sGv9A
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: KAFKA_NODE_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: KAFKA_PROCESS_ROLES
+              value: controller
+            - name: KAFKA_CONTROLLER_LISTENER_NAMES
+              value: CONTROLLER
+            - name: KAFKA_LISTENERS
+              value: CONTROLLER://:9093
+            - name: KAFKA_CONTROLLER_QUORUM_VOTERS
+              value: >-
+                0@quorate-0.quorate.$(POD_NAMESPACE).svc:9093,
+                1@quorate-1.quorate.$(POD_NAMESPACE).svc:9093,
+                2@quorate-2.quorate.$(POD_NAMESPACE).svc:9093
+            - name: KAFKA_QUORATE_METRICS_LISTENER
+              value: 0.0.0.0:9404
+          ports:
+            - name: controller
+              containerPort: 9093
+            - name: http
+              containerPort: 9404
+          # Only readiness depends on the other controllers. A restart would not bring them back.
+          startupProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          # No limit for the CPU: throttling would delay heartbeats and fetches.
+          resources:
+            requests: {cpu: 250m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/quorate
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 10Gi

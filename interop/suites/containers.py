@@ -1,0 +1,175 @@
+"""The files in `deploy/`: they are valid, and their commands and environments start a cluster."""
+
+import json
+import shutil
+import socket
+import urllib.request
+
+from harness import containers
+from harness.clients import HOME, SCRIPTS
+from harness.containers import COMPOSE_FILE, MANIFEST, UNIT, LocalEngine
+from harness.procs import run, wait_for_value, wait_until
+from harness.steps import Skipped, check, step
+
+CONTROLLER_PORT = 9093
+HTTP_PORT = 9404
+KUBERNETES_VERSION = "1.34"
+
+
+def http_status(address, path):
+    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with without_proxy.open(f"http://{address}{path}", timeout=5) as response:
+            return response.status
+    except OSError as error:
+        return getattr(error, "code", None)
+
+
+class ContainersSuite:
+    """The Compose file, the StatefulSet and the systemd unit, as local processes."""
+
+    NAME = "containers"
+    CONTROLLER_KINDS = ("quorate",)
+
+    def __init__(self, context):
+        self.context = context
+
+    def stop(self):
+        """The context stops all processes."""
+
+    def run_linter(self, program, *arguments):
+        code, out = run([str(self.linters / program), *map(str, arguments)], seconds=120)
+        check(code == 0, out)
+        return out
+
+    def read_yaml(self, path):
+        return json.loads(self.run_linter("python", SCRIPTS / "read_yaml.py", path))
+
+    def wait_for_voters(self, engine, members):
+        """Waits until the voters are the present directories of these containers."""
+        addresses = ",".join(engine.address(member.host, CONTROLLER_PORT) for member in members)
+
+        def voters():
+            code, out = run([str(self.context.quorate), "quorum", "status", "--json", "--bootstrap-controller", addresses])
+            return [voter["directoryId"] for voter in json.loads(out)["voters"]] if code == 0 else []
+
+        def are_members(ids):
+            files = [engine.volume(member) / "meta.properties" for member in members]
+            return len(ids) == len(files) and all(file.exists() and id in file.read_text() for id, file in zip(ids, files))
+
+        return wait_for_value(voters, are_members, 60, "quorum of all controllers")
+
+    @step("the linters are installed", setup=True)
+    def install_linters(self):
+        self.linters = self.context.clients.install_packages("linters", HOME / "linter-requirements.txt")
+
+    @step("the Compose file follows the Compose specification")
+    def compose_schema(self):
+        return self.run_linter("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE_FILE)
+
+    @step("the manifest follows the schemas of Kubernetes, without unknown fields")
+    def kubernetes_schema(self):
+        out = self.run_linter("kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, MANIFEST)
+        check(out.count("Validated") == len(self.read_yaml(MANIFEST)), out)
+        return out
+
+    @step("systemd-analyze finds nothing wrong with the unit")
+    def unit_is_valid(self):
+        if not shutil.which("systemd-analyze"):
+            raise Skipped("systemd-analyze is not installed")
+
+        # It checks that the program exists. An unknown key is only a warning.
+        unit = self.context.directory("unit") / UNIT.name
+        unit.write_text(UNIT.read_text().replace(containers.unit_container().argv[0], str(self.context.quorate)))
+        code, out = run(["systemd-analyze", "verify", str(unit)])
+        check(code == 0 and UNIT.name not in out, out)
+
+    @step("the command of the unit reports its start while the other founders are missing, and ends with 0")
+    def unit_starts(self):
+        unit = containers.unit_container()
+        engine = LocalEngine(self.context, [f"{name}.example.com" for name in ("one", "two", "three")])
+        server = engine.controller(unit)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+            server.env["NOTIFY_SOCKET"] = str(self.context.directory("unit") / "notify")
+            systemd.bind(server.env["NOTIFY_SOCKET"])
+            systemd.settimeout(30)
+            server.start()
+            while systemd.recv(1024) != b"READY=1":
+                pass
+            code = server.terminate(30)
+        check(code == 0, f"exit code {code}")
+
+    @step("a lone pod is live and not ready; three are ready; one with a new volume becomes a voter again")
+    def stateful_set(self):
+        [stateful_set] = [document for document in self.read_yaml(MANIFEST) if document["kind"] == "StatefulSet"]
+        [spec] = stateful_set["spec"]["template"]["spec"]["containers"]
+        pods = [containers.pod_container(stateful_set, index) for index in range(stateful_set["spec"]["replicas"])]
+        engine = LocalEngine(self.context, [pod.host for pod in pods])
+        servers = [engine.controller(pod) for pod in pods]
+
+        def probe(pod, name):
+            request = spec[name]["httpGet"]
+            [port] = [port["containerPort"] for port in spec["ports"] if port["name"] == request["port"]]
+            return http_status(engine.address(pod.host, port), request["path"])
+
+        servers[0].start()
+        wait_until(lambda: probe(pods[0], "startupProbe") == 200, 30, "successful startup probe")
+        alone = probe(pods[0], "livenessProbe"), probe(pods[0], "readinessProbe")
+        check(alone == (200, 503), f"liveness and readiness of a lone pod: {alone}")
+
+        for server in servers[1:]:
+            server.start()
+        wait_until(lambda: all(probe(pod, "readinessProbe") == 200 for pod in pods), 60, "readiness of all pods")
+        before = self.wait_for_voters(engine, pods)
+
+        servers[0].kill()
+        shutil.rmtree(engine.volume(pods[0]))
+        servers[0].start()
+        after = self.wait_for_voters(engine, pods)
+
+        codes = [server.terminate(30) for server in servers]
+        check(codes == [0] * len(pods), f"exit codes {codes}")
+        check(not any("unknown key" in server.text() for server in servers), servers[0].text())
+        return f"voter 0 had the directory {before[0]}, and has {after[0]}"
+
+    @step("the health check of Compose fails for a lone controller, and passes for three")
+    def compose_controllers(self):
+        [compose] = self.read_yaml(COMPOSE_FILE)
+        self.services = compose["services"]
+        self.engine = LocalEngine(self.context, self.services)
+        members = [containers.compose_container(name, it) for name, it in self.services.items() if "build" in it]
+        servers = [self.engine.controller(member) for member in members]
+
+        def is_healthy(member):
+            test = self.services[member.host]["healthcheck"]["test"][1:]
+            port = self.engine.port(member.host, HTTP_PORT)
+            return run([word.replace(str(HTTP_PORT), str(port)) for word in test])[0] == 0
+
+        servers[0].start().wait_for("asking the other controllers", 30)
+        check(not is_healthy(members[0]), "a lone controller is healthy")
+
+        for server in servers[1:]:
+            server.start()
+        wait_until(lambda: all(map(is_healthy, members)), 60, "health of all controllers")
+        check(not any("unknown key" in server.text() for server in servers), servers[0].text())
+        return f"voters {self.wait_for_voters(self.engine, members)}"
+
+    @step("a stock broker with the variables of the Compose file takes records", needs=["compose_controllers"])
+    def compose_broker(self):
+        if self.context.kafka.release < (4, 2):
+            raise Skipped("a cluster that founds itself has the features of Kafka 4.2")
+
+        brokers = [containers.compose_container(name, it) for name, it in self.services.items() if "image" in it]
+        for broker in brokers:
+            self.engine.environment(broker)  # fails for a wrong host or port
+        self.engine.stock_broker(brokers[0]).start().wait_for("Kafka Server started", 120)
+
+        # The defaults of the file need all three brokers.
+        address = self.engine.address(brokers[0].host, 9092)
+        self.context.kafka.tool(
+            "kafka-topics", "--bootstrap-server", address, "--create", "--topic", "orders", "--replication-factor", 1
+        )
+        self.context.clients.kcat("-P", "-b", address, "-t", "orders", stdin="first\n")
+        read = self.context.clients.kcat("-C", "-b", address, "-t", "orders", "-e", "-q")
+        check(read.split() == ["first"], read)
+        return "the record is read back"
