@@ -70,7 +70,7 @@ class ContainersSuite:
     @step("the manifest follows the schemas of Kubernetes, without unknown fields")
     def kubernetes_schema(self):
         out = self.run_linter("kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, MANIFEST)
-        check(out.count("Validated") == len(self.read_yaml(MANIFEST)), out)
+        check(out.count(" passed ") == len(self.read_yaml(MANIFEST)), out)
         return out
 
     @step("systemd-analyze finds nothing wrong with the unit")
