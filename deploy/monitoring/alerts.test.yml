@@ -1,0 +1,179 @@
+# promtool test rules alerts.test.yml
+#
+# The series have a sample every five seconds, as with prometheus.yml. Most faults begin at 60 s.
+rule_files:
+  - alerts.yml
+evaluation_interval: 5s
+
+tests:
+  - name: a healthy cluster fires nothing, also during an election and a quick restart
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x11 0 0 1x110}
+      - {series: 'up{job="quorate", instance="b"}', values: 1x124}
+      - {series: 'quorate_has_leader{job="quorate", instance="a"}', values: 1x11 stale _ 1x110}
+      - {series: 'quorate_has_leader{job="quorate", instance="b"}', values: 1x11 0 1x111}
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x11 stale _ 0 1x109}
+      - {series: 'quorate_ready{job="quorate", instance="b"}', values: 1x11 0 1x111}
+      - {series: 'quorate_voter_silent{job="quorate", instance="b", voter="1"}', values: 0x12 1 0x110}
+      - {series: 'kafka_server_raftmetrics_current_epoch{job="quorate", instance="b"}', values: 1x11 2x112}
+      - {series: 'kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate", instance="b", broker="4"}', values: 30x124}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="quorate", instance="b"}', values: 0x124}
+      - {series: 'quorate_partitions_below_min_isr{job="quorate", instance="b"}', values: 0x124}
+      - {series: 'quorate_event_loop_poll_interval_max_seconds{job="quorate", instance="b"}', values: 0.01x11 0.9x11 0.01x100}
+      # Errors from long ago, which the restart resets.
+      - {series: 'kafka_controller_kafkacontroller_metadataerrorcount{job="quorate", instance="a"}', values: 3x11 stale _ 0x110}
+      - {series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="quorate", instance="a"}', values: 3x11 stale _ 0x110}
+      # 15 days, and an authority that has expired.
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="b", store="key"}', values: 1296000x124}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="b", store="trust"}', values: 0x124}
+      - {series: 'up{job="other", instance="c"}', values: 0x124}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[11m])', eval_time: 10m, exp_samples: []}
+
+  - name: one controller is dead, and then all
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x11 0x24}
+      - {series: 'up{job="quorate", instance="b"}', values: 1x23 0x12}
+      - {series: 'quorate_has_leader{job="quorate", instance="b"}', values: 1x23 stale}
+      - {series: 'up{job="other", instance="c"}', values: 1x36}
+    alert_rule_test:
+      - eval_time: 70s
+        alertname: QuorateControllerDown
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: The controller at a cannot be scraped.}
+      - {eval_time: 115s, alertname: QuorateAllControllersDown, exp_alerts: []}
+      - eval_time: 125s
+        alertname: QuorateAllControllersDown
+        exp_alerts: &all_down
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: No controller can be scraped.}
+
+  - name: all targets vanish from service discovery
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x11 stale}
+    alert_rule_test:
+      - {eval_time: 65s, alertname: QuorateAllControllersDown, exp_alerts: *all_down}
+      - {eval_time: 30m, alertname: QuorateAllControllersDown, exp_alerts: *all_down}
+
+  - name: the survivor has no leader, although another cluster has one
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x24}
+      - {series: 'quorate_has_leader{job="quorate", instance="a"}', values: 1x11 0x12}
+      - {series: 'quorate_has_leader{job="other", instance="c"}', values: 1x24}
+    alert_rule_test:
+      - eval_time: 70s
+        alertname: QuorateNoLeader
+        exp_alerts: &no_leader
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "The quorum has no leader, so no metadata can change."}
+
+  - name: a controller that waits for the other founders has no metrics of the quorum
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x12}
+    alert_rule_test:
+      - {eval_time: 10s, alertname: QuorateNoLeader, exp_alerts: *no_leader}
+
+  - name: controller 2 is cut off; it blames the leader and has old metadata, and only it is named
+    interval: 5s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x48}
+      - {series: 'quorate_has_leader{job="quorate", instance="a"}', values: 1x48}
+      - {series: 'quorate_has_leader{job="quorate", instance="b"}', values: 0x48}
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x48}
+      - {series: 'quorate_ready{job="quorate", instance="b"}', values: 0x48}
+      - {series: 'quorate_voter_silent{job="quorate", instance="a", voter="2"}', values: 0 1x47}
+      - {series: 'quorate_voter_silent{job="quorate", instance="b", voter="1"}', values: 0 1x47}
+      - {series: 'kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate", instance="b", broker="4"}', values: 10x48}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="quorate", instance="b"}', values: 1x48}
+      - {series: 'quorate_partitions_below_min_isr{job="quorate", instance="b"}', values: 1x48}
+    alert_rule_test:
+      - eval_time: 10s
+        alertname: QuorateVoterSilent
+        exp_alerts:
+          - exp_labels: {job: quorate, voter: "2", severity: warning}
+            exp_annotations: {summary: The leader does not hear from voter 2.}
+      - eval_time: 2m
+        alertname: QuorateControllerNotReady
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: b, severity: warning}
+            exp_annotations: {summary: The controller at b does not reach the leader or does not catch up.}
+    promql_expr_test:
+      - {expr: 'count(ALERTS)', eval_time: 3m, exp_samples: [{labels: '{}', value: 2}]}
+
+  - name: a broker is fenced; every controller reports it, and each alert fires once
+    interval: 5s
+    input_series:
+      - {series: 'quorate_ready{job="quorate", instance="a", pod="a"}', values: 1x24}
+      - {series: 'quorate_ready{job="quorate", instance="b", pod="b"}', values: 1x24}
+      - {series: 'kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate", instance="a", pod="a", broker="4"}', values: 30x11 10x12}
+      - {series: 'kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate", instance="b", pod="b", broker="4"}', values: 30x11 10x12}
+      - {series: 'kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate", instance="b", pod="b", broker="5"}', values: 30x11 20x12}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="quorate", instance="a", pod="a"}', values: 0x11 2x12}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="quorate", instance="b", pod="b"}', values: 0x11 2x12}
+      - {series: 'quorate_partitions_below_min_isr{job="quorate", instance="a", pod="a"}', values: 0x11 7x12}
+      - {series: 'quorate_partitions_below_min_isr{job="quorate", instance="b", pod="b"}', values: 0x11 7x12}
+    alert_rule_test:
+      - eval_time: 65s
+        alertname: QuorateBrokerFenced
+        exp_alerts:
+          - exp_labels: {job: quorate, broker: "4", severity: warning}
+            exp_annotations: {summary: Broker 4 is fenced.}
+      - eval_time: 65s
+        alertname: QuoratePartitionsOffline
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "Partitions without a leader: 2."}
+      - eval_time: 65s
+        alertname: QuoratePartitionsBelowMinIsr
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "Partitions below their minimum ISR, which refuse writes with acks=all: 7."}
+
+  - name: elections, errors and stalls
+    interval: 5s
+    input_series:
+      - {series: 'kafka_server_raftmetrics_current_epoch{job="quorate", instance="a"}', values: 1x11 2+1x5 7x60}
+      - {series: 'kafka_controller_controllerstats_uncleanleaderelections_total{job="quorate", instance="a"}', values: 0x11 1x66}
+      - {series: 'kafka_controller_kafkacontroller_metadataerrorcount{job="quorate", instance="a"}', values: 0x11 1x66}
+      - {series: 'quorate_event_loop_poll_interval_max_seconds{job="quorate", instance="a"}', values: 0.01x11 0.9x66}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: QuorateFrequentElections
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: The quorum has held 6 elections or more in ten minutes.}
+      - eval_time: 60s
+        alertname: QuorateUncleanLeaderElection
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: "A replica outside the ISR has become a leader, so acknowledged records may be lost."}
+      - eval_time: 60s
+        alertname: QuorateMetadataErrors
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: A request or a task has failed on the controller at a because of a bug.}
+      - eval_time: 6m
+        alertname: QuorateEventLoopSlow
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: The controller at a keeps delaying heartbeats by more than half a second.}
+
+  - name: a certificate has 14 days left after 30 s, and is renewed after 60 s
+    interval: 5s
+    input_series:
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", listener="CONTROLLER", store="key"}', values: 1209630x11 9000000x12}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", store="key"}', values: 1209630x11 9000000x12}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: QuorateCertificateExpiring, exp_alerts: []}
+      - eval_time: 35s
+        alertname: QuorateCertificateExpiring
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: "A certificate of the controller at a expires within 14 days, or has expired."}
+      - {eval_time: 60s, alertname: QuorateCertificateExpiring, exp_alerts: []}

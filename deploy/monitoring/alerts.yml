@@ -1,0 +1,138 @@
+# Alerts for the controllers in the job "quorate". For a second cluster, copy this file and replace the job's name.
+# docs/operations/monitoring.md explains them, and `promtool test rules alerts.test.yml` tests them.
+#
+# A controller that is cut off keeps serving its last metadata, and finds all others silent. So the rules about
+# brokers and partitions ask only ready controllers, and the rule about voters only those with a leader.
+groups:
+  - name: quorate-quorum
+    rules:
+      # `absent` also fires when service discovery has dropped the targets.
+      - alert: QuorateAllControllersDown
+        expr: absent(up{job="quorate"} == 1)
+        for: 5s
+        labels:
+          job: quorate
+          severity: critical
+        annotations:
+          summary: No controller can be scraped.
+
+      - alert: QuorateNoLeader
+        expr: |
+          max by (job) (up{job="quorate"} == 1)
+            unless max by (job) (quorate_has_leader{job="quorate"} == 1)
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: The quorum has no leader, so no metadata can change.
+
+      - alert: QuorateControllerDown
+        expr: up{job="quorate"} == 0
+        for: 10s
+        labels:
+          severity: warning
+        annotations:
+          summary: The controller at {{ $labels.instance }} cannot be scraped.
+
+      # It also finds a voter that is no target any more, or that runs and does not replicate.
+      - alert: QuorateVoterSilent
+        expr: |
+          max by (job, voter) (
+            quorate_voter_silent{job="quorate"} == 1 and on (job, instance) quorate_has_leader == 1
+          )
+        for: 5s
+        labels:
+          severity: warning
+        annotations:
+          summary: The leader does not hear from voter {{ $labels.voter }}.
+
+      - alert: QuorateControllerNotReady
+        expr: quorate_ready{job="quorate"} == 0 and on (job) quorate_has_leader == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The controller at {{ $labels.instance }} does not reach the leader or does not catch up.
+
+      # A rolling restart takes one election for each controller at most.
+      - alert: QuorateFrequentElections
+        expr: max by (job) (changes(kafka_server_raftmetrics_current_epoch{job="quorate"}[10m])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: The quorum has held {{ $value }} elections or more in ten minutes.
+
+  - name: quorate-cluster
+    rules:
+      - alert: QuorateBrokerFenced
+        expr: |
+          max by (job, broker) (
+            kafka_controller_kafkacontroller_brokerregistrationstate{job="quorate"} == 10
+              and on (job, instance) quorate_ready == 1
+          )
+        for: 5s
+        labels:
+          severity: warning
+        annotations:
+          summary: Broker {{ $labels.broker }} is fenced.
+
+      - alert: QuoratePartitionsOffline
+        expr: |
+          max by (job) (
+            kafka_controller_kafkacontroller_offlinepartitionscount{job="quorate"} > 0
+              and on (job, instance) quorate_ready == 1
+          )
+        for: 5s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Partitions without a leader: {{ $value }}."
+
+      - alert: QuoratePartitionsBelowMinIsr
+        expr: |
+          max by (job) (
+            quorate_partitions_below_min_isr{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
+          )
+        for: 5s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Partitions below their minimum ISR, which refuse writes with acks=all: {{ $value }}."
+
+      - alert: QuorateUncleanLeaderElection
+        expr: |
+          max by (job) (
+            increase(kafka_controller_controllerstats_uncleanleaderelections_total{job="quorate"}[10m])
+          ) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica outside the ISR has become a leader, so acknowledged records may be lost.
+
+  - name: quorate-controllers
+    rules:
+      # Old authorities stay in trust stores during a rotation, and nothing checks their expiry.
+      - alert: QuorateCertificateExpiring
+        expr: |
+          min without (listener, store) (quorate_certificate_expiry_timestamp_seconds{job="quorate", store="key"})
+            - time() < 14 * 24 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate of the controller at {{ $labels.instance }} expires within 14 days, or has expired.
+
+      - alert: QuorateMetadataErrors
+        expr: increase(kafka_controller_kafkacontroller_metadataerrorcount{job="quorate"}[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A request or a task has failed on the controller at {{ $labels.instance }} because of a bug.
+
+      # The metric keeps its maximum for up to a minute, so a single stall does not fire.
+      - alert: QuorateEventLoopSlow
+        expr: quorate_event_loop_poll_interval_max_seconds{job="quorate"} > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The controller at {{ $labels.instance }} keeps delaying heartbeats by more than half a second.
