@@ -14,11 +14,11 @@ class Authority:
         self.trust = directory / f"{name}.pem"
         self._openssl("req", "-x509", "-keyout", self.key, "-out", self.trust, "-subj", f"/CN={name}", "-days", 2)
 
-    def server(self):
-        """A file with the private key and the certificate of a server at 127.0.0.1."""
+    def server(self, days=2):
+        """A file with the private key and the certificate of a server at 127.0.0.1, valid for so many days."""
         key, certificate, both = (self.directory / f"server.{end}" for end in ("key", "crt", "pem"))
         self._openssl(
-            "req", "-x509", "-keyout", key, "-out", certificate, "-subj", "/CN=127.0.0.1", "-days", 2,
+            "req", "-x509", "-keyout", key, "-out", certificate, "-subj", "/CN=127.0.0.1", "-days", days,
             "-CA", self.trust, "-CAkey", self.key,
             "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE",
         )  # fmt: skip

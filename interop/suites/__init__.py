@@ -8,6 +8,7 @@ from .files import FilesSuite
 from .histories import HistoriesSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
+from .monitoring import MonitoringSuite
 from .operators import OperatorsSuite
 from .rebalance import RebalanceSuite
 from .records import RecordsSuite
@@ -22,5 +23,5 @@ from .verdicts import VerdictsSuite
 SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
-    RecordsSuite, RebalanceSuite, VerdictsSuite, FilesSuite, TortureSuite,
+    RecordsSuite, RebalanceSuite, MonitoringSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip

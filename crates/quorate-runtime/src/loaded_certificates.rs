@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_node::certificates::LoadedCertificate;
+use quorate_node::metrics::{CERTIFICATE_METRICS, PrometheusText, write_metrics};
 
 use crate::tls::{ClientTls, ServerTls};
 
@@ -39,6 +40,13 @@ impl LoadedCertificates {
                 == (&b.listener, b.store, &b.subject, &b.serial)
         });
         all
+    }
+
+    /// The expiry of the [current](Self::current) certificates in Prometheus' text format. It is empty without TLS.
+    pub fn prometheus_text(&self) -> String {
+        let mut text = PrometheusText::default();
+        write_metrics(&mut text, CERTIFICATE_METRICS, &self.current());
+        text.into()
     }
 
     pub(crate) fn add_listener(&self, name: &str, tls: Option<&ServerTls>) {

@@ -305,6 +305,8 @@ impl<S: StateMachine> Service<S> {
         if let Some(http) = &http {
             http.set_starting("the replica waits for its peers; its log says for which");
             http.serve_node(node.metrics().clone(), |metrics| metrics);
+            let certificates = node.certificates().clone();
+            http.add_metrics(move || certificates.prometheus_text());
         }
         Ok(Service {
             node,
@@ -441,7 +443,7 @@ impl<S: StateMachine> Service<S> {
         let metrics = self.node.metrics().read().await?;
         let mut text = PrometheusText::default();
         write_metrics(&mut text, NODE_METRICS, &metrics);
-        Some(text.into())
+        Some(String::from(text) + &self.node.certificates().prometheus_text())
     }
 
     /// Stops the replica cleanly. A leader hands its leadership over first.

@@ -45,6 +45,7 @@ impl ProcessMetrics {
             "Memory that the process holds, in bytes.",
             resident_bytes(),
         );
+        gauge("process_open_fds", MetricKind::Gauge, "Open files and sockets.", open_file_count());
         text.into()
     }
 }
@@ -71,6 +72,12 @@ fn resident_bytes() -> Option<f64> {
     Some(kib * 1024.0)
 }
 
+fn open_file_count() -> Option<f64> {
+    // The directory that is being read is among its own entries.
+    let count = std::fs::read_dir("/proc/self/fd").ok()?.count();
+    Some(count.saturating_sub(1) as f64)
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
@@ -81,6 +88,6 @@ mod tests {
         assert!(resident_bytes().is_some_and(|bytes| bytes > 1_000_000.0));
         let text = ProcessMetrics { started_at: WallTime(1_500) }.prometheus_text();
         assert!(text.contains("\nprocess_start_time_seconds 1.5\n"), "{text}");
-        assert_eq!(text.matches("# TYPE").count(), 3, "{text}");
+        assert_eq!(text.matches("# TYPE").count(), 4, "{text}");
     }
 }

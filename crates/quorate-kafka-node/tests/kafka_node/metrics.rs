@@ -6,7 +6,9 @@ use quorate_engine::Priority;
 use quorate_kafka_node::metrics::{
     BrokerRegistrationState, CONTROLLER_METRICS, ControllerMetrics, KAFKA_METRICS, prometheus_text,
 };
-use quorate_node::metrics::{EventLoopMetrics, MetricDefinition, MetricKind, NODE_METRICS};
+use quorate_node::metrics::{
+    CERTIFICATE_METRICS, EventLoopMetrics, MetricDefinition, MetricKind, NODE_METRICS,
+};
 use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{ErrorCode, NodeId, Offset};
 
@@ -238,7 +240,9 @@ fn create_topic(cluster: &mut TestCluster, active: NodeId) {
 #[test]
 fn the_documentation_lists_every_metric() {
     let document = include_str!("../../../../docs/operations/monitoring.md");
-    for MetricDescription { mbean: kafka, name, help, .. } in all_metrics() {
+    let certificates = CERTIFICATE_METRICS.iter().map(|it| (it.mbean, it.name, it.help));
+    let others = all_metrics().into_iter().map(|it| (it.mbean, it.name, it.help));
+    for (kafka, name, help) in others.chain(certificates) {
         let row = format!("\n| `{kafka}` | `{name}` | {help} |\n");
         assert!(document.contains(&row), "docs/operations/monitoring.md should have{row}");
     }

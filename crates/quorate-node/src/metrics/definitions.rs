@@ -3,12 +3,14 @@
 //! The names in Prometheus are those of the JMX exporter with Strimzi's rules, in lower case, so that
 //! existing dashboards and alerts work.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_types::{NodeId, Offset, Uuid};
 
 use super::{Latency, MetricKind, NodeMetrics, PrometheusText, Readiness};
+use crate::certificates::LoadedCertificate;
 
 /// One metric, whose value is a part of `M`.
 pub struct MetricDefinition<M> {
@@ -113,6 +115,12 @@ pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
     MetricDefinition::new("–", "quorate_event_loop_poll_interval_max_seconds", Gauge, "The recent maximum time that the event loop was busy between two polls of the network.", OptionalNumber(|m| m.event_loop.longest_round_ms.map(|ms| ms / 1000.0))),
 ];
 
+/// The metrics of the certificates that a node has loaded. Only its runtime knows them.
+#[rustfmt::skip]
+pub const CERTIFICATE_METRICS: &[MetricDefinition<Vec<LoadedCertificate>>] = &[
+    MetricDefinition::new("–", "quorate_certificate_expiry_timestamp_seconds", Gauge, "When the first certificate of a store expires, in seconds since 1970. The label store is key or trust; the label listener is missing for the connections to other nodes.", Samples(|all, text| write_certificate_expiries(all, text))),
+];
+
 /// A number of things as the value of a metric.
 pub fn count_to_f64(count: usize) -> f64 {
     count as f64
@@ -163,6 +171,24 @@ fn write_silent_voters(metrics: &NodeMetrics, text: &mut PrometheusText) {
     }
 }
 
+/// One sample for each store. Labels for single certificates would reveal subjects, and change with each renewal.
+fn write_certificate_expiries(certificates: &[LoadedCertificate], text: &mut PrometheusText) {
+    let mut first_expiries = BTreeMap::new();
+    for certificate in certificates {
+        let store = (certificate.listener.as_deref(), certificate.store.name());
+        let first = first_expiries.entry(store).or_insert(certificate.expires);
+        *first = certificate.expires.min(*first);
+    }
+
+    for ((listener, store), expires) in first_expiries {
+        let seconds = expires.0 as f64 / 1000.0;
+        match listener {
+            Some(name) => text.write_sample("", &[("listener", &name), ("store", &store)], seconds),
+            None => text.write_sample("", &[("store", &store)], seconds),
+        }
+    }
+}
+
 fn write_request_counts(metrics: &NodeMetrics, text: &mut PrometheusText) {
     for requests in &metrics.requests {
         for (version, count) in &requests.by_version {
@@ -184,4 +210,40 @@ fn write_request_times(metrics: &NodeMetrics, text: &mut PrometheusText) {
 /// A duration in milliseconds with its fraction.
 pub fn duration_to_ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::WallTime;
+
+    use super::*;
+    use crate::certificates::CertificateStore::{Key, Trust};
+
+    #[test]
+    fn a_store_expires_with_its_first_certificate() {
+        let certificate = |listener: Option<&str>, store, expires| LoadedCertificate {
+            listener: listener.map(str::to_owned),
+            store,
+            subject: "CN=one".to_owned(),
+            serial: "01".to_owned(),
+            valid_from: WallTime(0),
+            expires: WallTime(expires),
+        };
+        let certificates = vec![
+            certificate(Some("SSL"), Key, 9000),
+            certificate(Some("SSL"), Key, 2000),
+            certificate(Some("SSL"), Key, 5000),
+            certificate(None, Trust, 1000),
+        ];
+
+        let mut text = PrometheusText::default();
+        write_metrics(&mut text, CERTIFICATE_METRICS, &certificates);
+        let text = String::from(text);
+        let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let expected = [
+            r#"quorate_certificate_expiry_timestamp_seconds{store="trust"} 1"#,
+            r#"quorate_certificate_expiry_timestamp_seconds{listener="SSL",store="key"} 2"#,
+        ];
+        assert_eq!(samples, expected);
+    }
 }

@@ -29,8 +29,8 @@ use std::time::Duration;
 use quorate_types::{Epoch, NodeId, Offset, OffsetAndEpoch, ReplicaKey, WallTime};
 
 pub use self::definitions::{
-    MetricDefinition, MetricValue, NODE_METRICS, count_to_f64, duration_to_ms, node_id_to_f64,
-    offset_to_f64, write_metrics,
+    CERTIFICATE_METRICS, MetricDefinition, MetricValue, NODE_METRICS, count_to_f64, duration_to_ms,
+    node_id_to_f64, offset_to_f64, write_metrics,
 };
 pub use self::prometheus::{MetricKind, PrometheusText};
 pub(crate) use self::quorum::QuorumCounts;
