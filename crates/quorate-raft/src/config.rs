@@ -45,6 +45,9 @@ pub struct Config {
     pub failover_election_delay: Duration,
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,
+    /// While more replicas than this fetch from a leader, it serves its observers after the commit and in small
+    /// groups, so that commits do not wait behind them. Up to this number they get records as early as voters.
+    pub max_unpaced_replicas: usize,
     /// The number of appends that may wait for the disk before
     /// [`RaftAppendError::Full`](crate::RaftAppendError::Full).
     pub max_unflushed_appends: usize,
@@ -77,6 +80,7 @@ impl Config {
             fetch_max_wait: Duration::from_millis(500),
             failover_election_delay: Duration::from_millis(50),
             observer_session_timeout: Duration::from_secs(300),
+            max_unpaced_replicas: 16,
             max_unflushed_appends: 1024,
             max_fetch_bytes: 1024 * 1024,
             max_snapshot_fetch_bytes: 1024 * 1024,

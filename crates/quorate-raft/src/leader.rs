@@ -6,11 +6,12 @@
 //! snapshot (KIP-595). The leader never truncates its own log (Leader Append-Only; Raft, figure 3).
 
 use quorate_types::{
-    Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey,
+    Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet,
 };
 
 use crate::explain::explain;
 use crate::leader_state::LeaderState;
+use crate::pending_fetches::{CompletedFetches, FetchWait};
 use crate::role::RoleState;
 use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
 use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
@@ -103,16 +104,19 @@ impl<P> Raft<P> {
             return self.respond_with_error(from, &request, ErrorCode::NotLeaderOrFollower);
         };
 
-        // A new high watermark is worth a response without records: the fetcher applies nothing
-        // before it knows of the commit.
         let response = self.build_fetch_response(leader_state, &fetch);
-        let has_news = !matches!(response.body, FetchResult::Nothing)
-            || fetch.high_watermark.0 < Offset::to_wire(leader_state.high_watermark);
-        if has_news || fetch.max_wait_ms == 0 {
-            self.respond(from, Response::Fetch(response));
-        } else {
-            self.pending_fetches.add(self.now, from, fetch);
+        let is_paced = !is_voter && self.has_many_replicas(leader_state);
+        match fetch_wait(&fetch, &response, is_paced) {
+            Some(wait) => self.pending_fetches.add(self.now, from, fetch, wait),
+            None => self.respond(from, Response::Fetch(response)),
         }
+    }
+
+    /// Whether the fetches of observers are paced; see `pending_fetches.rs`.
+    fn has_many_replicas(&self, leader_state: &LeaderState) -> bool {
+        // An observer without an id is known only by its pending fetch.
+        let replicas = leader_state.replica_count().max(self.pending_fetches.len());
+        replicas > self.config.max_unpaced_replicas
     }
 
     /// The checks of the sender of a Fetch or a FetchSnapshot.
@@ -249,31 +253,40 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Responds to the pending fetches that now have new records.
+    /// Responds to the pending fetches that now have new records, unless they are paced.
     pub(crate) fn complete_fetches_with_records(&mut self) {
         let end = self.log.end();
-        let completed = self.pending_fetches.take_if(|_, fetch| fetch.offset < end);
+        let completed = self.pending_fetches.take_unpaced_if(|fetch| fetch.offset < end);
         self.send_fetch_responses(completed);
     }
 
-    /// Responds to all pending fetches, because the high watermark has moved.
+    /// Responds to all pending fetches, because the high watermark has moved. Paced ones follow in
+    /// their turn.
     pub(crate) fn complete_all_fetches(&mut self) {
-        let completed = self.pending_fetches.take_if(|_, _| true);
+        let completed = self.pending_fetches.take_unpaced_if(|_| true);
+        self.send_fetch_responses(completed);
+        self.pending_fetches.on_commit();
+    }
+
+    /// Responds at once to the pending fetches of these voters, also to paced ones.
+    pub(crate) fn complete_fetches_of(&mut self, voters: &VoterSet) {
+        let is_voter = |fetch: &FetchRequest| fetch.replica.is_some_and(|key| voters.contains(key));
+        let completed = self.pending_fetches.take_if(is_voter);
         self.send_fetch_responses(completed);
     }
 
-    /// Responds to the pending fetches whose maximum wait has passed.
-    pub(crate) fn expire_pending_fetches(&mut self) {
-        let now = self.now;
-        let expired = self.pending_fetches.take_if(|until, _| until <= now);
-        self.send_fetch_responses(expired);
+    /// Responds to the pending fetches whose maximum wait has passed, or whose turn has come.
+    pub(crate) fn complete_due_fetches(&mut self) {
+        let is_committing = self.high_watermark < Some(self.log.end());
+        let due = self.pending_fetches.take_due(self.now, is_committing);
+        self.send_fetch_responses(due);
 
-        if let Some(at) = self.pending_fetches.next_expiry() {
+        if let Some(at) = self.pending_fetches.next_due() {
             self.schedule_tick(at);
         }
     }
 
-    pub(crate) fn send_fetch_responses(&mut self, fetches: Vec<(RequestId, FetchRequest)>) {
+    fn send_fetch_responses(&mut self, fetches: CompletedFetches) {
         for (from, fetch) in fetches {
             if let RoleState::Leader(leader_state) = &self.role {
                 let response = self.build_fetch_response(leader_state, &fetch);
@@ -284,7 +297,7 @@ impl<P> Raft<P> {
 
     /// Refuses all pending fetches, because this node no longer leads.
     pub(crate) fn fail_pending_fetches(&mut self) {
-        for (from, fetch) in self.pending_fetches.take_if(|_, _| true) {
+        for (from, fetch) in self.pending_fetches.take_if(|_| true) {
             self.respond_with_error(from, &Request::Fetch(fetch), ErrorCode::NotLeaderOrFollower);
         }
     }
@@ -294,6 +307,33 @@ impl<P> Raft<P> {
         if matches!(self.role, RoleState::Leader(_)) && epoch == self.election.epoch {
             self.become_resigned("the state machine has resigned");
         }
+    }
+}
+
+/// What a fetch waits for, or `None` if it gets this response at once.
+fn fetch_wait(fetch: &FetchRequest, response: &FetchResponse, is_paced: bool) -> Option<FetchWait> {
+    let has_records = match response.body {
+        FetchResult::Nothing => false,
+        FetchResult::Records(_) => true,
+        FetchResult::Diverging(_) | FetchResult::Snapshot(_) => return None,
+    };
+    if fetch.max_wait_ms == 0 {
+        return None;
+    }
+
+    // A new high watermark is worth a response without records: the fetcher applies nothing
+    // before it knows of the commit.
+    let committed = Offset(Offset::to_wire(response.high_watermark));
+    let has_new_high_watermark = fetch.high_watermark < committed;
+    if !is_paced {
+        return if has_records || has_new_high_watermark { None } else { Some(FetchWait::News) };
+    }
+
+    let has_committed_records = fetch.offset < committed;
+    if has_committed_records || has_new_high_watermark {
+        Some(FetchWait::Turn)
+    } else {
+        Some(FetchWait::Commit)
     }
 }
 

@@ -154,6 +154,11 @@ impl LeaderState {
         self.progress.iter().map(|(key, progress)| (*key, *progress))
     }
 
+    /// The number of replicas that have fetched.
+    pub(crate) fn replica_count(&self) -> usize {
+        self.progress.len()
+    }
+
     /// Removes the observers that have not fetched for `timeout`.
     pub(crate) fn clear_inactive_observers(
         &mut self,

@@ -351,13 +351,9 @@ impl<P> Raft<P> {
     /// Responds to the pending fetches of the proposed voters, so that those that run fetch again
     /// at once. A pending fetch does not count: it arrived before the request.
     fn request_fetches(&mut self, proposed: &ProposedVoters) {
-        if proposed.has_majority() {
-            return;
+        if !proposed.has_majority() {
+            self.complete_fetches_of(&proposed.voters);
         }
-        let fetches = self.pending_fetches.take_if(|_, fetch| {
-            fetch.replica.is_some_and(|replica| proposed.voters.contains(replica))
-        });
-        self.send_fetch_responses(fetches);
     }
 
     /// Counts a fetch for the proposed voter set. The log of the replica is a prefix of this log.

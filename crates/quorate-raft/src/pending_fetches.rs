@@ -1,7 +1,23 @@
 //! Fetches that wait for new records, a new high watermark, the end of their maximum wait, or the
 //! end of the leadership.
+//!
+//! A commit waits for the voters, and must not wait behind a thousand observers. So a leader with
+//! more replicas than [`max_unpaced_replicas`](crate::Config::max_unpaced_replicas) *paces* the
+//! fetches of its observers:
+//!
+//! 1. An append does not complete a paced fetch, but a commit does. An observer applies only committed
+//!    records, so one response with the records and the high watermark replaces two.
+//! 2. The responses leave in groups, with a pause after each. The driver serves voters and clients in
+//!    these pauses. The observers' next fetches arrive at the same pace, so they fill no queue.
+//! 3. The pause is longer while records wait for their commit. Observers then take more commits with
+//!    each response, and leave most of the processor to the writes.
+//! 4. The fetch whose maximum wait ends first is served first, and none waits beyond that. So no
+//!    observer starves.
+//!
+//! Pacing only delays a response. Its content is determined when it is sent, as for any other fetch.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::time::Duration;
 
 use quorate_types::MonoTime;
@@ -9,42 +25,140 @@ use quorate_types::MonoTime;
 use crate::RequestId;
 use crate::rpc::FetchRequest;
 
-/// The pending fetches, by request id.
+/// The number of paced fetches that are completed together.
+const GROUP_SIZE: usize = 16;
+
+/// The time from one group to the next, about as long as it takes to send one.
+const IDLE_INTERVAL: Duration = Duration::from_micros(100);
+
+/// The same while records wait for their commit: 16,000 responses a second.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Fetches by the end of their maximum wait.
+type FetchQueue = BTreeMap<(MonoTime, RequestId), FetchRequest>;
+
+/// Fetches that are to get their responses.
+pub(crate) type CompletedFetches = Vec<(RequestId, FetchRequest)>;
+
+/// What a pending fetch waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FetchWait {
+    /// New records or a new high watermark. The fetch is not paced.
+    News,
+    /// A new high watermark, and then its turn.
+    Commit,
+    /// Its turn in a group.
+    Turn,
+}
+
+/// The pending fetches, by what they wait for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingFetches {
-    waiting: BTreeMap<RequestId, (MonoTime, FetchRequest)>,
+    awaiting_news: FetchQueue,
+    awaiting_commit: FetchQueue,
+    awaiting_turn: FetchQueue,
+    next_group_at: MonoTime,
 }
 
 impl PendingFetches {
     /// Adds a fetch, which waits for at most its own maximum wait.
-    pub(crate) fn add(&mut self, now: MonoTime, from: RequestId, request: FetchRequest) {
-        let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-        self.waiting.insert(from, (now + wait, request));
+    pub(crate) fn add(
+        &mut self,
+        now: MonoTime,
+        from: RequestId,
+        request: FetchRequest,
+        wait: FetchWait,
+    ) {
+        let queue = match wait {
+            FetchWait::News => &mut self.awaiting_news,
+            FetchWait::Commit => &mut self.awaiting_commit,
+            FetchWait::Turn => &mut self.awaiting_turn,
+        };
+        let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+        queue.insert((now + max_wait, from), request);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queues().into_iter().map(FetchQueue::len).sum()
     }
 
     /// Removes a fetch without a response.
     pub(crate) fn remove(&mut self, from: RequestId) {
-        self.waiting.remove(&from);
+        for queue in self.queues_mut() {
+            queue.retain(|(_, id), _| *id != from);
+        }
     }
 
-    /// Removes and returns the fetches that match.
-    pub(crate) fn take_if(
+    /// Takes the fetches that match, paced or not.
+    pub(crate) fn take_if(&mut self, wanted: impl Fn(&FetchRequest) -> bool) -> CompletedFetches {
+        self.queues_mut().into_iter().flat_map(|queue| take_matching(queue, &wanted)).collect()
+    }
+
+    /// Takes the fetches that match and are not paced.
+    pub(crate) fn take_unpaced_if(
         &mut self,
-        wanted: impl Fn(MonoTime, &FetchRequest) -> bool,
-    ) -> Vec<(RequestId, FetchRequest)> {
-        let mut taken = Vec::new();
-        self.waiting.retain(|from, (until, request)| {
-            let take = wanted(*until, request);
-            if take {
-                taken.push((*from, request.clone()));
-            }
-            !take
-        });
-        taken
+        wanted: impl Fn(&FetchRequest) -> bool,
+    ) -> CompletedFetches {
+        take_matching(&mut self.awaiting_news, wanted)
     }
 
-    /// The next end of a maximum wait.
-    pub(crate) fn next_expiry(&self) -> Option<MonoTime> {
-        self.waiting.values().map(|(until, _)| *until).min()
+    /// The high watermark has moved, so all paced fetches now wait for their turn.
+    pub(crate) fn on_commit(&mut self) {
+        self.awaiting_turn.append(&mut self.awaiting_commit);
     }
+
+    /// Takes the fetches whose maximum wait has passed, and the next group if it is due.
+    ///
+    /// This runs after every input, so it looks only at the fronts of the queues.
+    pub(crate) fn take_due(&mut self, now: MonoTime, is_committing: bool) -> CompletedFetches {
+        let mut due = Vec::new();
+        for queue in self.queues_mut() {
+            while first_expiry(queue).is_some_and(|at| at <= now) {
+                due.extend(take_first(queue));
+            }
+        }
+
+        if now >= self.next_group_at && !self.awaiting_turn.is_empty() {
+            due.extend(iter::from_fn(|| take_first(&mut self.awaiting_turn)).take(GROUP_SIZE));
+            self.next_group_at = now + if is_committing { COMMIT_INTERVAL } else { IDLE_INTERVAL };
+        }
+        due
+    }
+
+    /// When the next fetch is due.
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
+        let next_group = (!self.awaiting_turn.is_empty()).then_some(self.next_group_at);
+        self.queues().into_iter().filter_map(first_expiry).chain(next_group).min()
+    }
+
+    fn queues(&self) -> [&FetchQueue; 3] {
+        [&self.awaiting_news, &self.awaiting_commit, &self.awaiting_turn]
+    }
+
+    fn queues_mut(&mut self) -> [&mut FetchQueue; 3] {
+        [&mut self.awaiting_news, &mut self.awaiting_commit, &mut self.awaiting_turn]
+    }
+}
+
+fn first_expiry(queue: &FetchQueue) -> Option<MonoTime> {
+    queue.first_key_value().map(|((expiry, _), _)| *expiry)
+}
+
+fn take_first(queue: &mut FetchQueue) -> Option<(RequestId, FetchRequest)> {
+    queue.pop_first().map(|((_, from), request)| (from, request))
+}
+
+fn take_matching(
+    queue: &mut FetchQueue,
+    wanted: impl Fn(&FetchRequest) -> bool,
+) -> CompletedFetches {
+    let mut taken = Vec::new();
+    queue.retain(|(_, from), request| {
+        let is_wanted = wanted(request);
+        if is_wanted {
+            taken.push((*from, request.clone()));
+        }
+        !is_wanted
+    });
+    taken
 }

@@ -345,7 +345,7 @@ impl<P> Raft<P> {
 
             // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}
-            self.expire_pending_fetches();
+            self.complete_due_fetches();
             self.advance_voter_change();
             self.advance_leader_transfer();
             self.report_stopped();

@@ -355,6 +355,11 @@ impl<P> Raft<P> {
         let seq = self.submit_disk_op(DiskOp::AppendControl { base, epoch, records });
         self.log.add_append_op(seq);
         self.complete_fetches_with_records();
+
+        // A new voter may have a paced fetch, which waits for a commit that needs this voter.
+        if has_voters {
+            self.complete_fetches_of(&self.voters().clone());
+        }
     }
 
     /// Adds a batch to the log and its control records to the voter set history.

@@ -257,7 +257,9 @@ impl BrokerHeartbeatManager {
     /// Whether all other active brokers have applied the records that started the broker's
     /// controlled shutdown.
     pub fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
-        let Some(state) = self.brokers.get(&id) else {
+        // Every heartbeat asks this, and must not cost a pass over all brokers.
+        let Some(offset) = self.brokers.get(&id).and_then(|state| state.controlled_shutdown_offset)
+        else {
             return true;
         };
 
@@ -268,7 +270,7 @@ impl BrokerHeartbeatManager {
             .filter(|broker| !broker.fenced)
             .filter_map(|broker| self.brokers.get(&broker.id))
             .filter(|other| other.controlled_shutdown_offset.is_none())
-            .all(|other| other.applied_offset >= state.controlled_shutdown_offset)
+            .all(|other| other.applied_offset >= Some(offset))
     }
 }
 

@@ -12,6 +12,7 @@ mod lease;
 mod malformed_messages;
 mod membership;
 mod node;
+mod paced_observers;
 mod reads;
 mod responses;
 mod scripts;

@@ -43,6 +43,11 @@ fn random_cluster(seed: u64, rng: &mut Rng) -> Cluster {
     if rng.one_in(2) {
         cluster.add(voters + 1, rng.one_in(2));
     }
+
+    // Every other cluster treats its few observers as if they were many.
+    if seed % 2 == 1 {
+        cluster.nodes.values_mut().for_each(|node| node.config.max_unpaced_replicas = 0);
+    }
     cluster
 }
 

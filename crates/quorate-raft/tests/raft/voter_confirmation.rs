@@ -194,6 +194,17 @@ fn a_quorum_grows_from_one_voter() {
     }
 }
 
+#[test]
+fn a_paced_observer_becomes_a_voter_whose_fetch_the_commit_needs() {
+    let mut cluster = Cluster::dynamic(1, 1, NetworkConditions::reliable());
+    cluster.nodes.values_mut().for_each(|node| node.config.max_unpaced_replicas = 0);
+    cluster.start_all();
+    let leader = cluster.wait_for_leader();
+
+    let new = start_empty_controller(&mut cluster, NodeId(2), false);
+    assert_succeeds(&mut cluster, leader, addition(new));
+}
+
 /// Like Kafka's controllers, it does not fetch while it waits for the response.
 #[test]
 fn a_second_voter_joins_by_itself_with_its_first_request() {
