@@ -10,10 +10,24 @@ use quorate_protocol::codec::Message;
 use quorate_protocol::messages::{ApiKey, RequestHeader, decode_response, encode_request};
 
 /// The maximum size of a response.
-const FRAME_MAX: usize = 64 * 1024 * 1024;
+pub const FRAME_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum timeout for connecting.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+/// The header of a request.
+pub fn request_header<M: Message>(
+    version: i16,
+    correlation_id: i32,
+) -> anyhow::Result<RequestHeader> {
+    Ok(RequestHeader {
+        api_key: M::KEY.context("not a request")?,
+        api_version: version,
+        correlation_id,
+        client_id: Some("quorum-load".into()),
+        ..Default::default()
+    })
+}
 
 /// A connection that sends requests of fixed versions, and can have several pending ones.
 pub struct Connection {
@@ -45,13 +59,7 @@ impl Connection {
     /// Sends a request without waiting for the response.
     pub fn send<M: Message>(&mut self, version: i16, request: &M) -> anyhow::Result<()> {
         self.correlation += 1;
-        let header = RequestHeader {
-            api_key: M::KEY.context("not a request")?,
-            api_version: version,
-            correlation_id: self.correlation,
-            client_id: Some("quorum-load".into()),
-            ..Default::default()
-        };
+        let header = request_header::<M>(version, self.correlation)?;
         let body = encode_request(&header, request)?;
         let mut frame = Vec::with_capacity(4 + body.len());
         frame.extend_from_slice(&u32::try_from(body.len())?.to_be_bytes());

@@ -65,9 +65,19 @@ impl Quorum {
         self.active_index.load(Ordering::Relaxed)
     }
 
+    /// The address of the last known active controller.
+    pub fn active_address(&self) -> &str {
+        &self.addresses[self.active_index()]
+    }
+
+    /// The cluster id.
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
     /// Connects to the last known active controller.
     pub fn connect(&self) -> anyhow::Result<Connection> {
-        Connection::open(&self.addresses[self.active_index()], TIMEOUT)
+        Connection::open(self.active_address(), TIMEOUT)
     }
 
     /// Opens several connections to the last known active controller.

@@ -18,14 +18,14 @@ use quorate_protocol::messages::{
 use quorate_types::ErrorCode;
 use serde::{Serialize, Serializer};
 
-const REPLICATION_FACTOR: i16 = 3;
+pub const REPLICATION_FACTOR: i16 = 3;
 
 /// The measurements by name, in order.
 #[derive(Default)]
 pub struct Measurements(Vec<(&'static str, f64)>);
 
 impl Measurements {
-    fn add_millis(&mut self, name: &'static str, took: Duration) {
+    pub fn add_millis(&mut self, name: &'static str, took: Duration) {
         let hundredths = (took.as_secs_f64() * 1e5).round();
         self.0.push((name, hundredths / 100.0));
     }
@@ -41,7 +41,7 @@ impl Serialize for Measurements {
     }
 }
 
-fn check(response: &CreateTopicsResponse) -> anyhow::Result<()> {
+pub fn check(response: &CreateTopicsResponse) -> anyhow::Result<()> {
     for topic in &response.topics {
         let (name, error) = (&topic.name, topic.error_code);
         ensure!(error == ErrorCode::None, "{name}: {error:?} {:?}", topic.error_message);

@@ -1,31 +1,36 @@
 //! Puts load on a quorum of controllers and prints the measurements as one line of JSON.
 //!
 //! It creates topics one after the other and with many clients, creates large topics, sends
-//! heartbeats, and measures the failover after a crash of the active controller. It works with any
-//! implementation: `benches/compare` runs it with quorate and with Kafka's controllers.
+//! heartbeats, follows the log, and measures the failover after a crash of the active controller. It
+//! works with any implementation: `benches/compare` runs it with quorate and with Kafka's controllers.
 //!
 //! There are no real brokers. The program registers some ids and sends their heartbeats.
 
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
 
+mod floor;
+mod followers;
 mod loads;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
 use quorate_benches::quorum::Quorum;
+use serde::Serialize;
 
+use crate::followers::FollowedQuorum;
 use crate::loads::Measurements;
 
 /// The controllers and the loads. A load with the number 0 is skipped.
 #[derive(Parser)]
 struct Options {
     /// The controllers' addresses (host:port), separated by commas.
-    #[arg(long, value_delimiter = ',', required = true)]
+    #[arg(long, value_delimiter = ',', required_unless_present = "floor")]
     controllers: Vec<String>,
     /// The cluster id.
-    #[arg(long)]
-    cluster_id: String,
+    #[arg(long, required_unless_present = "floor")]
+    cluster_id: Option<String>,
     /// The number of brokers to register. Their ids start at 100.
     #[arg(long, default_value_t = 6)]
     brokers: i32,
@@ -47,6 +52,13 @@ struct Options {
     /// The duration of the heartbeat load.
     #[arg(long, default_value_t = 4)]
     heartbeat_seconds: u64,
+    /// Create topics while so many brokers follow the log. Several numbers are separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    followers: Vec<usize>,
+    /// Run only the load of `--followers`, against a server that does nothing but the syncs and the
+    /// round trips. Its files are in this directory.
+    #[arg(long, requires = "followers", conflicts_with = "controllers", value_name = "DIRECTORY")]
+    floor: Option<PathBuf>,
     /// The controllers' process ids, in the order of the addresses, to measure their memory.
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
@@ -58,9 +70,23 @@ struct Options {
     kill: bool,
 }
 
+/// What the program prints.
+#[derive(Default, Serialize)]
+struct Results {
+    #[serde(flatten)]
+    measurements: Measurements,
+    /// One item for each number in `--followers`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    followers: Vec<Measurements>,
+}
+
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    let mut quorum = Quorum::new(options.controllers, options.cluster_id);
+    if let Some(directory) = &options.floor {
+        return measure_floor(directory, &options.followers);
+    }
+
+    let mut quorum = Quorum::new(options.controllers, options.cluster_id.unwrap_or_default());
     quorum.register_brokers(options.brokers)?;
     let heartbeats = quorum.start_heartbeats();
 
@@ -83,6 +109,15 @@ fn main() -> anyhow::Result<()> {
         measurements.add_rate("heartbeats_per_s", count, took);
     }
 
+    let mut followers = Vec::new();
+    for count in options.followers {
+        let mut followed = FollowedQuorum::connect(&quorum, count)?;
+        let mut row = Measurements::default();
+        followed.measure_single_creates(&mut row)?;
+        followed.measure_busy_creates(&mut row)?;
+        followers.push(row);
+    }
+
     if !options.pids.is_empty() {
         loads::measure_memory(&options.pids, &mut measurements)?;
     }
@@ -94,6 +129,19 @@ fn main() -> anyhow::Result<()> {
         loads::measure_failover(&mut quorum, &options.pids, &mut measurements)?;
     }
 
-    println!("{}", serde_json::to_string(&measurements)?);
+    println!("{}", serde_json::to_string(&Results { measurements, followers })?);
+    Ok(())
+}
+
+fn measure_floor(directory: &Path, follower_counts: &[usize]) -> anyhow::Result<()> {
+    let quorum = Quorum::new(vec![floor::start(directory)?], String::new());
+    let mut followers = Vec::new();
+    for count in follower_counts {
+        let mut row = Measurements::default();
+        FollowedQuorum::connect(&quorum, *count)?.measure_single_creates(&mut row)?;
+        followers.push(row);
+    }
+
+    println!("{}", serde_json::to_string(&Results { followers, ..Results::default() })?);
     Ok(())
 }
