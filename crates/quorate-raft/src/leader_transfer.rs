@@ -44,11 +44,7 @@ impl<P> Raft<P> {
         }
 
         // A pending fetch arrived before the request, so it does not show that its voter still runs.
-        let voters = self.voter_set_history.voters();
-        let fetches = self
-            .pending_fetches
-            .take_if(|_, fetch| fetch.replica.is_some_and(|replica| voters.contains(replica)));
-        self.send_fetch_responses(fetches);
+        self.complete_fetches_of(&self.voters().clone());
 
         let stage = TransferStage::Probing { target, end: self.log.end() };
         let deadline = self.now + self.config.election_timeout;

@@ -41,6 +41,16 @@ fn voter_changes_and_snapshots_violate_no_invariant() {
 }
 
 #[test]
+fn paced_observers_violate_no_invariant() {
+    for scope in [
+        "voters=1 observers=1 dynamic paced settled epochs=2 timeouts=1 voter-changes=2",
+        "voters=2 observers=1 dynamic paced settled epochs=1 appends=1 voter-changes=1",
+    ] {
+        assert!(check(scope).voter_changes > 0, "{scope}");
+    }
+}
+
+#[test]
 fn lost_repeated_and_late_messages_violate_no_invariant() {
     for scope in [
         "voters=2 epochs=2 timeouts=1 appends=1 losses=1 duplicates=1 late-messages=1",

@@ -81,6 +81,9 @@ pub struct SearchScope {
     /// Whether other events can happen between a request that does not change its receiver and the
     /// arrival of the response; otherwise these are one step.
     pub slow_reads: bool,
+    /// Whether a leader serves its observers as if there were many: after the commit, and with
+    /// pauses.
+    pub paced: bool,
     /// Whether the search begins after a leader has committed a record and all messages have
     /// arrived.
     pub settled: bool,
@@ -95,7 +98,7 @@ pub enum ScopeError {
     /// An unknown word.
     #[error(
         "{word:?} is unknown; a scope can have voters=N, observers=N, epochs=N, dynamic, \
-         slow-disks, slow-reads, settled, {}",
+         slow-disks, slow-reads, paced, settled, {}",
         budget_names()
     )]
     Unknown {
@@ -162,6 +165,7 @@ impl SearchScope {
             retry_backoff: short,
             max_election_backoff: short * 10,
             failover_election_delay: short,
+            max_unpaced_replicas: if self.paced { 0 } else { usize::MAX },
             ..Config::new(replica_key(id, self.dynamic))
         }
     }
@@ -178,6 +182,7 @@ impl FromStr for SearchScope {
             dynamic: false,
             slow_disks: false,
             slow_reads: false,
+            paced: false,
             settled: false,
             budgets: [0; EventBudget::COUNT],
         };
@@ -197,6 +202,7 @@ impl FromStr for SearchScope {
                 ("dynamic", _) => scope.dynamic = true,
                 ("slow-disks", _) => scope.slow_disks = true,
                 ("slow-reads", _) => scope.slow_reads = true,
+                ("paced", _) => scope.paced = true,
                 ("settled", _) => scope.settled = true,
                 _ => return Err(ScopeError::Unknown { word: word.into() }),
             }
@@ -221,6 +227,7 @@ impl fmt::Display for SearchScope {
             (self.dynamic, "dynamic"),
             (self.slow_disks, "slow-disks"),
             (self.slow_reads, "slow-reads"),
+            (self.paced, "paced"),
             (self.settled, "settled"),
         ] {
             if is_set {
