@@ -83,6 +83,7 @@ impl Cluster {
             json!({
                 "bootstrap": self.nodes.bootstrap_servers(),
                 "controllers": controllers,
+                "status_pages": self.nodes.status_pages(),
                 "cluster_id": self.nodes.layout.cluster_id,
                 "elapsed_ms": elapsed_ms,
             }),
@@ -110,7 +111,8 @@ impl Cluster {
         let layout = &self.nodes.layout;
         let list = NodeConfig::join_addresses;
 
-        output.print_text(&format!("\n  cluster id   {}", layout.cluster_id));
+        self.print_status_pages();
+        output.print_text(&format!("  cluster id   {}", layout.cluster_id));
         output.print_text(&format!("  controllers  {}", list(&layout.controllers)));
 
         if layout.brokers.is_empty() {
@@ -134,6 +136,12 @@ impl Cluster {
         let hint =
             if temporary { "Ctrl-C stops it and removes its data" } else { "Ctrl-C stops it" };
         output.print_text(&format!("\n{hint}.\n"));
+    }
+
+    /// Prints the addresses of the controllers' status pages.
+    pub fn print_status_pages(&self) {
+        let pages = self.nodes.status_pages().join("  ");
+        self.printer.output.print_text(&format!("\n  status page  {pages}"));
     }
 
     fn print_commands(&self) {

@@ -17,7 +17,8 @@ use crate::args::Args;
 pub const CONTROLLER_LISTENER: &str = "CONTROLLER";
 /// The name of the brokers' listener.
 pub const BROKER_LISTENER: &str = "PLAINTEXT";
-const HOST: &str = "127.0.0.1";
+/// The host of all listeners.
+pub const HOST: &str = "127.0.0.1";
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]

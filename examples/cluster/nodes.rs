@@ -11,13 +11,14 @@ use anyhow::{Context, bail};
 use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningNode};
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_node::io::Address;
+use quorate_runtime::http::HttpServer;
 use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::args::Args;
-use crate::layout::{BROKER_LISTENER, CONTROLLER_LISTENER, Layout, NodeConfig};
+use crate::layout::{BROKER_LISTENER, CONTROLLER_LISTENER, HOST, Layout, NodeConfig};
 
 /// The racks that brokers are assigned to in turn.
 const RACKS: [&str; 3] = ["a", "b", "c"];
@@ -41,6 +42,8 @@ pub struct Nodes {
     /// The ids, ports and directories of the nodes.
     pub layout: Layout,
     controllers: BTreeMap<NodeId, RunningNode>,
+    /// They outlive a crash of their controller, so that a page keeps its address.
+    http_servers: BTreeMap<NodeId, HttpServer>,
     brokers: BTreeMap<NodeId, RecordBroker>,
     /// The start of a broker ends when it is unfenced.
     starting_brokers: JoinSet<anyhow::Result<RecordBroker>>,
@@ -66,6 +69,11 @@ impl Nodes {
             listeners.push((node.id, node.bind()?));
         }
 
+        let mut http_servers = BTreeMap::new();
+        for node in &layout.controllers {
+            http_servers.insert(node.id, HttpServer::bind(&Address::new(HOST, 0))?);
+        }
+
         let clock = Clock::new();
         if layout.is_new() {
             // The ids are saved before the directories are formatted with them, so that an
@@ -79,6 +87,7 @@ impl Nodes {
         let mut nodes = Nodes {
             layout,
             controllers: BTreeMap::new(),
+            http_servers,
             brokers: BTreeMap::new(),
             starting_brokers: JoinSet::new(),
             start_error: None,
@@ -188,6 +197,11 @@ impl Nodes {
         NodeConfig::join_addresses(running)
     }
 
+    /// The addresses of the controllers' status pages.
+    pub fn status_pages(&self) -> Vec<String> {
+        self.http_servers.values().map(|server| format!("http://{}/", server.address())).collect()
+    }
+
     fn node_config(&self, id: NodeId) -> anyhow::Result<&NodeConfig> {
         self.layout
             .controllers
@@ -211,6 +225,7 @@ impl Nodes {
             let mut spec =
                 ControllerSpec::new(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER));
             spec.settings.broker_session_timeout = self.session_timeout;
+            spec.http = self.http_servers.get(&id).cloned();
 
             let (tokio, clock) = (self.runtime.handle(), self.clock);
             let config = RuntimeConfig { tokio, clock, limits: Limits::default() };

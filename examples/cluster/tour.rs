@@ -37,6 +37,7 @@ pub fn run(cluster: Cluster) -> anyhow::Result<bool> {
         bail!("the tour needs three controllers and three brokers at least");
     }
 
+    cluster.print_status_pages();
     let mut tour = Tour { cluster, passed: 0, failed: Vec::new() };
     let result = tour.run_steps();
     let Tour { cluster, passed, mut failed } = tour;
