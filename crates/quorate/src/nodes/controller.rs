@@ -100,6 +100,9 @@ pub struct ControllerSpec {
     /// opened, so also while the controller loads its log or waits for founders. The running node keeps it open.
     #[cfg(feature = "http")]
     pub http: Option<quorate_runtime::http::HttpServer>,
+    /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts and racks, and the
+    /// cluster's id. By default it does so only without an authorizer.
+    pub status_page_names: Option<bool>,
 }
 
 impl ControllerSpec {
@@ -125,6 +128,7 @@ impl ControllerSpec {
             settings: ControllerConfig::new(node, cluster_id),
             #[cfg(feature = "http")]
             http: None,
+            status_page_names: None,
         }
     }
 

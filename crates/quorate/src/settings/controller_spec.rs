@@ -45,6 +45,9 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     apply_quorum_settings(&mut spec.raft, settings);
     apply_log_settings(&mut spec.log, &mut spec.snapshots, settings);
 
+    const NAMES: &str = "quorate.status.page.names.enable";
+    spec.status_page_names = settings.text_value(NAMES).map(|_| settings.boolean_value(NAMES));
+
     let controller = &mut spec.settings;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
     let factor = settings.integer_value("default.replication.factor");

@@ -1,39 +1,121 @@
-//! What a controller serves on its HTTP listener.
+//! What a controller serves on its HTTP listener: its metrics and its status page.
+//!
+//! The page is the static files in `page/`, which fetch `/status.json` and show it as text. The event loop only notes
+//! the latest changes. Everything else is computed from a published image, on another thread, and only on request.
 
+mod changes;
+mod leader_view;
+mod partition_cache;
+mod status;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_kafka_node::health::default_min_isr;
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
+use quorate_metadata::MetadataImage;
 use quorate_node::metrics::NodeMetrics;
-use quorate_runtime::http::{HttpServer, NodeReport};
+use quorate_runtime::http::{HttpServer, NodeReport, StaticFile};
+use quorate_runtime::{Clock, LoadedCertificates};
+use quorate_types::NodeId;
 
-use super::{ControllerSpec, OnEvent, RunningNode};
+use self::changes::ChangeLog;
+use self::leader_view::LeaderClient;
+use self::partition_cache::PartitionCache;
+use self::status::Status;
+use super::{ControllerSpec, LatestMetadata, OnEvent, RunningNode};
+
+const PAGE_FILES: &[StaticFile] = &[
+    StaticFile {
+        path: "/",
+        content_type: "text/html; charset=utf-8",
+        content: include_str!("page/index.html"),
+    },
+    StaticFile {
+        path: "/status.css",
+        content_type: "text/css; charset=utf-8",
+        content: include_str!("page/status.css"),
+    },
+    StaticFile {
+        path: "/status.js",
+        content_type: "text/javascript; charset=utf-8",
+        content: include_str!("page/status.js"),
+    },
+    StaticFile {
+        path: "/icon.svg",
+        content_type: "image/svg+xml",
+        content: include_str!("page/icon.svg"),
+    },
+];
 
 /// The listener of a controller that is starting.
 pub(super) struct ControllerHttp {
     server: HttpServer,
+    page: StatusPage,
+}
+
+/// What the status page keeps between two requests.
+struct StatusPage {
+    node: NodeId,
+    cluster_id: String,
+    shows_names: bool,
+    changes: Arc<Mutex<ChangeLog>>,
+    partitions: PartitionCache,
+    leader: LeaderClient,
 }
 
 impl ControllerHttp {
-    /// Prepares the listener of a controller, if it has one.
+    /// Prepares the listener of a controller, if it has one. The returned function also notes the changes for the page.
     pub(super) fn prepare(
         spec: &ControllerSpec,
-        on_event: OnEvent,
+        mut on_event: OnEvent,
     ) -> (Option<ControllerHttp>, OnEvent) {
         let Some(server) = spec.http.clone() else {
             return (None, on_event);
         };
+        server.set_files(PAGE_FILES);
         server.set_starting("the controller reads its log");
-        (Some(ControllerHttp { server }), on_event)
+
+        // The listener has no authentication, so it would reveal what ACLs hide.
+        let shows_names = spec.status_page_names.unwrap_or(spec.settings.authorizer.is_none());
+        let changes = Arc::new(Mutex::new(ChangeLog::new(shows_names)));
+        let page = StatusPage {
+            node: spec.node,
+            cluster_id: spec.cluster_id.clone(),
+            shows_names,
+            changes: changes.clone(),
+            partitions: PartitionCache::new(default_min_isr(&spec.settings)),
+            leader: LeaderClient::new(spec.client_security.clone()),
+        };
+
+        let clock = Clock::new();
+        let on_event = Box::new(move |event| {
+            changes.lock().record_event(&event, clock.now().wall);
+            on_event(event);
+        });
+        (Some(ControllerHttp { server, page }), on_event)
     }
 
     /// Serves the running controller.
     pub(super) fn serve(self, node: &RunningNode) -> HttpServer {
-        self.server.serve_node(node.metrics().clone(), |metrics| ControllerReport { metrics });
+        let page = Arc::new(self.page);
+        let (published, certificates) = (node.published().clone(), node.certificates().clone());
+
+        self.server.serve_node(node.metrics().clone(), move |metrics: KafkaMetrics| {
+            if metrics.node.quorum.readiness.is_ready() {
+                page.changes.lock().end_replay();
+            }
+            let (published, certificates) = (published.clone(), certificates.clone());
+            ControllerReport { metrics, published, certificates, page: page.clone() }
+        });
         self.server
     }
 }
 
-/// Tells probes that the controller belongs to no cluster yet.
+/// Tells probes and the page that the controller belongs to no cluster yet.
 pub(super) fn report_founding(spec: &ControllerSpec) {
     if let Some(server) = &spec.http {
+        server.set_files(PAGE_FILES);
         server.set_starting("the controller waits for the other founders; its log says for which");
     }
 }
@@ -41,6 +123,15 @@ pub(super) fn report_founding(spec: &ControllerSpec) {
 /// A controller at one time.
 struct ControllerReport {
     metrics: KafkaMetrics,
+    published: LatestMetadata,
+    certificates: LoadedCertificates,
+    page: Arc<StatusPage>,
+}
+
+impl ControllerReport {
+    fn image(&self) -> Option<MetadataImage> {
+        self.published.get().map(|published| published.image)
+    }
 }
 
 impl NodeReport for ControllerReport {
@@ -49,6 +140,33 @@ impl NodeReport for ControllerReport {
     }
 
     fn prometheus_text(&self) -> String {
-        prometheus_text(&self.metrics)
+        let mut metrics = self.metrics.clone();
+        if let (Some(controller), Some(image)) = (&mut metrics.controller, self.image()) {
+            let partitions = self.page.partitions.get(&image);
+            controller.under_min_isr_partition_count = Some(partitions.below_min_isr.count);
+        }
+        prometheus_text(&metrics) + &self.certificates.prometheus_text()
+    }
+
+    fn status_json(&self) -> Option<String> {
+        let (page, quorum) = (&*self.page, &self.metrics.node.quorum);
+        let leader_view = page.leader.request_view(page.node, &page.cluster_id, quorum);
+        let image = self.image().unwrap_or_default();
+        // The event loop takes this lock too.
+        let changes = page.changes.lock().newest_first();
+
+        let status = Status {
+            node: page.node,
+            cluster_id: &page.cluster_id,
+            shows_names: page.shows_names,
+            now: self.metrics.node.timestamp,
+            quorum,
+            leader_view,
+            certificates: self.certificates.current(),
+            partitions: &page.partitions.get(&image),
+            image: &image,
+            changes,
+        };
+        Some(status.to_json().to_string())
     }
 }

@@ -86,15 +86,14 @@ function showVerdict({ node, problems, quorum }) {
 }
 
 function voterTile(voter, { node, quorum }) {
-  let [level, role, detail] = ["neutral", "voter", voter.id === node ? "waits for a leader" : "no recent contact"];
+  let [level, role, detail] = ["neutral", "voter", "waits for a leader"];
+  const lag = voter.lag > 0 ? `${count(voter.lag, "record")} behind` : "no lag";
   if (voter.isSilent) {
-    [level, role] = ["warning", voter.isUnreachable ? "unreachable" : "silent"];
-    detail = `silent for ${duration(voter.sinceContactMs)}`;
-    if (voter.lag > 0) detail += `, ${number(voter.lag)} behind`;
+    [level, role, detail] = ["warning", "silent", voter.lag > 0 ? lag : "does not respond"];
   } else if (voter.id === quorum.leader) {
     [level, role, detail] = ["good", "leader", `in epoch ${number(quorum.epoch)}`];
   } else if (voter.lag !== null) {
-    [level, role, detail] = ["good", "follower", voter.lag === 0 ? "no lag" : `${count(voter.lag, "record")} behind`];
+    [level, role, detail] = [voter.isLagging ? "warning" : "good", "follower", lag];
   } else if (quorum.leader !== null) {
     detail = "lag unknown";
   }

@@ -1,0 +1,101 @@
+//! Asks the leader about the voters, as `quorate health` does. A follower hears only from its leader, so its page
+//! would otherwise miss the death of another follower.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_client::Connection;
+use quorate_kafka_node::health::{
+    CERTIFICATE_WARNING_PERIOD, HealthReport, HealthRequest, Problem,
+};
+use quorate_node::io::Address;
+use quorate_node::metrics::{QuorumMetrics, Readiness};
+use quorate_protocol::messages::describe_quorum::{RequestPartitionData, RequestTopicData};
+use quorate_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
+use quorate_runtime::ClientSecurity;
+use quorate_types::NodeId;
+use tokio::runtime::Handle;
+
+use crate::nodes::connection_config;
+
+/// The time limit for connecting and for the response together. The page is needed most when the leader hangs.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// What only the leader knows.
+#[derive(Debug, Default)]
+pub(super) struct LeaderView {
+    /// The problems of the quorum, and those of the leader's certificates.
+    pub(super) problems: Vec<Problem>,
+    /// The records that each voter lacks, if it has fetched from this leader.
+    pub(super) lags: BTreeMap<NodeId, u64>,
+}
+
+/// Connects to the leader with the credentials of this controller.
+pub(super) struct LeaderClient {
+    security: ClientSecurity,
+    connection: Mutex<Option<Connection>>,
+}
+
+impl LeaderClient {
+    pub(super) fn new(security: ClientSecurity) -> LeaderClient {
+        LeaderClient { security, connection: Mutex::default() }
+    }
+
+    /// The view of another node that leads. `None` if there is none, or if it does not respond, denies the request, or
+    /// is one of Kafka's own controllers. Call it on a thread for blocking work of a tokio runtime.
+    pub(super) fn request_view(
+        &self,
+        node: NodeId,
+        cluster_id: &str,
+        quorum: &QuorumMetrics,
+    ) -> Option<LeaderView> {
+        let leader = live_leader(quorum).filter(|leader| *leader != node)?;
+        let address = quorum.voters.iter().find(|voter| voter.id == leader)?.address.as_ref()?;
+
+        let request = async { tokio::time::timeout(TIMEOUT, self.describe_quorum(address)).await };
+        let response = Handle::current().block_on(request).ok()??;
+
+        // Another cluster may have the address by now, and the leader may have resigned.
+        let report = HealthReport::from_response(&response)?;
+        let partition = response.topics.first()?.partitions.first()?;
+        if report.cluster_id != cluster_id || !partition.error_code.is_none() {
+            return None;
+        }
+
+        let voters = partition.current_voters.iter().filter(|voter| voter.log_end_offset >= 0);
+        let end = voters.clone().map(|voter| voter.log_end_offset).max()?;
+        let lags = voters.map(|it| (NodeId(it.replica_id), end.abs_diff(it.log_end_offset)));
+        let problems = report.quorum_problems.iter().chain(&report.certificate_problems);
+        Some(LeaderView { problems: problems.map(Problem::from).collect(), lags: lags.collect() })
+    }
+
+    async fn describe_quorum(&self, address: &Address) -> Option<DescribeQuorumResponse> {
+        let kept = self.connection.lock().take();
+        let connection = match kept.filter(|it| it.server() == address && it.is_usable()) {
+            Some(connection) => connection,
+            None => {
+                let config = connection_config(&self.security);
+                Connection::open(&address.to_string(), &config).await.ok()?
+            }
+        };
+
+        let topic = RequestTopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![RequestPartitionData::default()],
+            ..Default::default()
+        };
+        let mut request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
+        let certificate_warning_ms = CERTIFICATE_WARNING_PERIOD.as_millis() as i64;
+        HealthRequest { certificate_warning_ms, ..Default::default() }.add_to_request(&mut request);
+
+        let response = connection.send(&request).await.ok()?;
+        *self.connection.lock() = Some(connection);
+        Some(response)
+    }
+}
+
+/// The leader, unless it is silent. A node keeps the id of a dead leader until the next epoch.
+pub(super) fn live_leader(quorum: &QuorumMetrics) -> Option<NodeId> {
+    quorum.leader.filter(|_| quorum.readiness != Readiness::NoLeader)
+}

@@ -1,0 +1,196 @@
+//! The data of the status page, as JSON. Its size does not depend on the number of partitions, and is limited for any
+//! number of brokers.
+
+use quorate_kafka_node::health::{
+    CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
+    ProblemKind, broker_problems, certificate_problems, quorum_problems,
+};
+use quorate_metadata::{BrokerRegistration, MetadataImage};
+use quorate_node::certificates::LoadedCertificate;
+use quorate_node::io::Address;
+use quorate_node::metrics::{QuorumMetrics, VoterMetrics};
+use quorate_types::{NodeId, WallTime};
+use serde_json::{Value, json};
+
+use super::changes::LoggedChange;
+use super::leader_view::{LeaderView, live_leader};
+
+/// The number of brokers that are listed. Those that are not active come first.
+const BROKERS_MAX: usize = 1_000;
+
+/// The length of a name in characters. Names of topics fit, but a rack can have 32 KB.
+const NAME_CHARS_MAX: usize = 270;
+
+/// Everything that the page shows.
+pub(super) struct Status<'a> {
+    pub(super) node: NodeId,
+    pub(super) cluster_id: &'a str,
+    pub(super) shows_names: bool,
+    pub(super) now: WallTime,
+    pub(super) quorum: &'a QuorumMetrics,
+    /// `None` on the leader itself.
+    pub(super) leader_view: Option<LeaderView>,
+    pub(super) certificates: Vec<LoadedCertificate>,
+    pub(super) image: &'a MetadataImage,
+    pub(super) partitions: &'a PartitionHealth,
+    pub(super) changes: Vec<LoggedChange>,
+}
+
+impl Status<'_> {
+    pub(super) fn to_json(&self) -> Value {
+        let problems = self.problems();
+        let change = |change: &LoggedChange| {
+            json!({ "time": change.time.0, "text": change.text(), "isWarning": change.is_warning })
+        };
+
+        json!({
+            "node": self.node.0,
+            "version": env!("CARGO_PKG_VERSION"),
+            // Requests of Raft are accepted only with it.
+            "clusterId": self.name(self.cluster_id),
+            "time": self.now.0,
+            "hasNames": self.shows_names,
+            "problems": Value::from_iter(problems.iter().map(|it| self.problem_json(it))),
+            "quorum": self.quorum_json(&problems),
+            "brokers": self.brokers_json(),
+            "partitions": {
+                "count": self.image.topics().partition_count(),
+                "topicCount": self.image.topics().len(),
+                "offline": self.partitions_json(&self.partitions.offline),
+                "belowMinIsr": self.partitions_json(&self.partitions.below_min_isr),
+                "underReplicated": self.partitions_json(&self.partitions.under_replicated),
+            },
+            "changes": Value::from_iter(self.changes.iter().map(change)),
+        })
+    }
+
+    /// A name, if the page may show it.
+    fn name(&self, name: &str) -> Option<String> {
+        self.shows_names.then(|| shorten(name))
+    }
+
+    /// The problems that `quorate health` reports too, the critical ones first.
+    fn problems(&self) -> Vec<Problem> {
+        let mut problems = match &self.leader_view {
+            Some(view) => view.problems.clone(),
+            None => quorum_problems(live_leader(self.quorum).is_some(), &self.quorum.voters),
+        };
+        problems.extend(broker_problems(self.image));
+        problems.extend(self.partitions.problems());
+
+        let period = CERTIFICATE_WARNING_PERIOD;
+        problems.extend(certificate_problems(self.node, &self.certificates, self.now, period));
+        problems.sort_by_key(|problem| !problem.kind.is_critical());
+        problems
+    }
+
+    fn problem_json(&self, problem: &Problem) -> Value {
+        let detail = problem.detail.as_deref().and_then(|detail| self.name(detail));
+        let text = Problem { detail, ..problem.clone() }.to_string();
+        json!({ "kind": problem.kind.name(), "isCritical": problem.kind.is_critical(), "text": text })
+    }
+
+    fn quorum_json(&self, problems: &[Problem]) -> Value {
+        let voter_json = |voter: &VoterMetrics| {
+            let lag = match &self.leader_view {
+                Some(view) => view.lags.get(&voter.id).copied(),
+                None => voter.lag,
+            };
+            let has = |kind| problems.iter().any(|it| it.kind == kind && it.node == Some(voter.id));
+            json!({
+                "id": voter.id.0,
+                "address": voter.address.as_ref().and_then(|it| self.name(&it.to_string())),
+                "lag": lag,
+                "isSilent": has(ProblemKind::SilentVoter),
+                "isLagging": has(ProblemKind::LaggingController),
+            })
+        };
+
+        let leader = live_leader(self.quorum);
+        json!({
+            "leader": leader.map(|leader| leader.0),
+            "epoch": self.quorum.epoch.0,
+            "highWatermark": self.quorum.high_watermark.map(|offset| offset.0),
+            "isReady": self.quorum.readiness.is_ready(),
+            "hasLeaderView": leader == Some(self.node) || self.leader_view.is_some(),
+            "voters": Value::from_iter(self.quorum.voters.iter().map(voter_json)),
+        })
+    }
+
+    fn brokers_json(&self) -> Value {
+        let mut brokers: Vec<&BrokerRegistration> = self.image.brokers().collect();
+        brokers.sort_by_key(|broker| (broker.is_active(), broker.id));
+
+        let counts = || brokers.iter().map(|broker| self.image.topics().broker_counts(broker.id));
+        let scale = |counts: Vec<usize>| {
+            json!({ "total": counts.iter().sum::<usize>(), "max": counts.iter().max().unwrap_or(&0) })
+        };
+        json!({
+            "count": brokers.len(),
+            "activeCount": brokers.iter().filter(|broker| broker.is_active()).count(),
+            "replicas": scale(counts().map(|counts| counts.replicas).collect()),
+            "leaders": scale(counts().map(|counts| counts.leaders).collect()),
+            "listed": Value::from_iter(brokers.iter().take(BROKERS_MAX).map(|it| self.broker_json(it))),
+        })
+    }
+
+    fn broker_json(&self, broker: &BrokerRegistration) -> Value {
+        let state = match (broker.fenced, broker.in_controlled_shutdown) {
+            (true, _) => "fenced",
+            (false, true) => "shuttingDown",
+            (false, false) => "active",
+        };
+        let address = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
+        let counts = self.image.topics().broker_counts(broker.id);
+        json!({
+            "id": broker.id.0,
+            "state": state,
+            "address": address.and_then(|address| self.name(&address.to_string())),
+            "rack": broker.rack.as_deref().and_then(|rack| self.name(rack)),
+            "replicas": counts.replicas,
+            "leaders": counts.leaders,
+        })
+    }
+
+    fn partitions_json(&self, list: &PartitionList) -> Value {
+        let ids = |nodes: &[NodeId]| Value::from_iter(nodes.iter().map(|node| node.0));
+        let example_json = |partition: &PartitionExample| {
+            Some(json!({
+                "topic": self.name(&partition.topic)?,
+                "index": partition.index,
+                "leader": partition.leader.map(|leader| leader.0),
+                "replicas": ids(&partition.replicas),
+                "isr": ids(&partition.isr),
+                "minIsr": partition.min_isr,
+            }))
+        };
+        let examples = Value::from_iter(list.examples.iter().filter_map(example_json));
+        json!({ "count": list.count, "examples": examples })
+    }
+}
+
+/// A name from a client, with a limited length, and without characters that hide or reorder the text around it.
+pub(super) fn shorten(name: &str) -> String {
+    let is_invisible = |it: char| {
+        it.is_control() || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let mut chars =
+        name.chars().map(|it| if is_invisible(it) { char::REPLACEMENT_CHARACTER } else { it });
+
+    let mut short: String = chars.by_ref().take(NAME_CHARS_MAX).collect();
+    short.extend(chars.next().map(|_| '…'));
+    short
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_cut_and_cannot_reorder_a_sentence() {
+        let longest_partition = format!("{}-2147483647", "t".repeat(249));
+        assert_eq!(shorten(&longest_partition), longest_partition);
+        assert_eq!(shorten(&"ä".repeat(30_000)), "ä".repeat(NAME_CHARS_MAX) + "…");
+        assert_eq!(shorten("a\n\u{202e}b"), "a\u{fffd}\u{fffd}b");
+    }
+}
