@@ -16,6 +16,7 @@ from .recovery import RecoverySuite
 from .security import SecuritySuite
 from .flood import FloodSuite
 from .static import StaticSuite
+from .status_page import StatusPageSuite
 from .tools import ToolsSuite
 from .torture import TortureSuite
 from .verdicts import VerdictsSuite
@@ -23,5 +24,5 @@ from .verdicts import VerdictsSuite
 SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
-    RecordsSuite, RebalanceSuite, MonitoringSuite, VerdictsSuite, FilesSuite, TortureSuite,
+    RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
 ]  # fmt: skip

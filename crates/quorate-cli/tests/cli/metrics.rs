@@ -1,4 +1,4 @@
-//! Metrics over HTTP, with valid and malicious clients.
+//! Metrics, probes and the status over HTTP, with valid and malicious clients.
 #![allow(clippy::disallowed_methods)] // It waits for processes.
 
 use std::fs;
@@ -92,4 +92,40 @@ fn the_listener_is_read_only_and_closes_with_the_controller() {
     assert!(request(port, "GET", "/livez").starts_with("HTTP/1.1 200 "), "{}", cluster.logs());
     cluster.stop(1);
     assert!(connect(port).is_err(), "the listener is closed");
+}
+
+/// Repeats a request until its response fits.
+#[track_caller]
+fn wait_for_response(port: u16, path: &str, fits: impl Fn(&str) -> bool) -> String {
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        let response = request(port, "GET", path);
+        if fits(&response) {
+            return response;
+        }
+        assert!(Instant::now() < until, "{response}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_standby_names_a_lost_voter_and_stays_live_without_a_leader() {
+    let (mut cluster, ports) = start_with_metrics();
+    let leader = cluster.status()["leaderId"].as_i64().unwrap() as i32;
+    let (standby, lost) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let port = ports[standby as usize - 1];
+    wait_for_response(port, "/readyz", |it| it.starts_with("HTTP/1.1 200 "));
+
+    // Only the leader hears from the other follower.
+    cluster.stop(lost);
+    let silent = format!("Voter {lost} has been silent for");
+    let status = wait_for_response(port, "/status.json", |it| it.contains(&silent));
+    assert!(status.contains(r#""hasNames":true"#), "there is no authorizer: {status}");
+
+    cluster.stop(leader);
+    wait_for_response(port, "/status.json", |it| it.contains("The quorum has no leader"));
+    wait_for_response(port, "/readyz", |it| {
+        it.starts_with("HTTP/1.1 503 ") && it.contains("leader")
+    });
+    assert!(request(port, "GET", "/livez").starts_with("HTTP/1.1 200 "));
 }

@@ -123,7 +123,8 @@ impl ChangeLog {
             }
             KafkaEvent::LeaderChanged { topic, partition, to, .. } => {
                 self.add_to_group(now, Group::Leaders, 1, || {
-                    let partition = named("partition", &format!("{topic}-{partition}"), shows_names);
+                    let partition =
+                        named("partition", &format!("{topic}-{partition}"), shows_names);
                     match to {
                         Some(leader) => format!("broker {leader} leads {partition}"),
                         None => format!("{partition} lost its leader"),
@@ -151,7 +152,8 @@ impl ChangeLog {
         for change in delta.configs() {
             // The configuration of a topic also comes and goes with it.
             let resource = change.resource();
-            let has_topic = |image: &MetadataImage| image.topics().by_name(&resource.name).is_some();
+            let has_topic =
+                |image: &MetadataImage| image.topics().by_name(&resource.name).is_some();
             if resource.kind == ConfigKind::TOPIC
                 && !(has_topic(delta.before()) && has_topic(delta.after()))
             {
@@ -159,7 +161,9 @@ impl ChangeLog {
             }
 
             let keys = || change.value_changes().map(|value| value.key);
-            self.add_to_group(now, Group::Configs, 1, || config_text(resource, keys(), shows_names));
+            self.add_to_group(now, Group::Configs, 1, || {
+                config_text(resource, keys(), shows_names)
+            });
         }
 
         for (section, text) in [
@@ -191,7 +195,13 @@ impl ChangeLog {
         match recent.find(|change| change.group == group) {
             Some(change) => change.count += count,
             None => {
-                self.push(LoggedChange { time, is_warning: false, first_text: text(), group, count });
+                self.push(LoggedChange {
+                    time,
+                    is_warning: false,
+                    first_text: text(),
+                    group,
+                    count,
+                });
             }
         }
     }

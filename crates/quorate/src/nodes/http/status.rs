@@ -39,9 +39,7 @@ pub(super) struct Status<'a> {
 impl Status<'_> {
     pub(super) fn to_json(&self) -> Value {
         let problems = self.problems();
-        let change = |change: &LoggedChange| {
-            json!({ "time": change.time.0, "text": change.text(), "isWarning": change.is_warning })
-        };
+        let change = |change: &LoggedChange| json!({ "time": change.time.0, "text": change.text(), "isWarning": change.is_warning });
 
         json!({
             "node": self.node.0,
@@ -122,9 +120,7 @@ impl Status<'_> {
         brokers.sort_by_key(|broker| (broker.is_active(), broker.id));
 
         let counts = || brokers.iter().map(|broker| self.image.topics().broker_counts(broker.id));
-        let scale = |counts: Vec<usize>| {
-            json!({ "total": counts.iter().sum::<usize>(), "max": counts.iter().max().unwrap_or(&0) })
-        };
+        let scale = |counts: Vec<usize>| json!({ "total": counts.iter().sum::<usize>(), "max": counts.iter().max().unwrap_or(&0) });
         json!({
             "count": brokers.len(),
             "activeCount": brokers.iter().filter(|broker| broker.is_active()).count(),
