@@ -111,9 +111,9 @@ fn wait_for_response(port: u16, path: &str, fits: impl Fn(&str) -> bool) -> Stri
 #[test]
 fn a_standby_names_a_lost_voter_and_stays_live_without_a_leader() {
     let (mut cluster, ports) = start_with_metrics();
-    let leader = cluster.status()["leaderId"].as_i64().unwrap() as i32;
+    let leader = cluster.status()["leaderId"].as_u64().unwrap() as usize;
     let (standby, lost) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let port = ports[standby as usize - 1];
+    let port = ports[standby - 1];
     wait_for_response(port, "/readyz", |it| it.starts_with("HTTP/1.1 200 "));
 
     // Only the leader hears from the other follower.
