@@ -105,12 +105,12 @@ pub struct MetricsReader<M = NodeMetrics> {
 }
 
 impl<M> MetricsReader<M> {
-    /// The current values, or `None` if the node has stopped or has no metrics yet.
+    /// The current values, or `None` if the node has stopped or has no metrics.
     pub async fn read(&self) -> Option<M> {
         self.request_metrics().await.ok()?
     }
 
-    /// The response of the event loop. A node that waits for its founders responds without metrics.
+    /// The response of the event loop. It is `None` if the node has no metrics.
     pub(crate) async fn request_metrics(&self) -> Result<Option<M>, EventLoopEnded> {
         let (response, metrics) = oneshot::channel();
         self.requests.send(response).map_err(|_| EventLoopEnded)?;

@@ -303,7 +303,6 @@ impl<S: StateMachine> Service<S> {
 
         #[cfg(feature = "http")]
         if let Some(http) = &http {
-            http.set_starting("the replica waits for its peers; its log says for which");
             http.serve_node(node.metrics().clone(), |metrics| metrics);
             let certificates = node.certificates().clone();
             http.add_metrics(move || certificates.prometheus_text());

@@ -84,7 +84,7 @@ async fn a_replica_is_live_without_its_peers_and_ready_only_with_them() {
     let options = ReplicaOptions::default().with_http_address(&format!("127.0.0.1:{port}"));
     let first = Service::start_with_options(Words, 1, directory.path().join("1"), &peers, options);
     let first = first.await.unwrap();
-    wait_for_response(port, "/readyz", 503, "waits for its peers").await;
+    wait_for_response(port, "/readyz", 503, "no live leader").await;
     wait_for_response(port, "/livez", 200, "").await;
 
     let second = start_replica(&directory, 2, &peers).await;

@@ -210,7 +210,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("controller.quota.window.num", "unused quota is kept for this number of windows"),
             supported_key("controller.quota.window.size.seconds", ""),
-            supported_key("quorate.metrics.listener", "not a key of Kafka: the `host:port` of the HTTP server for [metrics](#metrics), [probes](health.md#probes) and the [status page](health.md#the-status-page), which has no authentication; disabled by default"),
+            supported_key("quorate.metrics.listener", "not a key of Kafka: the `host:port` of the HTTP server for [metrics](monitoring.md), [probes](health.md#probes) and the [status page](health.md#the-status-page), which has no authentication; disabled by default"),
             supported_key("quorate.status.page.names.enable", "not a key of Kafka: whether the [status page](health.md#the-status-page) shows names; by default only without an authorizer"),
             ignored_key("controller.performance.sample.period.ms", "not measured"),
             ignored_key("controller.performance.always.log.threshold.ms", "not measured"),

@@ -122,14 +122,17 @@ function shareCell(kind, value, { total, max }) {
   return cell;
 }
 
+// A long name does not push the other brokers off the screen. Its tooltip has all of it.
+const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.clipped.${kind}`, name), { title: name ?? "" });
+
 function showBrokers({ brokers, hasNames }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
   const row = (broker) => element("tr",
     element("td", element("strong", String(broker.id))),
     element("td", state(BROKER_STATES[broker.state])),
-    hasNames && element("td.wide.quiet.name", broker.address),
-    hasRacks && element("td.wide.quiet.name", broker.rack),
+    hasNames && clippedCell("address", broker.address),
+    hasRacks && clippedCell("rack", broker.rack),
     shareCell("replicas", broker.replicas, brokers.replicas),
     shareCell("leaders", broker.leaders, brokers.leaders));
   const head = element("tr",
