@@ -171,6 +171,7 @@ impl Source {
             let is_script = || path.extension().is_none() && tree::is_script(path);
             path.extension().is_some_and(|it| it == "rs" || it == "py" || it == "toml")
                 || is_script()
+                || path.ends_with("deploy/monitoring/alerts.yml")
         };
         // This file has names that do not exist, as examples.
         let files = tree::paths(&tree::root()).into_iter().filter(|path| !path.ends_with(file!()));
