@@ -91,10 +91,15 @@ pub fn error_with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-/// Prints a line about the progress of a command, which continues if nobody reads it.
+/// Prints a line about the progress or the verdict of a command, which continues if nobody reads it.
 pub fn print_progress(text: impl Display) {
     let text = escape_invisible_lines(&format!("{text}\n"));
     let _ = io::stdout().lock().write_all(text.as_bytes());
+}
+
+/// Prints the JSON of a command whose exit code is its verdict. A reader that stops early does not change that code.
+pub fn print_verdict_json<T: Serialize + ?Sized>(value: &T) {
+    print_progress(to_indented_json(value));
 }
 
 /// Prints a line.

@@ -6,9 +6,13 @@
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
 pub mod backup;
+pub mod health;
 pub mod quorum;
+mod quorum_info;
 pub mod rebalance;
+mod survey;
 pub mod topics;
+mod transfer_leader;
 mod voters;
 
 use std::cell::OnceCell;

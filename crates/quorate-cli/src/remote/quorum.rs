@@ -1,22 +1,19 @@
 //! `quorate quorum`: describes and changes the quorum of controllers.
 
-use anyhow::{Context, bail};
+use std::time::Instant;
+
 use clap::{Args, Subcommand};
-use quorate::protocol::control::VoterEndpoint;
-use quorate::protocol::messages::describe_quorum::{
-    ReplicaState, RequestPartitionData, RequestTopicData, ResponsePartitionData,
-};
-use quorate::protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
-use quorate::types::{Endpoint, ErrorCode};
+use quorate::kafka_node::health::{ProblemKind, quorum_problems};
+use quorate::protocol::messages::describe_quorum::ReplicaState;
 use serde::Serialize;
 
+use super::quorum_info::{QuorumInfo, SILENCE_MIN};
+use super::transfer_leader::TransferLeader;
 use super::voters::{AddVoter, RemoveVoter};
-use super::{ClientArgs, error_text, format_table};
+use super::{ClientArgs, RETRY_INTERVAL, format_table};
 use crate::output;
 
-const METADATA_TOPIC: &str = "__cluster_metadata";
-
-/// Show the quorum of controllers, and add or remove voters.
+/// Show the quorum of controllers, add or remove voters, and move the leadership.
 #[derive(Debug, Args)]
 pub struct Quorum {
     #[command(subcommand)]
@@ -26,11 +23,14 @@ pub struct Quorum {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Show the leader, its epoch and the voters.
+    ///
+    /// The exit code is 1 if the leader has not heard from a voter for 3 s. Without a leader, use `quorate health`.
     Status(QueryArgs),
     /// Show the replication progress of each controller and broker.
     Replication(QueryArgs),
     Add(AddVoter),
     Remove(RemoveVoter),
+    TransferLeader(TransferLeader),
 }
 
 #[derive(Debug, Args)]
@@ -48,17 +48,10 @@ impl Quorum {
         match &self.command {
             Command::Add(add) => return add.run(),
             Command::Remove(remove) => return remove.run(),
-            Command::Status(query) => {
-                let state = QuorumInfo::request_quorum_info(&query.client)?;
-                let cluster = query.client.describe_cluster()?.cluster_id;
-                if query.json {
-                    output::print_json(&state.status_json(&cluster));
-                } else {
-                    output::print_text(state.status_text(&cluster));
-                }
-            }
+            Command::TransferLeader(transfer) => return transfer.run(),
+            Command::Status(query) => return show_status(query),
             Command::Replication(query) => {
-                let state = QuorumInfo::request_quorum_info(&query.client)?;
+                let state = QuorumInfo::request_from_leader(&query.client)?;
                 if query.json {
                     output::print_json(&state.replicas_json());
                 } else {
@@ -68,6 +61,31 @@ impl Quorum {
         }
         Ok(true)
     }
+}
+
+/// Prints the status. Returns whether the leader hears from all voters.
+fn show_status(query: &QueryArgs) -> anyhow::Result<bool> {
+    // Right after an election, a voter that runs may not have fetched yet.
+    let deadline = Instant::now() + SILENCE_MIN;
+    let mut state = QuorumInfo::request_from_leader(&query.client)?;
+    while state.partition.current_voters.iter().any(|voter| voter.last_fetch_timestamp < 0)
+        && Instant::now() < deadline
+    {
+        std::thread::sleep(RETRY_INTERVAL);
+        state = QuorumInfo::request_from_leader(&query.client)?;
+    }
+
+    let cluster = query.client.describe_cluster()?.cluster_id;
+    if query.json {
+        output::print_verdict_json(&state.status_json(&cluster));
+    } else {
+        output::print_progress(state.status_text(&cluster));
+    }
+
+    let mut problems = quorum_problems(true, &state.voter_metrics());
+    problems.retain(|problem| problem.kind == ProblemKind::SilentVoter);
+    problems.iter().for_each(output::print_error);
+    Ok(problems.is_empty())
 }
 
 /// The output of `quorum status --json`.
@@ -91,6 +109,7 @@ struct MemberJson {
     directory_id: Option<String>,
     endpoints: Vec<String>,
     id: i32,
+    silent: bool,
 }
 
 /// A replica in the output of `quorum replication --json`.
@@ -103,68 +122,16 @@ struct ReplicationJson {
     last_caught_up_timestamp: i64,
     last_fetch_timestamp: i64,
     log_end_offset: i64,
+    silent: bool,
     status: &'static str,
 }
 
-/// The state of the quorum.
-struct QuorumInfo {
-    partition: ResponsePartitionData,
-    response: DescribeQuorumResponse,
-}
-
 impl QuorumInfo {
-    fn request_quorum_info(client: &ClientArgs) -> anyhow::Result<QuorumInfo> {
-        let request = DescribeQuorumRequest {
-            topics: vec![RequestTopicData {
-                topic_name: METADATA_TOPIC.into(),
-                partitions: vec![RequestPartitionData::default()],
-                ..Default::default()
-            }],
-            ..Default::default()
-        };
-        let response = client.send_with_retries(&request, |response| {
-            let partition = metadata_partition(response);
-            match response.error_code {
-                ErrorCode::None => partition.map_or(ErrorCode::None, |it| it.error_code),
-                error => error,
-            }
-        })?;
-
-        if response.error_code != ErrorCode::None {
-            bail!(error_text(response.error_code, &response.error_message));
-        }
-
-        let partition = metadata_partition(&response)
-            .context("the response does not contain the quorum")?
-            .clone();
-        if partition.error_code != ErrorCode::None {
-            bail!(error_text(partition.error_code, &partition.error_message));
-        }
-        Ok(QuorumInfo { partition, response })
-    }
-
-    fn leader(&self) -> Option<&ReplicaState> {
-        self.partition
-            .current_voters
-            .iter()
-            .find(|voter| voter.replica_id == self.partition.leader_id)
-    }
-
-    fn log_end_offset(&self) -> i64 {
-        let mut replicas = self.replicas().map(|(replica, _)| replica);
-        let leader = replicas.find(|it| it.replica_id == self.partition.leader_id);
-        leader.map_or(-1, |leader| leader.log_end_offset)
-    }
-
-    fn lag(&self, replica: &ReplicaState) -> Option<i64> {
-        (replica.log_end_offset >= 0).then(|| self.log_end_offset() - replica.log_end_offset)
-    }
-
     /// The maximum lag of a voter, in records and in milliseconds.
     fn max_follower_lags(&self) -> (Option<i64>, Option<i64>) {
         let voters = || self.partition.current_voters.iter();
         let lags: Option<Vec<i64>> = voters().map(|voter| self.lag(voter)).collect();
-        let leader_at = self.leader().map_or(-1, |leader| leader.last_caught_up_timestamp);
+        let leader_at = self.leader_timestamp().unwrap_or(-1);
         let behind: Option<Vec<i64>> = voters()
             .map(|voter| voter.last_caught_up_timestamp)
             .map(|at| (at >= 0 && leader_at >= 0).then(|| (leader_at - at).max(0)))
@@ -174,17 +141,7 @@ impl QuorumInfo {
     }
 
     fn node_endpoints(&self, id: i32) -> Vec<String> {
-        let node = self.response.nodes.iter().find(|node| node.node_id == id);
-        let show = |it: &VoterEndpoint| Endpoint::from(it.clone()).to_string();
-        node.map(|node| node.listeners.iter().map(show).collect()).unwrap_or_default()
-    }
-
-    fn replicas(&self) -> impl Iterator<Item = (&ReplicaState, &'static str)> {
-        let voters = self.partition.current_voters.iter().map(|voter| {
-            let leads = voter.replica_id == self.partition.leader_id;
-            (voter, if leads { "Leader" } else { "Follower" })
-        });
-        voters.chain(self.partition.observers.iter().map(|it| (it, "Observer")))
+        self.endpoints(id).iter().map(ToString::to_string).collect()
     }
 
     fn status_text(&self, cluster: &str) -> String {
@@ -192,11 +149,12 @@ impl QuorumInfo {
         let unknown = |value: Option<i64>| value.unwrap_or(-1);
         let list = |replicas: &[ReplicaState]| {
             let shown = replicas.iter().map(|replica| {
-                let endpoints = self.node_endpoints(replica.replica_id);
-                if endpoints.is_empty() {
+                let mut details = self.node_endpoints(replica.replica_id);
+                details.extend(self.is_silent(replica).then(|| "SILENT".to_owned()));
+                if details.is_empty() {
                     replica.replica_id.to_string()
                 } else {
-                    format!("{} ({})", replica.replica_id, endpoints.join(", "))
+                    format!("{} ({})", replica.replica_id, details.join(", "))
                 }
             });
             shown.collect::<Vec<_>>().join(", ")
@@ -210,7 +168,7 @@ impl QuorumInfo {
              MaxFollowerLag:        {}\n\
              MaxFollowerLagTimeMs:  {}\n\
              CurrentVoters:         {}\n\
-             CurrentObservers:      {}\n",
+             CurrentObservers:      {}",
             self.partition.leader_id,
             self.partition.leader_epoch,
             self.partition.high_watermark,
@@ -228,6 +186,7 @@ impl QuorumInfo {
                 id: replica.replica_id,
                 directory_id: replica_directory_id(replica),
                 endpoints: self.node_endpoints(replica.replica_id),
+                silent: self.is_silent(replica),
             });
             shown.collect()
         };
@@ -262,7 +221,11 @@ impl QuorumInfo {
                 self.lag(replica).map_or("unknown".to_owned(), |lag| lag.to_string()),
                 replica.last_fetch_timestamp.to_string(),
                 replica.last_caught_up_timestamp.to_string(),
-                status.to_owned(),
+                if self.is_silent(replica) {
+                    format!("{status} (silent)")
+                } else {
+                    status.to_owned()
+                },
             ]
         }));
         format_table(&rows)
@@ -276,6 +239,7 @@ impl QuorumInfo {
             lag: self.lag(replica),
             last_fetch_timestamp: replica.last_fetch_timestamp,
             last_caught_up_timestamp: replica.last_caught_up_timestamp,
+            silent: self.is_silent(replica),
             status,
         });
         shown.collect()
@@ -285,8 +249,4 @@ impl QuorumInfo {
 fn replica_directory_id(replica: &ReplicaState) -> Option<String> {
     let id = replica.replica_directory_id.non_zero()?;
     Some(id.to_string())
-}
-
-fn metadata_partition(response: &DescribeQuorumResponse) -> Option<&ResponsePartitionData> {
-    response.topics.first()?.partitions.first()
 }

@@ -47,7 +47,7 @@ pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem
     for voter in voters {
         let id = voter.id;
         if voter.is_silent {
-            let silence = voter.since_contact.map_or("an unknown time".into(), format_duration);
+            let silence = voter.since_contact.map_or("this whole epoch".into(), format_duration);
             let summary = format!("Voter {id} has been silent for {silence}");
             let address = voter.address.as_ref().filter(|_| voter.is_unreachable);
             problems.push(Problem {

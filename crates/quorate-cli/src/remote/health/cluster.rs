@@ -1,0 +1,115 @@
+//! What is wrong now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::kafka_node::health::{HealthRequest, Problem, ProblemKind, quorum_problems};
+use quorate::types::NodeId;
+
+use super::Findings;
+use crate::remote::survey::{Controller, Survey};
+
+pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings {
+    let mut findings = Findings::default();
+    findings.check_quorum(survey);
+    findings.check_addresses(survey);
+    if survey.controllers().next().is_none() {
+        return findings;
+    }
+    findings.check_controllers(survey);
+
+    let Some(report) = findings.check_metadata(survey, request).await else {
+        return findings;
+    };
+    let (id, metadata) = (report.node_id, &report.metadata);
+    let counts =
+        format!("brokers: {}, partitions: {}", metadata.broker_count, metadata.partition_count);
+    findings.notes.push(match survey.leader().and_then(Controller::id) {
+        Some(leader) => format!("Leader: {leader}, voters: {}, {counts}.", survey.voters().len()),
+        None => format!(
+            "Brokers and partitions are as controller {id} last knew them; they may have changed ({counts})."
+        ),
+    });
+    findings
+}
+
+impl Findings {
+    /// Adds the leader's view of the quorum, or else what the other controllers see.
+    pub(super) fn check_quorum(&mut self, survey: &Survey) {
+        if let Some(leader) = survey.leader() {
+            return self.problems.extend(match &leader.report {
+                Some(report) => report.quorum_problems.iter().map(Problem::from).collect(),
+                None => quorum_problems(true, &leader.quorum.voter_metrics()),
+            });
+        }
+        if survey.controllers().next().is_none() {
+            let summary = "No controller responds";
+            return self.problems.push(Problem::new(ProblemKind::Unknown, None, summary));
+        }
+
+        // This machine may be cut off from a leader that works.
+        let has_leader = |it: &&Controller| it.report.as_ref().is_some_and(|it| it.has_leader);
+        let follower =
+            survey.controllers().filter(has_leader).find(|it| !it.quorum.is_from_leader());
+        if let Some(leader) = follower.and_then(|it| it.quorum.leader_id()) {
+            let summary =
+                format!("The voters were not checked, because leader {leader} was not reached");
+            return self.problems.push(Problem::new(ProblemKind::Unknown, Some(leader), summary));
+        }
+
+        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let seen = reports.flat_map(|report| &report.quorum_problems).map(Problem::from);
+        let mut known = BTreeSet::new();
+        let all = quorum_problems(false, &[]).into_iter().chain(seen);
+        self.problems.extend(all.filter(|problem| known.insert((problem.kind, problem.node))));
+    }
+
+    /// Adds the voters and the named addresses at which no controller of this cluster responds.
+    pub(super) fn check_addresses(&mut self, survey: &Survey) {
+        let kind = ProblemKind::UnreachableAddress;
+        let voters = survey.voters();
+        for (id, address) in &voters {
+            if let Err(error) = survey.voter(*id, address.as_ref()) {
+                let detail =
+                    address.as_ref().map_or(error.to_string(), |at| format!("{at}: {error}"));
+                self.add(kind, Some(*id), format!("Voter {id} cannot be reached"), detail);
+            }
+        }
+
+        for (address, error) in survey.named_failures() {
+            if !voters.values().flatten().any(|known| known == address) {
+                self.add(
+                    kind,
+                    None,
+                    "An address cannot be reached".into(),
+                    format!("{address}: {error}"),
+                );
+            }
+        }
+    }
+
+    /// Adds what each controller says about itself.
+    fn check_controllers(&mut self, survey: &Survey) {
+        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let reports: BTreeMap<_, _> = reports.map(|it| (NodeId(it.node_id), it)).collect();
+        let leader = survey.leader().and_then(Controller::id);
+
+        for (&id, report) in &reports {
+            self.problems.extend(report.certificate_problems.iter().map(Problem::from));
+            if leader.is_some_and(|leader| leader != id) && !report.is_ready {
+                let summary = match report.has_leader {
+                    true => format!("Controller {id} has not caught up with the leader"),
+                    false => format!("Controller {id} does not hear from the leader"),
+                };
+                self.problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
+            }
+        }
+
+        for (id, address) in survey.voters() {
+            if survey.voter(id, address.as_ref()).is_ok_and(|it| it.report.is_none()) {
+                self.notes.push(format!(
+                    "Voter {id} is one of Kafka's controllers, so its certificates were not checked."
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Whether a node may be stopped.
+//!
+//! Only facts that are newer than the command count. A voter is live if it responds at its address, and the leader has
+//! seen it caught up since the command began. A broker is live if it has sent a heartbeat since; the active controller
+//! checks that. So a node that was killed a moment ago does not count, although nothing has timed out yet.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate::kafka_node::health::{HealthRequest, Problem, ProblemKind};
+use quorate::types::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::Findings;
+use crate::remote::RETRY_INTERVAL;
+use crate::remote::survey::{Controller, Survey, describe};
+
+/// A voter that runs fetches at least twice a second.
+const FETCH_WAIT: Duration = Duration::from_secs(2);
+
+pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId) -> Findings {
+    let mut findings = Findings::default();
+    let Some(leader) = survey.leader() else {
+        findings.check_quorum(survey);
+        findings.check_addresses(survey);
+        return findings;
+    };
+
+    findings.check_majority(survey, leader, node).await;
+    let Some(report) = findings.check_metadata(survey, request).await else {
+        return findings;
+    };
+
+    let metadata = &report.metadata;
+    let is_replica = leader.quorum.replicas().any(|(replica, _)| replica.replica_id == node.0);
+    if !is_replica && !metadata.is_broker && !metadata.is_controller {
+        let summary = format!("The cluster has no controller or broker with the id {node}");
+        let problems = vec![Problem::new(ProblemKind::Unknown, Some(node), summary)];
+        return Findings { problems, notes: Vec::new() };
+    }
+
+    // Under a leader of Kafka's, a follower's metadata is all there is. That suffices only for a node without replicas.
+    let reason = if leader.report.is_some() {
+        let reason =
+            "the leader has changed, is starting, or is busy with a large change; try again";
+        (!metadata.is_current).then_some(reason)
+    } else if report.metadata_end < leader.quorum.partition.high_watermark {
+        Some("no controller of quorate has caught up with the leader; try again")
+    } else {
+        metadata.is_broker.then_some(
+            "the leader is one of Kafka's controllers, which does not tell which brokers send heartbeats",
+        )
+    };
+    if let Some(reason) = reason {
+        let summary = "The state of the partitions may be out of date".to_owned();
+        findings.add(ProblemKind::Unknown, None, summary, reason);
+    }
+
+    if leader.id() == Some(node) && findings.problems.is_empty() {
+        findings
+            .notes
+            .push("It is the leader. SIGTERM makes it hand over the leadership first.".into());
+    }
+    findings
+}
+
+impl Findings {
+    /// Adds a problem unless a majority of the voters is live without `node`.
+    async fn check_majority(&mut self, survey: &Survey, leader: &Controller, node: NodeId) {
+        let voters = &leader.voters;
+        let majority = voters.len() / 2 + 1;
+
+        let mut obstacles = Vec::new();
+        let mut candidates = BTreeSet::new();
+        for (&id, address) in voters.iter().filter(|(id, _)| **id != node) {
+            match survey.voter(id, address.as_ref()) {
+                Ok(voter) if voter.report.as_ref().is_some_and(|report| !report.is_ready) => {
+                    obstacles.push(format!("voter {id} has not caught up"));
+                }
+                Ok(_) => drop(candidates.insert(id)),
+                Err(error) => obstacles.push(format!("voter {id} cannot be reached ({error})")),
+            }
+        }
+
+        let live = caught_up_voters(leader, &candidates, majority.min(candidates.len())).await;
+        if live.len() >= majority {
+            return;
+        }
+        let lagging = candidates.difference(&live);
+        obstacles.extend(lagging.map(|id| format!("the leader has not seen voter {id} catch up")));
+
+        let summary = format!(
+            "Without node {node}, {} of {} voters would be live, and a majority needs {majority}",
+            live.len(),
+            voters.len()
+        );
+        let detail = (!obstacles.is_empty()).then(|| obstacles.join("; "));
+        self.problems
+            .push(Problem { detail, ..Problem::new(ProblemKind::NoMajority, None, summary) });
+    }
+}
+
+/// The candidates that have had the leader's whole log after the survey. Waits a moment for `wanted` of them.
+async fn caught_up_voters(
+    leader: &Controller,
+    candidates: &BTreeSet<NodeId>,
+    wanted: usize,
+) -> BTreeSet<NodeId> {
+    // Both times are from the leader's clock.
+    let Some(began_at) = leader.quorum.leader_timestamp() else {
+        return BTreeSet::new();
+    };
+
+    let deadline = Instant::now() + FETCH_WAIT;
+    loop {
+        sleep(RETRY_INTERVAL).await;
+        let Ok((quorum, _)) = describe(&leader.connection, &HealthRequest::default()).await else {
+            return BTreeSet::new();
+        };
+
+        // A controller that no longer leads lists no voters.
+        let voters = quorum.partition.current_voters.iter();
+        let caught_up = voters.filter(|voter| voter.last_caught_up_timestamp > began_at);
+        let ids = caught_up.map(|voter| NodeId(voter.replica_id));
+        let live: BTreeSet<_> = ids.filter(|id| candidates.contains(id)).collect();
+        if live.len() >= wanted || Instant::now() >= deadline {
+            return live;
+        }
+    }
+}

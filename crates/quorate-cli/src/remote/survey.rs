@@ -1,0 +1,292 @@
+//! Asks all controllers at once what they know. It needs no leader.
+//!
+//! The named controllers are asked first, then the voters that they list. A controller of quorate adds a
+//! [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use quorate::client::{ClientError, Connection, ConnectionConfig};
+use quorate::kafka_node::health::{HealthReport, HealthRequest};
+use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
+use quorate::settings;
+use quorate::types::{Address, ErrorCode, NodeId};
+use tokio::task::JoinSet;
+
+use super::quorum_info::{QuorumInfo, describe_quorum_request};
+use super::{error_text, parse_server};
+
+/// The time for a controller to accept the connection and respond. Dead ones must not delay the result for long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Far more than a quorum has voters. The addresses come from the network.
+const ADDRESSES_MAX: usize = 64;
+
+/// The controllers to connect to, and how.
+#[derive(Debug, Args)]
+pub struct ControllerArgs {
+    /// Controllers to connect to, as host:port separated by commas. The other voters are found through them.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        value_delimiter = ',',
+        value_parser = parse_server,
+        required = true
+    )]
+    bootstrap_controller: Vec<String>,
+    /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
+    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// The timeout in seconds. A controller that does not respond within 3 s counts as unreachable.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    timeout: u32,
+}
+
+impl ControllerArgs {
+    /// The timeout of a request.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+
+    /// Runs a command with the configuration of its connections.
+    pub fn run<T>(&self, command: impl AsyncFnOnce(&ConnectionConfig) -> T) -> anyhow::Result<T> {
+        let config = match &self.command_config {
+            Some(file) => settings::load_connection_config(file)?,
+            None => ConnectionConfig::default(),
+        };
+        let config = ConnectionConfig {
+            connect_timeout: self.timeout(),
+            request_timeout: self.timeout(),
+            ..config
+        };
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.context("cannot start the client")?;
+        let result = runtime.block_on(command(&config));
+        // A lookup of a host name cannot be cancelled.
+        runtime.shutdown_background();
+        Ok(result)
+    }
+
+    /// Asks the named controllers and all voters.
+    pub async fn survey(&self, config: &ConnectionConfig, request: &HealthRequest) -> Survey {
+        let named = self.bootstrap_controller.clone();
+        let mut survey = Survey { named, results: BTreeMap::new() };
+
+        let mut addresses: BTreeSet<String> = survey.named.iter().cloned().collect();
+        while !addresses.is_empty() {
+            let ask = |address: String| {
+                let (config, request) = (config.clone(), request.clone());
+                async move { (address.clone(), Controller::ask(address, &config, &request).await) }
+            };
+            let tasks: JoinSet<_> = addresses.into_iter().map(ask).collect();
+            survey.results.extend(tasks.join_all().await);
+            survey.reject_other_clusters();
+
+            let listed = survey.controllers().flat_map(|it| it.voters.values().flatten());
+            let new = listed.filter(|address| !survey.results.contains_key(*address));
+            addresses =
+                new.take(ADDRESSES_MAX.saturating_sub(survey.results.len())).cloned().collect();
+        }
+        survey
+    }
+}
+
+/// The reason why there is no response of a controller at an address.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum SurveyError {
+    #[error("no response within {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("{0}")]
+    Connect(String),
+    #[error(
+        "it closed the connection; it may be starting or stopping, or require --command-config"
+    )]
+    Closed,
+    #[error("it refused the request: {0}")]
+    Refused(String),
+    #[error("it is a broker")]
+    Broker,
+    #[error("it belongs to the cluster {0}")]
+    OtherCluster(String),
+    #[error("it is controller {0}")]
+    OtherController(NodeId),
+    #[error("no address on this listener is known")]
+    NoAddress,
+}
+
+impl From<ClientError> for SurveyError {
+    fn from(error: ClientError) -> SurveyError {
+        match error {
+            ClientError::Connect { source, .. } => SurveyError::Connect(source.to_string()),
+            ClientError::Disconnected { .. } => SurveyError::Closed,
+            ClientError::TimedOut { timeout, .. } => SurveyError::TimedOut(timeout),
+            ClientError::Authentication { reason, .. } => SurveyError::Refused(reason),
+            error => SurveyError::Connect(error.to_string()),
+        }
+    }
+}
+
+/// A controller that has responded.
+pub struct Controller {
+    pub connection: Connection,
+    pub quorum: QuorumInfo,
+    /// `None` for one of Kafka's controllers.
+    pub report: Option<HealthReport>,
+    pub cluster_id: Option<String>,
+    /// The voters that it knows, with their addresses on this listener.
+    pub voters: BTreeMap<NodeId, Option<String>>,
+}
+
+impl Controller {
+    async fn ask(
+        address: String,
+        config: &ConnectionConfig,
+        request: &HealthRequest,
+    ) -> Result<Controller, SurveyError> {
+        let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
+        let asking = async {
+            let connection = Connection::open(&address, config).await?;
+            if connection.versions(ApiKey::Metadata).is_some() {
+                return Err(SurveyError::Broker);
+            }
+
+            let (quorum, report) = describe(&connection, request).await?;
+            let mut controller = Controller {
+                connection,
+                quorum,
+                report,
+                cluster_id: None,
+                voters: BTreeMap::new(),
+            };
+            controller.find_voters().await?;
+            Ok(controller)
+        };
+        tokio::time::timeout(timeout, asking).await.unwrap_or(Err(SurveyError::TimedOut(timeout)))
+    }
+
+    async fn find_voters(&mut self) -> Result<(), SurveyError> {
+        if let Some(report) = &self.report {
+            self.cluster_id = Some(report.cluster_id.clone());
+            self.voters =
+                report.voters.iter().map(|it| (NodeId(it.id), it.address.clone())).collect();
+            return Ok(());
+        }
+
+        // Only a leader of Kafka's lists the voters. The registered controllers include removed ones.
+        let endpoint_type = DescribeClusterRequest::CONTROLLERS;
+        let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
+        let cluster = self.connection.send(&request).await?;
+        let ids: Vec<i32> = match self.quorum.is_from_leader() {
+            true => self.quorum.partition.current_voters.iter().map(|it| it.replica_id).collect(),
+            false => vec![cluster.controller_id],
+        };
+
+        for id in ids.into_iter().filter_map(NodeId::from_wire) {
+            let registered = cluster.brokers.iter().find(|it| it.broker_id == id.0);
+            let registered = registered
+                .and_then(|it| Some(Address::new(it.host.clone(), u16::try_from(it.port).ok()?)));
+            let address = registered.or_else(|| self.quorum.only_address(id));
+            self.voters.insert(id, address.map(|address| address.to_string()));
+        }
+        self.cluster_id = Some(cluster.cluster_id).filter(|id| !id.is_empty());
+        Ok(())
+    }
+
+    /// Its id. One of Kafka's controllers tells it only while it leads.
+    pub fn id(&self) -> Option<NodeId> {
+        match &self.report {
+            Some(report) => Some(NodeId(report.node_id)),
+            None => self.quorum.leader_id().filter(|_| self.quorum.is_from_leader()),
+        }
+    }
+}
+
+/// Sends DescribeQuorum with a health request. The response of a controller that does not lead is no error.
+pub async fn describe(
+    connection: &Connection,
+    health: &HealthRequest,
+) -> Result<(QuorumInfo, Option<HealthReport>), SurveyError> {
+    let mut request = describe_quorum_request();
+    health.add_to_request(&mut request);
+    let response = connection.send(&request).await?;
+
+    if response.error_code != ErrorCode::None {
+        return Err(SurveyError::Refused(error_text(response.error_code, &response.error_message)));
+    }
+    let report = HealthReport::from_response(&response);
+    let quorum =
+        QuorumInfo::new(response).map_err(|error| SurveyError::Refused(error.to_string()))?;
+    Ok((quorum, report))
+}
+
+/// The responses of all controllers.
+pub struct Survey {
+    named: Vec<String>,
+    results: BTreeMap<String, Result<Controller, SurveyError>>,
+}
+
+impl Survey {
+    /// The controllers that have responded, the named ones first. One with two addresses may appear twice.
+    pub fn controllers(&self) -> impl Iterator<Item = &Controller> {
+        let found = self.results.keys().filter(|address| !self.named.contains(address));
+        self.named
+            .iter()
+            .chain(found)
+            .filter_map(|address| self.results.get(address)?.as_ref().ok())
+    }
+
+    /// The cluster of the first controller that has responded.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.controllers().find_map(|it| it.cluster_id.as_deref())
+    }
+
+    fn reject_other_clusters(&mut self) {
+        let own = self.cluster_id().map(str::to_owned);
+        for result in self.results.values_mut() {
+            let cluster_id = result.as_ref().ok().and_then(|it| it.cluster_id.clone());
+            if let Some(other) = cluster_id.filter(|id| Some(id) != own.as_ref()) {
+                *result = Err(SurveyError::OtherCluster(other));
+            }
+        }
+    }
+
+    /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know that it is replaced.
+    pub fn leader(&self) -> Option<&Controller> {
+        let epoch = self.controllers().map(|it| it.quorum.partition.leader_epoch).max()?;
+        self.controllers()
+            .find(|it| it.quorum.is_from_leader() && it.quorum.partition.leader_epoch == epoch)
+    }
+
+    /// The voters according to the leader, or else to the controller with the newest metadata.
+    pub fn voters(&self) -> BTreeMap<NodeId, Option<String>> {
+        let progress = |it: &&Controller| {
+            let end = it.report.as_ref().map(|report| report.metadata_end);
+            (!it.voters.is_empty(), end, it.quorum.partition.leader_epoch)
+        };
+        let source = self.leader().or_else(|| self.controllers().max_by_key(progress));
+        source.map(|it| it.voters.clone()).unwrap_or_default()
+    }
+
+    /// The response of a voter at its address, where its peers and the brokers connect too.
+    pub fn voter(&self, id: NodeId, address: Option<&String>) -> Result<&Controller, SurveyError> {
+        let Some(result) = address.and_then(|address| self.results.get(address)) else {
+            return self.controllers().find(|it| it.id() == Some(id)).ok_or(SurveyError::NoAddress);
+        };
+        let controller = result.as_ref().map_err(SurveyError::clone)?;
+        match controller.id() {
+            Some(other) if other != id => Err(SurveyError::OtherController(other)),
+            _ => Ok(controller),
+        }
+    }
+
+    /// The named addresses without a response.
+    pub fn named_failures(&self) -> impl Iterator<Item = (&String, &SurveyError)> {
+        let named = self.results.iter().filter(|(address, _)| self.named.contains(address));
+        named.filter_map(|(address, result)| Some((address, result.as_ref().err()?)))
+    }
+}
