@@ -5,8 +5,8 @@ import time
 from harness.clusters import StockBroker
 from harness.logs import check_same_batches
 from harness.mixed import FIRST, STOCK, MixedQuorum
-from harness.procs import wait_until
-from harness.steps import Failed, check, step
+from harness.procs import run, wait_for_value, wait_until
+from harness.steps import Failed, Skipped, check, one_line, step
 
 VOTER = ("Leader", "Follower")
 FETCH_TIMEOUT = 2.0  # seconds; how long stock controllers wait for a leader that failed without a hand-over
@@ -86,6 +86,12 @@ class MixedSuite:
     def create_topic(self):
         return self.create("first-of-all")
 
+    def wait_for_quorate(self, command, code, phrase, through=None):
+        """Runs a command of quorate until it ends with that code and prints the phrase; returns its output."""
+        argv = [str(self.context.quorate), *command.split(), *self.quorum.controller_args(through)]
+        fits = lambda result: result[0] == code and phrase in result[1]
+        return wait_for_value(lambda: run(argv), fits, 30, f"{phrase!r} from {command}")[1]
+
     # -- crashes ------------------------------------------------------------------------------
     @step("after kill -9 of our controller, a stock one leads and a create succeeds", needs=["create_topic"])
     def first_crash(self):
@@ -102,6 +108,18 @@ class MixedSuite:
         replicas = self.all_voters(through=self.quorum.members[STOCK[0]].address)
         check(replicas[FIRST].role == "Follower", summary(replicas))
         return f"{summary(replicas)} after {time.monotonic() - began:.1f} s"
+
+    @step("`quorate health` says what a stock leader cannot tell; the leadership moves only from ours", needs=["first_returns"])
+    def health(self):
+        if self.context.kind != "quorate":
+            raise Skipped("needs a controller of quorate")
+        leader = self.quorum.leader()
+        follower = next(n for n in STOCK if n != leader)
+        health = self.wait_for_quorate("health", 0, "certificates were not checked", through=self.quorum.members[follower].address)
+        self.wait_for_quorate(f"health --without {leader}", 0, "may be stopped")
+        self.wait_for_quorate("health --without 4 --ignore-non-redundant", 1, "which brokers send heartbeats")
+        self.wait_for_quorate(f"quorum transfer-leader --to {FIRST}", 1, "is one of Kafka's controllers")
+        return one_line(health, 300)
 
     @step("after kill -9 of the stock leader, another voter leads and a create succeeds", needs=["first_returns"])
     def stock_leader_crash(self):
@@ -159,6 +177,13 @@ class MixedSuite:
         check(any(LAST_TOPIC.encode() in batch for batch in shared), f"{LAST_TOPIC} is not in all logs")
         epochs = {int.from_bytes(batch[12:16], "big") for batch in shared}
         return f"{len(shared)} batches of epochs {min(epochs)} to {max(epochs)}, the same in {len(logs)} logs"
+
+    @step("`quorate quorum transfer-leader` hands our leadership to a stock controller", needs=["same_bytes"])
+    def transfer_to_stock(self):
+        if self.context.kind != "quorate":
+            raise Skipped("needs a controller of quorate")
+        target = next(n for n, replica in self.quorum.replicas().items() if n in STOCK and replica.role in VOTER)
+        return self.wait_for_quorate(f"quorum transfer-leader --to {target}", 0, f"voter {target} leads").strip()
 
     @step("the broker and the controllers exit after SIGTERM", needs=["broker_start"])
     def stop_all(self):

@@ -2,15 +2,20 @@
 lost."""
 
 import json
+import os
 import re
 import shutil
+import subprocess
 import time
+from pathlib import Path
 
 from harness.controllers import in_parallel
 from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
+from harness.runbook import STEP
 from harness.steps import Skipped, check, one_line, step
 
+HEALTH_PAGE = Path(__file__).resolve().parents[2] / "docs/operations/health.md"
 RECORDS = 3000
 SMALL_FETCHES = {"replica.fetch.max.bytes": 10000, "replica.fetch.response.max.bytes": 10000}  # larger fetches would copy everything before a throttle applies
 VOTER = ("Leader", "Follower")
@@ -146,22 +151,55 @@ class OperatorsSuite(FullClusterSuite):
         self.cluster.wait_for_partitions("preferred", lambda leader, *_: leader == 4, "leader 4")
         return f"{others} | {output}"
 
-    @step("rolling restart of the brokers under a producer: each record exists once", needs=["start"])
+    def restart_brokers_in_sync(self):
+        """Restarts each broker when the previous one is in sync again; returns the durations."""
+        took = []
+        for n, broker in self.cluster.brokers.items():
+            began = time.monotonic()
+            broker.server.terminate(60)
+            self.cluster.start_brokers(n)
+            self.cluster.wait_until_in_sync("steady", 90)
+            took.append(f"{n}: {time.monotonic() - began:.0f} s")
+        return took
+
+    def restart_all_by_script(self):
+        """Runs the script of the documentation; returns when it has restarted each node. Its restart command asks this
+        thread through a pipe, because a server is killed when the thread that started it exits."""
+        servers = {n: node.server for n, node in (self.cluster.nodes | self.cluster.brokers).items()}
+        home = self.context.directory("rolling")
+        (home / "quorate").symlink_to(self.context.quorate)
+        (home / "restart").write_text('echo "restart $1"; read -r _\n')
+        env = os.environ | {
+            "PATH": f"{home}:{os.environ['PATH']}", "CONTROLLERS": self.cluster.bootstrap_controllers,
+            "NODES": " ".join(map(str, servers)), "RESTART": f"sh {home / 'restart'}",
+        }  # fmt: skip
+        script = dict(STEP.findall(HEALTH_PAGE.read_text()))["rolling-restart"]
+
+        began, took, printed = time.monotonic(), [], []
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        with subprocess.Popen(["timeout", "300", "sh", "-c", script], env=env, text=True, **pipes) as shell:
+            for line in shell.stdout:
+                printed.append(line)
+                if asked := re.fullmatch(r"restart (\d+)\n", line):
+                    took.append(f"{asked[1]} after {time.monotonic() - began:.0f} s")
+                    servers[int(asked[1])].terminate(60)
+                    servers[int(asked[1])].start()
+                    print(file=shell.stdin, flush=True)
+        check(shell.returncode == 0 and len(took) == len(servers), "".join(printed[-20:]))
+        check(any("must not be stopped" in line for line in printed), "the script never had to wait")
+        self.cluster.wait_until_in_sync("steady", 90)
+        return took
+
+    @step("rolling restart guided by `quorate health --without` under a producer: no write is refused or lost", needs=["start"])
     def rolling_brokers(self):
         self.cluster.create("steady", "--partitions", 3, "--replication-factor", 3, "--config", "min.insync.replicas=2")
         self.cluster.wait_until_in_sync("steady")
-
-        def roll():
-            took = []
-            for n, broker in self.cluster.brokers.items():
-                began = time.monotonic()
-                broker.server.terminate(60)
-                self.cluster.start_brokers(n)
-                self.cluster.wait_until_in_sync("steady", 90)
-                took.append(f"{n}: {time.monotonic() - began:.0f} s")
-            return took
+        roll = self.restart_all_by_script if self.cluster.kind == "quorate" else self.restart_brokers_in_sync
 
         written, took = self.cluster.during("produces", "steady", roll)
+        # The producer repeats refused writes, so only the brokers know of them.
+        for n, broker in self.cluster.brokers.items():
+            check("NotEnoughReplicas" not in broker.server.log.read_text(), f"broker {n} has refused a write for lack of replicas")
         check(not written["errors"] and written["acknowledged"] > 100, written)
         read = self.cluster.stream("reads", "steady", "after-the-roll")
         check(read["count"] == read["distinct"] == written["acknowledged"], f"{written} {read}")

@@ -80,6 +80,7 @@
 //! - A leader that responds to its followers has a lease: they deny votes, also of larger epochs.
 //! - If the process of the leader is gone ([`RaftInput::PeerDown`]) or the leader has resigned, its followers
 //!   campaign at once instead of after the fetch timeout.
+//! - [`rpc::Request::TransferLeader`] makes the leader resign in favour of a voter that has its whole log.
 //! - Valid batches before a damaged one in a fetch response are used.
 //! - Contradictory messages are ignored where Kafka ends its process. A missing `quorum-state` is an error.
 //! - A voter that is removed by an uncommitted record continues to campaign, because it may be the only

@@ -12,7 +12,7 @@ use quorate::types::{DirectoryId, Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions, RunningNode};
 use serde_json::Value;
 
-use crate::process::run_quorate;
+use crate::process::{run_quorate, wait_until};
 use crate::process_cluster::{CLUSTER_ID, ProcessCluster};
 
 #[test]
@@ -30,8 +30,8 @@ fn three_controllers_elect_a_leader_and_survive_its_loss() {
     assert_eq!(code, Some(0));
     assert_eq!(printed.lines().count(), 4, "{printed}");
     assert_eq!(printed.matches("Leader").count(), 1, "{printed}");
-    let (code, printed, _) = cluster.run(&["quorum", "status"]);
-    assert_eq!(code, Some(0));
+    assert!(wait_until(|| cluster.run(&["quorum", "status"]).0 == Some(0)), "{}", cluster.logs());
+    let (_, printed, _) = cluster.run(&["quorum", "status"]);
     assert!(printed.contains(&format!("LeaderId:              {leader}\n")), "{printed}");
 
     // Without brokers, no topic can be created.
@@ -155,7 +155,7 @@ fn topics_are_managed_through_a_broker() {
     (1..=3).for_each(|id| cluster.start(id));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let broker = start_broker(&cluster, &runtime);
+    let broker = start_broker(&cluster, 5, &runtime);
     let server = broker.address().to_string();
     let topics = |arguments: &[&str]| {
         let mut all = vec!["topics"];
@@ -209,10 +209,14 @@ fn topics_are_managed_through_a_broker() {
 }
 
 /// Starts a broker in this process.
-fn start_broker(cluster: &ProcessCluster, runtime: &tokio::runtime::Runtime) -> RunningNode {
+pub fn start_broker(
+    cluster: &ProcessCluster,
+    id: i32,
+    runtime: &tokio::runtime::Runtime,
+) -> RunningNode {
     let clock = Clock::new();
-    let path = cluster.path().join("broker");
-    let node = NodeId(5);
+    let path = cluster.path().join(format!("broker-{id}"));
+    let node = NodeId(id);
     let directory = FormatOptions {
         path: path.clone(),
         cluster_id: CLUSTER_ID.into(),
@@ -292,10 +296,20 @@ fn tools_authenticate_over_tls_and_certificates_are_reloaded() {
         let config = ["--command-config", "admin.properties"];
         cluster.run(&[&["quorum", "status", "--json"], &config[..]].concat())
     };
+    assert!(wait_until(|| status("admin-secret").0 == Some(0)), "{}", cluster.logs());
     let (code, printed, errors) = status("admin-secret");
     assert_eq!(code, Some(0), "{errors}{}", cluster.logs());
     let status_json: Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(status_json["voters"].as_array().unwrap().len(), 3);
+
+    // The certificate is valid for a hundred years.
+    let health = |days| {
+        cluster.run(&["health", "--command-config", "admin.properties", "--certificate-days", days])
+    };
+    assert!(wait_until(|| health("14").0 == Some(0)), "{:?}", health("14"));
+    let (code, printed, _) = health("40000");
+    assert_eq!((code, printed.matches(" expires in ").count()), (Some(1), 3), "{printed}");
+
     let (code, _, errors) = status("wrong");
     assert_eq!(code, Some(1));
     assert!(errors.contains("SASL_AUTHENTICATION_FAILED"), "{errors}");

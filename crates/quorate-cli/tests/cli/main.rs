@@ -7,6 +7,7 @@ mod dump;
 mod environment;
 mod failures;
 mod format;
+mod health;
 mod metrics;
 mod process;
 mod process_cluster;
@@ -47,6 +48,7 @@ fn the_exit_code_of_wrong_usage_is_2() {
         &["nothing"],
         &["start"],
         &["format", "--config", "x"],
+        &["health", "--bootstrap-controller", "localhost:1", "--ignore-non-redundant"],
         &["topics", "list", "--bootstrap-server", "localhost"],
     ] {
         let output = run_quorate(&crate_directory(), arguments);
@@ -59,6 +61,6 @@ fn completion_scripts_are_generated() {
     for shell in ["bash", "zsh", "fish"] {
         let script = run_quorate(&crate_directory(), &["completions", shell]).stdout;
         let script = String::from_utf8(script).unwrap();
-        assert!(script.contains("random-uuid"), "{shell}");
+        assert!(script.contains("random-uuid") && script.contains("transfer-leader"), "{shell}");
     }
 }

@@ -131,10 +131,10 @@ impl ProcessCluster {
         (output.status.code(), text(output.stdout), text(output.stderr))
     }
 
-    /// The output of `quorum status`.
+    /// The output of `quorum status`, also if a voter is silent.
     pub fn status(&self) -> Value {
         let (code, printed, errors) = self.run(&["quorum", "status", "--json"]);
-        assert_eq!(code, Some(0), "{errors}\n{}", self.logs());
+        assert!(code == Some(0) || errors.contains("silent"), "{errors}\n{}", self.logs());
         serde_json::from_str(&printed).unwrap()
     }
 

@@ -11,6 +11,8 @@
 mod messages;
 mod partitions;
 mod problem;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

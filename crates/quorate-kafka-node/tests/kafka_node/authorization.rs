@@ -10,6 +10,7 @@ use quorate_protocol::messages::{self, *};
 use quorate_types::{ErrorCode, NodeId};
 
 use crate::fixtures::*;
+use crate::health;
 
 const WRITE: i8 = 4;
 const CREATE: i8 = 5;
@@ -104,7 +105,7 @@ fn error_codes(response: &Response) -> Vec<ErrorCode> {
             RemoveRaftVoter DescribeQuorum DescribeCluster BrokerRegistration BrokerHeartbeat
             ControllerRegistration AlterPartition AssignReplicasToDirs AllocateProducerIds
             UnregisterBroker UnregisterController UpdateFeatures ElectLeaders AlterPartitionReassignments
-            ListPartitionReassignments DescribeAcls ApiVersions Envelope CallManager;
+            ListPartitionReassignments DescribeAcls ApiVersions Envelope CallManager TransferLeader;
         each: CreateAcls results DeleteAcls filter_results AlterUserScramCredentials results
             AlterClientQuotas entries CreateTopics topics DeleteTopics responses
             CreatePartitions results AlterConfigs responses IncrementalAlterConfigs responses
@@ -140,6 +141,7 @@ fn cluster_requests() -> Vec<(i8, Request)> {
             }
             .into(),
         ),
+        (ALTER, TransferLeaderRequest::default().into()),
         (ALTER, DescribeClusterRequest { endpoint_type: 2, ..Default::default() }.into()),
     ]);
     requests
@@ -199,6 +201,37 @@ fn forwarded_requests() -> Vec<(i8, Request)> {
         (DESCRIBE, DescribeQuorumRequest::default().into()),
         (DESCRIBE, ListPartitionReassignmentsRequest::default().into()),
     ]
+}
+
+#[test]
+fn a_health_check_names_only_topics_that_the_client_may_describe() {
+    let (mut cluster, active) = TestCluster::running(1, 1);
+    cluster.call(active, &create_topics_request(&["public", "secret"])).unwrap();
+    let restart = |cluster: &mut TestCluster, super_user| {
+        cluster.kill(active);
+        set_authorizer(cluster, active, &[super_user]);
+        cluster.start(active);
+        cluster.wait_until_ready();
+    };
+    restart(&mut cluster, "User:ANONYMOUS");
+
+    let on_cluster = |operation| acl("User:ANONYMOUS", "*", operation, 3);
+    let on_topic = create_acls::AclCreation {
+        resource_type: 2,
+        resource_name: "public".into(),
+        ..on_cluster(DESCRIBE)
+    };
+    create_acls(
+        &mut cluster,
+        active,
+        vec![on_cluster(CLUSTER_ACTION), on_cluster(DESCRIBE), on_topic],
+    );
+    restart(&mut cluster, "User:admin");
+
+    let report = health::check_without(&mut cluster, active, broker(1));
+    let offline = &health::problems(&report)[0].partitions;
+    let names: Vec<&str> = offline.examples.iter().map(|it| &*it.topic).collect();
+    assert_eq!((offline.count, names), (2, vec!["public"]));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod disk_faults;
 mod events;
 mod extreme_values;
 mod fixtures;
+mod health;
 mod histories;
 mod malformed_requests;
 mod manager;

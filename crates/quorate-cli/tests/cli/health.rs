@@ -1,0 +1,146 @@
+//! `quorate health` and `quorate quorum transfer-leader`, while controllers and brokers die.
+
+use serde_json::Value;
+
+use crate::cluster::start_broker;
+use crate::process::{run_quorate, wait_until};
+use crate::process_cluster::ProcessCluster;
+
+/// Runs a command until it ends with that code and prints all the phrases, for at most 30 s. Returns its output.
+#[track_caller]
+fn wait_for(cluster: &ProcessCluster, command: &str, code: i32, phrases: &[&str]) -> String {
+    let arguments: Vec<&str> = command.split(' ').chain(["--timeout", "8"]).collect();
+    let mut last = (None, String::new());
+    let has_printed = wait_until(|| {
+        let (found, printed, errors) = cluster.run(&arguments);
+        last = (found, printed + &errors);
+        found == Some(code) && phrases.iter().all(|phrase| last.1.contains(phrase))
+    });
+    assert!(has_printed, "`{command}` does not print {phrases:?}: {last:?}\n{}", cluster.logs());
+    last.1
+}
+
+/// Runs `health --without` once, which must refuse. Returns its output.
+#[track_caller]
+fn assert_must_not_stop(cluster: &ProcessCluster, id: usize, options: &[&str]) -> String {
+    let id = id.to_string();
+    let arguments = [&["health", "--without", &id, "--timeout", "6"], options].concat();
+    let (code, printed, errors) = cluster.run(&arguments);
+    assert_eq!(code, Some(1), "{printed}{errors}");
+    printed
+}
+
+/// A healthy cluster, its leader, and its followers.
+fn healthy_cluster(has_static_voters: bool) -> (ProcessCluster, usize, Vec<usize>) {
+    let mut cluster = ProcessCluster::new(has_static_voters);
+    (1..=3).for_each(|id| cluster.start(id));
+    let health: Value = serde_json::from_str(&wait_for(&cluster, "health --json", 0, &[])).unwrap();
+    assert_eq!((&health["ok"], &health["problems"]), (&true.into(), &Value::Array(Vec::new())));
+
+    let leader = usize::try_from(health["leaderId"].as_u64().unwrap()).unwrap();
+    (cluster, leader, (1..=3).filter(|id| *id != leader).collect())
+}
+
+#[test]
+fn one_dead_controller_is_named_then_two_then_all() {
+    let (mut cluster, leader, followers) = healthy_cluster(false);
+    let (first, second) = (followers[0], followers[1]);
+    for id in 1..=3 {
+        wait_for(&cluster, &format!("health --without {id}"), 0, &["may be stopped"]);
+    }
+    wait_for(&cluster, "health --without 9", 1, &["no controller or broker with the id 9"]);
+
+    // Nothing has timed out yet.
+    cluster.process_mut(first).kill();
+    assert_must_not_stop(&cluster, second, &[]);
+    wait_for(&cluster, &format!("health --without {leader}"), 1, &["1 of 3 voters would be live"]);
+    wait_for(&cluster, &format!("health --without {first}"), 0, &[]);
+
+    let first_silent = format!("Voter {first} has been silent for ");
+    let unreachable =
+        format!("Voter {first} cannot be reached: localhost:{}", cluster.ports[first - 1]);
+    wait_for(&cluster, "health", 1, &[&first_silent, &unreachable]);
+    wait_for(&cluster, "quorum status", 1, &["SILENT", &first_silent]);
+    wait_for(&cluster, "quorum replication", 0, &["Follower (silent)"]);
+
+    // A frozen process accepts connections. The voters that are not named are found through the survivor.
+    cluster.process(leader).signal("STOP");
+    let leader_silent = format!("Voter {leader} has been silent for ");
+    wait_for(&cluster, "health", 1, &["The quorum has no leader", &first_silent, &leader_silent]);
+    let survivor = format!("localhost:{}", cluster.ports[second - 1]);
+    let output = run_quorate(cluster.path(), &["health", "--bootstrap-controller", &survivor]);
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        printed.contains(&unreachable) && printed.contains("no response within 3 s"),
+        "{printed}"
+    );
+
+    cluster.process_mut(leader).kill();
+    assert_must_not_stop(&cluster, first, &[]);
+    cluster.process_mut(second).kill();
+    wait_for(&cluster, "health", 1, &["No controller responds"]);
+    assert_must_not_stop(&cluster, first, &[]);
+}
+
+#[test]
+fn fenced_brokers_and_their_partitions_are_named() {
+    let (cluster, ..) = healthy_cluster(true);
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let [_stays, second, third] = [4, 5, 6].map(|id| start_broker(&cluster, id, &runtime));
+    wait_for(&cluster, "topics create orders -p 30 -r 3 -c min.insync.replicas=2", 0, &[]);
+    wait_for(&cluster, "health", 0, &["No problem", "brokers: 3, partitions: 30"]);
+    wait_for(&cluster, "health --without 4", 0, &[]);
+
+    wait_for(&cluster, "topics create single -p 3 -r 1", 0, &[]);
+    let offline = ["1 partition would be offline", "    single-", "--ignore-non-redundant"];
+    wait_for(&cluster, "health --without 4", 1, &offline);
+    wait_for(&cluster, "health --without 4 --ignore-non-redundant", 0, &["That is ignored"]);
+
+    // It stays in all ISRs until its session expires.
+    third.crash();
+    let printed = assert_must_not_stop(&cluster, 4, &["--ignore-non-redundant"]);
+    assert!(printed.contains("30 partitions would be below the minimum ISR"), "{printed}");
+    assert!(printed.contains("orders-19: ") && printed.contains("and 10 more"), "{printed}");
+
+    second.crash();
+    let phrases = [
+        "Broker 5 is fenced",
+        "Broker 6 is fenced",
+        "2 partitions are offline",
+        "30 partitions are below the minimum ISR",
+    ];
+    let health: Value =
+        serde_json::from_str(&wait_for(&cluster, "health --json", 1, &phrases)).unwrap();
+    let mut problems = health["problems"].as_array().unwrap().iter();
+    let below = problems.find(|problem| problem["kind"] == "partitionsBelowMinIsr").unwrap();
+    let partition = &below["partitions"][0];
+    assert_eq!((&partition["topic"], &partition["minIsr"]), (&"orders".into(), &2.into()));
+    assert_eq!(partition["isr"], serde_json::json!([4]));
+}
+
+#[test]
+fn the_leadership_moves_to_a_live_voter_and_not_to_a_dead_one() {
+    let (mut cluster, leader, followers) = healthy_cluster(false);
+    let transfer = |id: usize| format!("quorum transfer-leader --to {id}");
+    for id in [followers[1], followers[0], leader] {
+        wait_for(&cluster, &transfer(id), 0, &[&format!("voter {id} ")]);
+        assert_eq!(cluster.status()["leaderId"], id);
+    }
+    wait_for(&cluster, &transfer(leader), 0, &["already leads"]);
+    wait_for(&cluster, &transfer(9), 1, &["not transferred: node 9 is not a voter"]);
+
+    let (dead, live) = (followers[0], followers[1]);
+    cluster.process_mut(dead).kill();
+    wait_for(
+        &cluster,
+        &transfer(dead),
+        1,
+        &[&format!("not transferred: voter {dead} is down or lags")],
+    );
+
+    let printed = wait_for(&cluster, "quorum transfer-leader --json", 0, &["\"transferred\""]);
+    let result: Value = serde_json::from_str(&printed).unwrap();
+    let ids = [&result["leaderId"], &result["previousLeaderId"]];
+    assert!(ids.contains(&&live.into()) && ids.contains(&&leader.into()), "{result}");
+}
