@@ -261,3 +261,24 @@ class StatusPageSuite:
             f"{len(times)} heartbeats, median {statistics.median(times):.1f} ms, slowest of each window {slowest} ms; "
             f"{served // WINDOW_S} responses/s; a probe takes {probe_ms:.0f} ms"
         )
+
+    @step("a controller that loads these partitions is live all the time, and ready only with all of them", needs=["million"])
+    def restart(self):
+        node_id = 1 if self.leader() != 1 else 2
+        server = self.quorum.nodes[node_id].server
+        server.kill()
+        server.start().wait_for("status page at", TIMEOUT_S)
+
+        reasons = []
+
+        def is_ready():
+            live = http_get(self.http[node_id], "/livez")
+            check(live[0] == 200, live)
+            code, reason = http_get(self.http[node_id], "/readyz")
+            reasons.append(reason.strip())
+            return code == 200
+
+        wait_until(is_ready, TIMEOUT_S, "readiness", every=0.01)
+        count = self.status(node_id)["partitions"]["count"]
+        check(count == PARTITIONS + 6, f"ready with {count} partitions")
+        return " -> ".join(dict.fromkeys(reasons))
