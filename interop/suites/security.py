@@ -1,6 +1,7 @@
 """SASL listeners, ACLs, credentials and delegation tokens on brokers and controllers."""
 
 import re
+import ssl
 
 from harness.certs import Authority
 from harness.controllers import in_parallel
@@ -20,6 +21,7 @@ EVERYWHERE = {
     "listener.name.controller.ssl.truststore.type": "PEM",
 }
 CONTROLLERS = {
+    "quorate.protected.topics": "vault",
     "listener.name.controller.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256",
     "listener.name.controller.plain.sasl.jaas.config": (
         f'{PLAIN} required username="controllers" password="controllers-secret" user_controllers="controllers-secret"'
@@ -340,6 +342,58 @@ class SecuritySuite(FullClusterSuite):
 
         out = wait_until(shut, 60, "rejection of the token")
         return f"{one_line(renewed, 100)} | {one_line(rejected, 100)} | {one_line(expired, 100)} | {one_line(out, 100)}"
+
+    # -- audit and certificates ---------------------------------------------------------------
+    def our_logs(self):
+        """The logs of all controllers; the step is skipped unless all of them are ours."""
+        if any(node.kind != "quorate" for node in self.cluster.nodes.values()):
+            raise Skipped("Kafka's controllers have no such feature")
+        return "".join(server.text() for server in self.cluster.servers())
+
+    @step("changes and denials are logged with the client and its broker, and without secrets", needs=["enforced_by_controllers"])
+    def audit(self):
+        expected = [
+            "result=succeeded request=CreateTopics resource=Topic:bob-one principal=User:bob host=127.0.0.1 .*broker_principal=User:brokers ",
+            "result=denied error=TOPIC_AUTHORIZATION_FAILED request=CreateTopics resource=Topic:other principal=User:bob ",
+            "result=succeeded request=AlterUserScramCredentials resource=User:erin principal=User:carol ",
+            "result=succeeded request=CreateAcls resource=Cluster:kafka-cluster principal=User:admin .*ALLOW ALTER to User:carol",
+        ]
+        for line in expected:
+            wait_until(lambda line=line: re.search(line, self.our_logs()), 30, line)
+        secrets = ["-secret", *(self.token[1:] if self.token else ())]
+        check(not any(secret in self.our_logs() for secret in secrets), "a secret is in a log")
+        return re.search(f"{expected[0]}.*", self.our_logs())[0]
+
+    @step("a super user cannot delete a protected topic, or set a controller's keystore; a broker's can be set", needs=["start"])
+    def refusals(self):
+        self.our_logs()
+
+        def set_keystore(tool, node, listener):
+            words = ["--entity-type", "brokers", "--entity-name", node, "--alter", "--add-config"]
+            return tool("kafka-configs", *words, f"listener.name.{listener}.ssl.keystore.type=PEM", ok=False)
+
+        deleted, controller, broker = in_parallel(
+            lambda: self.cluster.topics("--delete", "--topic", "vault", ok=False),
+            lambda: set_keystore(self.cluster.controller_tool, 1, "controller"),
+            lambda: set_keystore(self.cluster.broker_tool, 4, "sasl"),
+        )
+        check("PolicyViolationException" in deleted and "is protected by quorate.protected.topics" in deleted, deleted)
+        check("reloads its key and trust stores when their files change" in controller, controller)
+        check("Completed updating config for broker 4" in broker, broker)
+        return " | ".join(one_line(without_traces(out), 160) for out in (deleted, controller, broker))
+
+    @step("controllers present a renewed certificate without a signal", needs=["start"])
+    def renewed_certificate(self):
+        self.our_logs()
+        self.authority.server()
+        renewed = ssl.PEM_cert_to_DER_cert((self.authority.directory / "server.crt").read_text())
+
+        def presented(node):
+            host, port = node.address.rsplit(":", 1)
+            return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((host, int(port))))
+
+        wait_until(lambda: all(presented(node) == renewed for node in self.cluster.nodes.values()), 30, "the new certificate", every=0.5)
+        return f"{len(self.cluster.nodes)} controllers"
 
     # -- the end ------------------------------------------------------------------------------
     @step("ACLs and credentials are in the log, and a restart of all controllers restores the ACLs", needs=["add_acls"])

@@ -1,6 +1,7 @@
 //! Events and election counts from the difference between two published images.
 
 use quorate_metadata::{Delta, ImageSection, PartitionLeaderChange};
+use quorate_types::Offset;
 
 use crate::events::KafkaEvent;
 
@@ -16,6 +17,27 @@ pub struct DeltaEvents {
     pub unclean_elections: u64,
     /// Leaders elected from the eligible leader replicas.
     pub elections_from_elr: u64,
+}
+
+/// Tells new changes from those that a starting node replays, from its own files or from the leader.
+#[derive(Debug, Default)]
+pub(crate) struct ReplayFilter {
+    /// The first high watermark of a leader that this node has learned. The records before it are old.
+    replay_end: Option<Offset>,
+    published_end: Offset,
+}
+
+impl ReplayFilter {
+    /// Notes the leader's high watermark, if it is known. Call it in every round.
+    pub(crate) fn on_leader_high_watermark(&mut self, high_watermark: Option<Offset>) {
+        self.replay_end = self.replay_end.or(high_watermark);
+    }
+
+    /// The metadata is published up to `end`. Returns whether all records since the last call are new.
+    pub(crate) fn on_published(&mut self, end: Offset) -> bool {
+        let start = std::mem::replace(&mut self.published_end, end);
+        self.replay_end.is_some_and(|replay_end| start >= replay_end)
+    }
 }
 
 /// The changes of a delta.

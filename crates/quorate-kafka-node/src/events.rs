@@ -1,13 +1,17 @@
 //! Events of controllers and brokers for operators: fencing, topics, leaders, logins.
 //!
 //! They are reported after the fact and need no reaction. Tools print them, and tests wait for them.
+//!
+//! A node does not report the changes of the metadata that were committed before it started. Its first images
+//! contain them.
 
 use std::fmt;
 
 use quorate_metadata::MetadataImage;
 use quorate_node::events::NodeEvent;
-use quorate_protocol::messages::ApiKey;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
+
+use crate::audit::AuditEvent;
 
 /// An event of a controller or broker, or of the metadata that it has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,17 +75,8 @@ pub enum KafkaEvent {
         /// The number of partitions.
         partitions: usize,
     },
-    /// A client was denied a request.
-    Denied {
-        /// The principal.
-        principal: String,
-        /// The client's address.
-        host: String,
-        /// The API.
-        api: ApiKey,
-        /// The reason.
-        reason: String,
-    },
+    /// This controller has handled an administrative request, or denied a request.
+    Audit(Box<AuditEvent>),
     /// A client failed to authenticate.
     LoginFailed {
         /// The listener.
@@ -144,9 +139,7 @@ impl fmt::Display for KafkaEvent {
                 write!(f, "{partitions} partitions have other leaders")
             }
 
-            KafkaEvent::Denied { principal, host, api, reason } => {
-                write!(f, "{principal} at {host} may not call {api:?}: {reason}")
-            }
+            KafkaEvent::Audit(event) => event.fmt(f),
             KafkaEvent::LoginFailed { listener, from, reason } => {
                 write!(f, "login from {from} on {listener} failed: {reason}")
             }

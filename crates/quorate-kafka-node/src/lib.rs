@@ -11,6 +11,7 @@
 //! - [`codec::KafkaCodec`] stores the metadata records in Kafka's format.
 //! - [`events`] and [`metrics`] are those of these nodes, with Kafka's names.
 //! - [`health`] says what is wrong with a cluster.
+//! - [`audit`] says who has changed what, and who was denied.
 //! - [`startup`] reads what a log directory contains for the start of a node, beyond the log.
 //!
 //! Guarantees of both kinds of node:
@@ -97,6 +98,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod audit;
 pub mod broker;
 pub mod codec;
 pub mod controller;

@@ -20,7 +20,7 @@ use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
 
 use crate::codec::KafkaCodec;
-use crate::delta_events::delta_events;
+use crate::delta_events::{ReplayFilter, delta_events};
 use crate::events::{KafkaEvent, PublishedMetadata};
 use crate::metrics::KafkaMetrics;
 
@@ -48,6 +48,7 @@ pub struct ObserverNode {
     /// The snapshot that is being loaded.
     snapshot_loader: Option<SnapshotLoader>,
     first_image: FirstImage,
+    replay: ReplayFilter,
     /// The newest image.
     pub(crate) published_image: MetadataImage,
     events: VecDeque<KafkaEvent>,
@@ -83,6 +84,7 @@ impl ObserverNode {
             loader: Loader::new(),
             snapshot_loader: None,
             first_image: FirstImage::WhenLoaded,
+            replay: ReplayFilter::default(),
             published_image: MetadataImage::default(),
             events: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -106,6 +108,7 @@ impl ObserverNode {
 
     /// Processes the events of the quorum, and publishes what was committed.
     pub(crate) fn process_quorum(&mut self, now: Now) {
+        self.replay.on_leader_high_watermark(self.quorum.raft().leader_high_watermark());
         loop {
             let mut any = self.process_quorum_events();
             any |= self.load_committed();
@@ -207,13 +210,16 @@ impl ObserverNode {
         let Some((image, end)) = self.loader.poll_image() else {
             return false;
         };
+        let is_new = self.replay.on_published(end);
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
             return false;
         }
 
-        let delta = Delta::new(std::mem::take(&mut self.published_image), image.clone());
-        self.events.extend(delta_events(&delta).events);
+        if is_new {
+            let delta = Delta::new(std::mem::take(&mut self.published_image), image.clone());
+            self.events.extend(delta_events(&delta).events);
+        }
         self.published_image = image.clone();
         self.push_event(KafkaEvent::Published(Box::new(PublishedMetadata { image, end })));
         let snapshot = self.loader.snapshot();

@@ -13,6 +13,7 @@ use crate::authorizer::AuthorizerConfig;
 use crate::configs::{Loggers, NodeSetting};
 use crate::features;
 use crate::plugins::Plugins;
+use crate::topics::ProtectedTopics;
 
 /// The settings of one controller. They do not change while it runs.
 #[derive(Debug, Clone)]
@@ -34,6 +35,8 @@ pub struct ControllerConfig {
     pub default_replication_factor: i16,
     /// `delete.topic.enable`
     pub delete_topic_enable: bool,
+    /// `quorate.protected.topics`: the topics that must not be deleted.
+    pub protected_topics: Option<ProtectedTopics>,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
@@ -77,6 +80,7 @@ impl ControllerConfig {
             num_partitions: 1,
             default_replication_factor: 1,
             delete_topic_enable: true,
+            protected_topics: None,
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
             max_idle_interval: Some(Duration::from_millis(500)),

@@ -92,3 +92,4 @@ pub use security::{
     token_secret,
 };
 pub use soft_state::SoftState;
+pub use topics::ProtectedTopics;

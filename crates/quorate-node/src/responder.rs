@@ -67,6 +67,11 @@ impl Responder {
         self.slot.conn()
     }
 
+    /// The place of the response, which identifies the request among all of this node.
+    pub fn slot(&self) -> ResponseSlot {
+        self.slot
+    }
+
     /// The API of the request.
     pub fn api(&self) -> ApiKey {
         self.header.api

@@ -1,28 +1,165 @@
-//! Reloads certificates and private keys after SIGHUP, so they can be replaced before they expire.
+//! Reloads certificates and private keys when their files change, and after SIGHUP.
 //!
-//! Open connections are not affected. After an error, the previous certificates stay in use.
+//! 1. A thread reads the stores once a second. It compares their contents, because times and notifications miss the
+//!    replacement of a symbolic link, by which Kubernetes updates a secret.
+//! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid, and lack
+//!    certificates.
+//! 3. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
+//!    load is repeated, because a certificate can become valid later.
+//!
+//! Open connections are not affected.
+
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
+use quorate::node::certificates::{CertificateStore, LoadedCertificate};
 use quorate::runtime::tls::{ClientTls, ServerTls};
-use quorate::settings::{ControllerSettings, SecuritySettings};
+use quorate::runtime::{Clock, LoadedCertificates};
+use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
+use quorate::types::WallTime;
+use tracing::{info, warn};
 
 use super::Start;
+use super::loggers::CONNECTIONS;
+use crate::output::error_with_causes;
 
-/// The TLS configurations in use.
+/// How often the stores are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The TLS configurations in use. Their files are watched until this is dropped.
 pub struct ReloadableCertificates {
+    watcher: Arc<Mutex<StoreWatcher>>,
+    clock: Clock,
+}
+
+impl ReloadableCertificates {
+    /// Reads the security settings of a controller, and starts to watch its stores.
+    pub fn load(
+        settings: &Settings,
+        controller: &ControllerSettings,
+    ) -> anyhow::Result<(SecuritySettings, ReloadableCertificates)> {
+        let (security, watcher) = StoreWatcher::load(settings, controller)?;
+        let has_tls = !watcher.in_use.listeners.is_empty();
+        let (watcher, clock) = (Arc::new(Mutex::new(watcher)), Clock::new());
+
+        if has_tls {
+            let watcher = Arc::downgrade(&watcher);
+            thread::Builder::new()
+                .name("certificates".into())
+                .spawn(move || watch_stores(&watcher, clock))
+                .context("cannot start a thread")?;
+        }
+        Ok((security, ReloadableCertificates { watcher, clock }))
+    }
+
+    /// Reads the configuration again, and reloads all certificates. Returns how many listeners use TLS.
+    ///
+    /// # Errors
+    /// If one of them is invalid. Then none is replaced.
+    pub fn reload_certificates(&self, start: &Start) -> anyhow::Result<usize> {
+        let settings = start.load_settings()?;
+        let mut watcher = self.watcher.lock();
+        watcher.reload(settings, self.clock.now().wall)?;
+        Ok(watcher.in_use.listeners.len())
+    }
+}
+
+#[allow(clippy::disallowed_methods)] // The thread has nothing else to wait for.
+fn watch_stores(watcher: &Weak<Mutex<StoreWatcher>>, clock: Clock) {
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let Some(watcher) = watcher.upgrade() else {
+            return;
+        };
+
+        let result = watcher.lock().poll(clock.now().wall);
+        match result {
+            Ok(None) => {}
+            Ok(Some(own)) => info!(
+                target: CONNECTIONS, event = "certificates_reloaded",
+                "the key or trust stores have changed; new connections use {own}"
+            ),
+            Err(error) => warn!(
+                target: CONNECTIONS, event = "certificates_rejected",
+                "the key or trust stores have changed, but the previous ones stay in use: {}",
+                error_with_causes(&error)
+            ),
+        }
+    }
+}
+
+/// Notices changes of the stores by their [fingerprint](Settings::tls_fingerprint).
+struct StoreWatcher {
+    /// The settings of the last load. Only SIGHUP reads the configuration file again.
+    settings: Settings,
+    in_use: TlsConfigs,
+    loaded: u64,
+    /// The result of the previous poll.
+    seen: u64,
+    /// The stores whose error was reported.
+    rejected: Option<u64>,
+}
+
+impl StoreWatcher {
+    fn load(
+        settings: &Settings,
+        controller: &ControllerSettings,
+    ) -> anyhow::Result<(SecuritySettings, StoreWatcher)> {
+        // The fingerprint comes first, so that a change during the load is noticed later.
+        let loaded = settings.tls_fingerprint();
+        let security = SecuritySettings::new(settings, controller)?;
+
+        let in_use = TlsConfigs::new(controller, &security);
+        let settings = settings.clone();
+        Ok((security, StoreWatcher { settings, in_use, loaded, seen: loaded, rejected: None }))
+    }
+
+    /// Reloads the stores if they have changed. Then it returns a description of the node's own certificates.
+    ///
+    /// # Errors
+    /// Once for each content of the stores that cannot be used.
+    fn poll(&mut self, now: WallTime) -> anyhow::Result<Option<String>> {
+        let settings = self.settings.with_current_tls_references();
+        let current = settings.as_ref().map_or(0, Settings::tls_fingerprint);
+        let is_settled = std::mem::replace(&mut self.seen, current) == current;
+        if current == self.loaded {
+            self.rejected = None;
+        }
+        if current == self.loaded || !is_settled {
+            return Ok(None);
+        }
+
+        match settings.map_err(anyhow::Error::from).and_then(|it| self.reload(it, now)) {
+            Ok(()) => Ok(Some(describe_own_certificates(&self.in_use.certificates()))),
+            Err(_) if self.rejected.replace(current) == Some(current) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn reload(&mut self, settings: Settings, now: WallTime) -> anyhow::Result<()> {
+        let (_, new) = StoreWatcher::load(&settings, &ControllerSettings::new(&settings)?)?;
+        check_validity(&new.in_use.certificates(), &self.in_use.certificates(), now)?;
+        self.in_use.replace_with(&new.in_use)?;
+
+        (self.settings, self.loaded, self.rejected) = (settings, new.loaded, None);
+        Ok(())
+    }
+}
+
+/// The TLS configurations of a controller.
+struct TlsConfigs {
     /// Those of the listeners, by name.
     listeners: Vec<(String, ServerTls)>,
     client: Option<ClientTls>,
 }
 
-impl ReloadableCertificates {
-    /// The TLS configurations of a controller.
-    pub fn new(
-        controller: &ControllerSettings,
-        security: &SecuritySettings,
-    ) -> ReloadableCertificates {
+impl TlsConfigs {
+    fn new(controller: &ControllerSettings, security: &SecuritySettings) -> TlsConfigs {
         let listeners = controller.listeners.iter().zip(&security.listeners);
-        ReloadableCertificates {
+        TlsConfigs {
             listeners: listeners
                 .filter_map(|(listener, security)| {
                     Some((listener.endpoint.name.clone(), security.tls.clone()?))
@@ -32,18 +169,11 @@ impl ReloadableCertificates {
         }
     }
 
-    /// Reloads all certificates. Returns how many listeners use TLS.
-    ///
-    /// # Errors
-    /// If one of them is invalid. Then none is replaced.
-    pub fn reload_certificates(&self, start: &Start) -> anyhow::Result<usize> {
-        let settings = start.load_settings()?;
-        let controller = ControllerSettings::new(&settings)?;
-        let new = ReloadableCertificates::new(
-            &controller,
-            &SecuritySettings::new(&settings, &controller)?,
-        );
+    fn certificates(&self) -> Vec<LoadedCertificate> {
+        LoadedCertificates::new(self.listeners.clone(), self.client.clone()).current()
+    }
 
+    fn replace_with(&self, new: &TlsConfigs) -> anyhow::Result<()> {
         // Every check precedes the first reload, so that an error leaves all certificates unchanged.
         let mut replacements = Vec::new();
         let is_new = |name: &String| !self.listeners.iter().any(|(it, _)| it == name);
@@ -66,6 +196,40 @@ impl ReloadableCertificates {
         for (tls, new_tls) in &replacements {
             tls.reload(new_tls);
         }
-        Ok(replacements.len())
+        Ok(())
     }
 }
+
+/// Rejects certificates of a key store that peers would reject now. One that is in use already does not prevent the
+/// reload of the others.
+fn check_validity(
+    new: &[LoadedCertificate],
+    in_use: &[LoadedCertificate],
+    now: WallTime,
+) -> anyhow::Result<()> {
+    for it in new.iter().filter(|it| it.store == CertificateStore::Key && !in_use.contains(it)) {
+        if now > it.expires {
+            bail!("the certificate {} with serial {} has expired", it.subject, it.serial);
+        }
+        if now < it.valid_from {
+            let seconds = (it.valid_from.0 - now.0) / 1000;
+            bail!(
+                "the certificate {} with serial {} is not valid for another {seconds} s",
+                it.subject,
+                it.serial
+            );
+        }
+    }
+    Ok(())
+}
+
+fn describe_own_certificates(certificates: &[LoadedCertificate]) -> String {
+    let own = certificates.iter().filter(|it| it.store == CertificateStore::Key);
+    let mut own: Vec<_> = own.map(|it| format!("{} (serial {})", it.subject, it.serial)).collect();
+    own.sort();
+    own.dedup();
+    own.join(", ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -15,6 +15,7 @@ use quorate::runtime::Clock;
 use quorate::types::NodeId;
 use tracing::{Level, debug, enabled, error, info, warn};
 
+use super::audit_log::AuditLog;
 use super::log_rate_limit::{EventRateLimiter, RATE_LIMIT_INTERVAL};
 use super::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
 
@@ -30,6 +31,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
     let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
     let limiter = Arc::new(Mutex::new(EventRateLimiter::default()));
     let writer_limiter = limiter.clone();
+    let (audit_log, audit_writer) = AuditLog::start(clock)?;
 
     let writer = thread::Builder::new()
         .name("events".into())
@@ -38,7 +40,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
                 match events.recv_timeout(SUPPRESSED_EVENTS_INTERVAL) {
                     Ok(events) => log_event_batch(events),
                     Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => return,
+                    Err(RecvTimeoutError::Disconnected) => break,
                 }
                 let mut limiter = writer_limiter.lock();
                 let suppressed = limiter.take_suppressed_events(clock.mono());
@@ -47,11 +49,17 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
                     log_suppressed_events(last, *count);
                 }
             }
+            // A panic was logged already.
+            let _ = audit_writer.join();
         })
         .context("cannot start a thread")?;
 
     let mut together = Vec::new();
     let on_event = move |event: KafkaEvent| {
+        if let KafkaEvent::Audit(event) = event {
+            return audit_log.push_event(event);
+        }
+
         let mut limiter = limiter.lock();
         let Some(event) = limiter.pass_or_suppress(clock.mono(), event) else {
             return;
@@ -195,13 +203,6 @@ fn log_event(event: &KafkaEvent) {
             info!(event = "leaders_changed", partitions = partitions, "{event}");
         }
 
-        KafkaEvent::Denied { principal, host, api, .. } => info!(
-            target: CONNECTIONS, event = "denied",
-            principal = principal.as_str(),
-            host = host.as_str(),
-            api = format!("{api:?}").as_str(),
-            "{event}"
-        ),
         KafkaEvent::LoginFailed { listener, from, .. } => info!(
             target: CONNECTIONS, event = "login_failed",
             listener = listener.as_str(),
@@ -279,7 +280,11 @@ mod tests {
     #[test]
     fn all_events_are_documented() {
         let document = include_str!("../../../../docs/operations/logging.md");
-        let source = include_str!("event_log.rs");
+        let source = concat!(
+            include_str!("event_log.rs"),
+            include_str!("audit_log.rs"),
+            include_str!("certificates.rs")
+        );
         let names = source.split("event = \"").skip(1);
         let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();
         for name in names.iter().filter(|name| name.len() > 1) {

@@ -4,8 +4,9 @@
 //! handle requests and signals then, so only one thread writes, and no other waits for it:
 //!
 //! 1. A full queue drops its oldest lines. The newest line is the one that says why a process ends.
-//! 2. Dropped lines, and lines whose write fails, are counted. Their number is written in their place.
-//! 3. The end of the process waits for the writer only for a limited time.
+//! 2. Audit lines have a queue of their own, so that other lines cannot displace them. The order of all lines is kept.
+//! 3. Dropped lines, and lines whose write fails, are counted. Their number is written in their place.
+//! 4. The end of the process waits for the writer only for a limited time.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -15,47 +16,97 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+/// How many times more memory audit lines may take than the others. One request can cause ten thousand.
+const AUDIT_BYTES_FACTOR: usize = 8;
+
 /// Log lines that are not written yet.
 #[derive(Debug)]
 pub struct LogQueue {
-    /// The size of the queued lines at most. A longer line is queued alone.
+    /// The size of the queued lines at most, without audit lines. A longer line is queued alone.
     bytes_max: usize,
     state: Mutex<QueueState>,
     changed: Condvar,
 }
 
+/// The numbers of lines that were not written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DroppedLines {
+    /// All of them.
+    pub all: u64,
+    /// The audit lines among them.
+    pub audit: u64,
+}
+
+impl DroppedLines {
+    fn add_lines(&mut self, count: u64, is_audit: bool) {
+        self.all += count;
+        self.audit += if is_audit { count } else { 0 };
+    }
+}
+
 #[derive(Debug, Default)]
 struct QueueState {
-    lines: VecDeque<Vec<u8>>,
-    bytes: usize,
+    plain: QueuedLines,
+    audit: QueuedLines,
+    /// The number of the next line.
+    next_number: u64,
     /// Whether the writer has taken a line and not finished its write.
     is_writing: bool,
     /// The lines that were dropped since the start.
-    dropped: u64,
+    dropped: DroppedLines,
 }
 
-impl QueueState {
+/// Lines with their numbers, the oldest first.
+#[derive(Debug, Default)]
+struct QueuedLines {
+    lines: VecDeque<(u64, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl QueuedLines {
     fn pop_line(&mut self) -> Option<Vec<u8>> {
-        let line = self.lines.pop_front()?;
+        let (_, line) = self.lines.pop_front()?;
         self.bytes -= line.len();
         Some(line)
     }
+}
 
-    /// Drops the oldest lines until the others have at most this size, but never the newest line.
-    fn shrink_to(&mut self, bytes: usize) {
-        while self.bytes > bytes && self.lines.len() > 1 {
-            self.pop_line();
-            self.dropped += 1;
+impl QueueState {
+    fn lines_mut(&mut self, is_audit: bool) -> &mut QueuedLines {
+        if is_audit { &mut self.audit } else { &mut self.plain }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.plain.lines.is_empty() && self.audit.lines.is_empty()
+    }
+
+    /// The oldest line, and whether it is an audit line.
+    fn pop_line(&mut self) -> Option<(Vec<u8>, bool)> {
+        let oldest = |queued: &QueuedLines| queued.lines.front().map_or(u64::MAX, |line| line.0);
+        let is_audit = oldest(&self.audit) < oldest(&self.plain);
+        Some((self.lines_mut(is_audit).pop_line()?, is_audit))
+    }
+
+    /// Drops the oldest lines of a kind until the others have at most this size, but never the newest of all lines.
+    fn shrink_to(&mut self, is_audit: bool, bytes: usize) {
+        let newest = self.next_number.saturating_sub(1);
+        let queued = self.lines_mut(is_audit);
+        let mut count = 0;
+        while queued.bytes > bytes && queued.lines.front().is_some_and(|line| line.0 < newest) {
+            queued.pop_line();
+            count += 1;
         }
+        self.dropped.add_lines(count, is_audit);
     }
 }
 
 impl LogQueue {
-    /// Starts the thread that writes to `output`. `report` makes the line for a number of dropped lines.
+    /// Starts the thread that writes to `output`. It flushes whenever the queue is empty. `report` makes the line for
+    /// dropped lines.
     pub fn start(
         bytes_max: usize,
         output: impl Write + Send + 'static,
-        report: impl Fn(u64) -> String + Send + 'static,
+        report: impl Fn(DroppedLines) -> String + Send + 'static,
     ) -> io::Result<Arc<LogQueue>> {
         let queue =
             Arc::new(LogQueue { bytes_max, state: Mutex::default(), changed: Condvar::new() });
@@ -68,10 +119,23 @@ impl LogQueue {
 
     /// Queues a line, which ends with its line break. It does not wait for the writer.
     pub fn push_line(&self, line: Vec<u8>) {
+        self.push(line, false);
+    }
+
+    /// The same for an audit line.
+    pub fn push_audit_line(&self, line: Vec<u8>) {
+        self.push(line, true);
+    }
+
+    fn push(&self, line: Vec<u8>, is_audit: bool) {
         let mut state = self.state.lock();
-        state.bytes += line.len();
-        state.lines.push_back(line);
-        state.shrink_to(self.bytes_max);
+        let number = state.next_number;
+        state.next_number += 1;
+
+        let queued = state.lines_mut(is_audit);
+        queued.bytes += line.len();
+        queued.lines.push_back((number, line));
+        state.shrink_to(is_audit, self.bytes_max * if is_audit { AUDIT_BYTES_FACTOR } else { 1 });
         self.changed.notify_all();
     }
 
@@ -79,59 +143,55 @@ impl LogQueue {
     /// the newest line is kept, so that a slow reader still gets it.
     pub fn drain(&self, timeout: Duration) {
         if !self.wait_until_written(timeout) {
-            self.state.lock().shrink_to(0);
+            let mut state = self.state.lock();
+            state.shrink_to(false, 0);
+            state.shrink_to(true, 0);
+            drop(state);
             self.wait_until_written(timeout);
         }
     }
 
     /// Returns whether all lines were written in time.
     fn wait_until_written(&self, timeout: Duration) -> bool {
-        let is_busy = |state: &mut QueueState| state.is_writing || !state.lines.is_empty();
+        let is_busy = |state: &mut QueueState| state.is_writing || !state.is_empty();
         let waited = self.changed.wait_while_for(&mut self.state.lock(), is_busy, timeout);
         !waited.timed_out()
     }
 
     /// Runs as long as the process. It does not hold the lock while it writes.
-    fn write_lines(&self, mut output: impl Write, report: impl Fn(u64) -> String) {
-        let mut reported = 0;
+    fn write_lines(&self, mut output: impl Write, report: impl Fn(DroppedLines) -> String) {
+        let mut reported = DroppedLines::default();
         loop {
-            let (line, dropped) = self.take_line();
+            let (line, is_audit, dropped) = self.take_line();
 
-            if dropped > reported && output.write_all(report(dropped - reported).as_bytes()).is_ok()
-            {
+            let (all, audit) = (dropped.all - reported.all, dropped.audit - reported.audit);
+            if all > 0 && output.write_all(report(DroppedLines { all, audit }).as_bytes()).is_ok() {
                 reported = dropped;
             }
             let written = output.write_all(&line);
 
+            // A buffer that cannot be flushed keeps its lines, and rejects further ones when it is full.
+            if self.state.lock().is_empty() {
+                let _ = output.flush();
+            }
+
             let mut state = self.state.lock();
-            state.dropped += u64::from(written.is_err());
+            state.dropped.add_lines(written.is_err().into(), is_audit);
             state.is_writing = false;
             self.changed.notify_all();
         }
     }
 
-    /// Waits for the next line. Returns it with the number of all lines that were dropped before it.
-    fn take_line(&self) -> (Vec<u8>, u64) {
+    /// Waits for the next line. Returns it, whether it is an audit line, and all lines that were dropped before it.
+    fn take_line(&self) -> (Vec<u8>, bool, DroppedLines) {
         let mut state = self.state.lock();
         loop {
-            if let Some(line) = state.pop_line() {
+            if let Some((line, is_audit)) = state.pop_line() {
                 state.is_writing = true;
-                return (line, state.dropped);
+                return (line, is_audit, state.dropped);
             }
             self.changed.wait(&mut state);
         }
-    }
-}
-
-/// The subscriber writes each line with one call.
-impl Write for &LogQueue {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push_line(line.to_vec());
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -166,7 +226,11 @@ mod tests {
         let ((begun, writes), (finish, results)) =
             (crossbeam_channel::unbounded(), crossbeam_channel::unbounded());
         let output = GatedOutput { begun, results };
-        let queue = LogQueue::start(10, output, |count| format!("{count} dropped")).unwrap();
+        let report = |DroppedLines { all, audit }| match audit {
+            0 => format!("{all} dropped"),
+            _ => format!("{all} dropped, {audit} audit"),
+        };
+        let queue = LogQueue::start(10, output, report).unwrap();
         queue.push_line("first".into());
         assert_eq!(writes.recv_timeout(LONG).unwrap(), "first");
         (queue, writes, finish)
@@ -188,10 +252,27 @@ mod tests {
         let (queue, writes, finish) = blocked_queue();
         for number in 0..1000 {
             queue.push_line(format!("{number:04}").into());
-            assert!(queue.state.lock().bytes <= 10);
+            assert!(queue.state.lock().plain.bytes <= 10);
         }
-        assert_eq!(queue.state.lock().dropped, 998);
+        assert_eq!(queue.state.lock().dropped.all, 998);
         assert_eq!(unblock(&queue, &writes, finish), ["998 dropped", "0998", "0999"]);
+    }
+
+    #[test]
+    fn other_lines_do_not_displace_audit_lines() {
+        let (queue, writes, finish) = blocked_queue();
+        queue.push_audit_line("audit 1".into());
+        (0..100).for_each(|number| queue.push_line(format!("{number:04}").into()));
+        queue.push_audit_line("audit 2".into());
+        let expected = ["98 dropped", "audit 1", "0098", "0099", "audit 2"];
+        assert_eq!(unblock(&queue, &writes, finish), expected);
+    }
+
+    #[test]
+    fn dropped_audit_lines_are_counted_separately() {
+        let (queue, writes, finish) = blocked_queue();
+        (0..5).for_each(|number| queue.push_audit_line(format!("{number:040}").into()));
+        assert_eq!(unblock(&queue, &writes, finish)[0], "3 dropped, 3 audit");
     }
 
     #[test]

@@ -21,7 +21,6 @@ pub const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EventKind {
-    Denied,
     LoginFailed,
     Connection(ConnectionErrorKind),
     Fault,
@@ -89,7 +88,6 @@ impl EventRateLimiter {
 /// The kind of an event that any client can cause.
 fn event_kind(event: &KafkaEvent) -> Option<EventKind> {
     match event {
-        KafkaEvent::Denied { .. } => Some(EventKind::Denied),
         KafkaEvent::LoginFailed { .. } => Some(EventKind::LoginFailed),
         KafkaEvent::Node(NodeEvent::Connection { kind, .. }) => Some(EventKind::Connection(*kind)),
         KafkaEvent::Node(NodeEvent::Fault(_)) => Some(EventKind::Fault),

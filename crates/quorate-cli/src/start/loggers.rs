@@ -16,10 +16,25 @@ pub const BROKERS: &str = "quorate.brokers";
 pub const TOPICS: &str = "quorate.topics";
 /// The metadata that this node has applied.
 pub const METADATA: &str = "quorate.metadata";
-/// Connections, authentication, and rejected requests.
+/// Connections, authentication, certificates, and invalid requests.
 pub const CONNECTIONS: &str = "quorate.connections";
+/// Administrative requests, unless they are denied.
+pub const AUDIT: &str = "quorate.audit";
+/// The same for the requests to a user's manager, which can be frequent.
+pub const MANAGER: &str = "quorate.manager";
+/// Denied requests. Kafka's logger for them has this name.
+pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-const LOGGER_NAMES: [&str; 5] = [BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS];
+/// The target of audit lines that no level disables. It is not a logger, so clients cannot name it.
+pub const ALWAYS_LOGGED: &str = "always";
+
+const LOGGER_NAMES: [&str; 8] =
+    [AUDIT, AUTHORIZER, BROKERS, CONNECTIONS, MANAGER, METADATA, QUORUM, TOPICS];
+
+/// Whether the lines of a target belong to the audit trail of changes.
+pub fn is_audit_target(target: &str) -> bool {
+    [AUDIT, ALWAYS_LOGGED].contains(&target)
+}
 
 /// The levels of the loggers. A change applies from the next message on.
 #[derive(Debug)]
@@ -77,7 +92,10 @@ fn targets_from_levels(levels: &BTreeMap<String, LogLevel>) -> Targets {
         root.first().map_or(LevelFilter::INFO, |(_, level)| level_filter_from_log_level(**level));
     let named =
         named.into_iter().map(|(name, level)| (name.as_str(), level_filter_from_log_level(*level)));
-    Targets::new().with_default(default).with_targets(named)
+    Targets::new()
+        .with_default(default)
+        .with_targets(named)
+        .with_target(ALWAYS_LOGGED, LevelFilter::INFO)
 }
 
 /// FATAL disables a logger, since there are no messages of that level.

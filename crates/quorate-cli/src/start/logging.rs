@@ -3,6 +3,7 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
+use std::io::{self, BufWriter};
 use std::panic::{self, PanicHookInfo};
 use std::sync::Arc;
 use std::thread;
@@ -13,23 +14,26 @@ use clap::ValueEnum;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Level, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate::kafka::configs::Loggers;
 
-use super::log_queue::LogQueue;
-use super::loggers::LogLevels;
+use super::log_queue::{DroppedLines, LogQueue};
+use super::loggers::{LogLevels, is_audit_target};
 use crate::json;
 use crate::output::escape_invisible;
 
 /// The memory for lines that stderr has not taken yet. It holds about 30,000 lines.
 const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Queued lines share a write up to this size. Linux does not mix such a write to a pipe with those of other processes.
+const WRITE_BYTES_MAX: usize = 4096;
 
 /// How long the end of the process waits for stderr to take all lines, and then the last one.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,13 +64,14 @@ impl Drop for Log {
 
 /// Starts logging to stderr. `RUST_LOG` sets the initial levels (default: `info`).
 pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
-    let report = move |count| format.line(Level::WARN, dropped_lines_event(count));
-    let queue = LogQueue::start(QUEUED_BYTES_MAX, std::io::stderr(), report)
-        .context("cannot start a thread")?;
+    let report = move |dropped| format.line(Level::WARN, dropped_lines_event(dropped));
+    let stderr = BufWriter::with_capacity(WRITE_BYTES_MAX, io::stderr());
+    let queue =
+        LogQueue::start(QUEUED_BYTES_MAX, stderr, report).context("cannot start a thread")?;
 
     let (levels, filter) = LogLevels::new(&std::env::var("RUST_LOG").unwrap_or_default());
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(queue.clone())
+        .with_writer(QueueWriters(queue.clone()))
         // The subscriber would report them on stderr itself, which can block.
         .log_internal_errors(false)
         .event_format(LogLineFormat { format });
@@ -83,11 +88,48 @@ pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
     Ok(Log { loggers: Arc::new(levels), queue })
 }
 
-fn dropped_lines_event(count: u64) -> EventFields {
+/// Passes the subscriber's lines to the queue.
+struct QueueWriters(Arc<LogQueue>);
+
+impl<'a> MakeWriter<'a> for QueueWriters {
+    type Writer = QueueWriter<'a>;
+
+    fn make_writer(&'a self) -> QueueWriter<'a> {
+        QueueWriter { queue: &self.0, is_audit: false }
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> QueueWriter<'a> {
+        QueueWriter { queue: &self.0, is_audit: is_audit_target(metadata.target()) }
+    }
+}
+
+struct QueueWriter<'a> {
+    queue: &'a LogQueue,
+    is_audit: bool,
+}
+
+/// The subscriber writes each line with one call.
+impl io::Write for QueueWriter<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match self.is_audit {
+            true => self.queue.push_audit_line(line.to_vec()),
+            false => self.queue.push_line(line.to_vec()),
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn dropped_lines_event(DroppedLines { all, audit }: DroppedLines) -> EventFields {
     EventFields {
-        message: format!("{count} log lines were dropped here, because stderr did not take them"),
+        message: format!(
+            "{all} log lines were dropped here, because stderr did not take them; {audit} of them were audit lines"
+        ),
         name: Some("log_lines_dropped".to_owned()),
-        others: vec![("count", count.into())],
+        others: vec![("count", all.into()), ("audit_count", audit.into())],
     }
 }
 

@@ -4,10 +4,11 @@
 //! 2. Read the certificates and open all listeners, including that for metrics, so that a port in use is
 //!    reported before the node starts.
 //! 3. Without a file, found or find the cluster if the directory is empty. Then start the node and log its events.
-//! 4. After SIGHUP, reload the certificates.
+//! 4. Reload the certificates when their files change, and after SIGHUP.
 //! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends the process
 //!    at once.
 
+mod audit_log;
 mod certificates;
 mod dynamic_quotas;
 mod event_log;
@@ -32,8 +33,7 @@ use quorate::node::io::Address;
 use quorate::runtime::http::HttpServer;
 use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate::settings::{
-    ControllerSettings, SecuritySettings, Settings, connection_limits, controller_spec,
-    open_listeners,
+    ControllerSettings, Settings, connection_limits, controller_spec, open_listeners,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
@@ -115,11 +115,10 @@ impl Start {
             Some(_) => controller.check_log_directories()?,
             None => controller.prepare_log_directories(&settings)?,
         };
-        let security = SecuritySettings::new(&settings, &controller)?;
+        let (security, certificates) = ReloadableCertificates::load(&settings, &controller)?;
         for warning in &security.warnings {
             warn!("{warning}");
         }
-        let certificates = ReloadableCertificates::new(&controller, &security);
 
         let names = controller.listener_names();
         let limits = Limits {

@@ -328,6 +328,17 @@ fn tools_authenticate_over_tls_and_certificates_are_reloaded() {
         assert!(is_logged, "{expected}\n{}", cluster.logs());
         assert_eq!(status("admin-secret").0, Some(0), "{}", cluster.logs());
     }
+
+    // A changed file needs no signal. This certificate is not valid for the host name.
+    let elsewhere = format!("{TLS_DIR}/../../../../quorate-runtime/tests/data/tls/elsewhere.pem");
+    fs::copy(elsewhere, cluster.path().join("server.pem")).unwrap();
+    for id in 1..=3 {
+        let is_logged = cluster.process(id).wait_for_log("new connections use CN=elsewhere");
+        assert!(is_logged, "{}", cluster.logs());
+    }
+    let config = ["--command-config", "admin.properties", "--timeout", "1"];
+    let (code, _, errors) = cluster.run(&[&["quorum", "status"], &config[..]].concat());
+    assert_eq!(code, Some(1), "the new certificate is presented: {errors}");
 }
 
 #[test]

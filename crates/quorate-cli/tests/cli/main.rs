@@ -1,5 +1,6 @@
 //! Runs the program `quorate` as operators do.
 
+mod audit;
 mod cluster;
 mod damaged_files;
 mod data_dir;

@@ -15,15 +15,18 @@ use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
 
 use super::ControllerNode;
-use crate::events::KafkaEvent;
+
+/// Why a request is denied as a whole.
+pub(super) struct Denial {
+    /// The error for the client.
+    pub(super) error: ApiError,
+    /// The reason for the audit trail.
+    pub(super) reason: String,
+}
 
 impl ControllerNode {
     /// Checks whether the client may call that API.
-    pub(super) fn authorize(
-        &mut self,
-        api: ApiKey,
-        context: &RequestContext,
-    ) -> Result<(), ApiError> {
+    pub(super) fn authorize(&self, api: ApiKey, context: &RequestContext) -> Result<(), Denial> {
         let authorizer =
             self.replica.engine.controller().authorizer_for(&self.published_image, context);
         let needs_no_permission =
@@ -61,13 +64,7 @@ impl ControllerNode {
             };
             (code.into(), reason.to_owned())
         };
-        self.push_event(KafkaEvent::Denied {
-            principal: context.principal.to_string(),
-            host: context.host.clone(),
-            api,
-            reason,
-        });
-        Err(error)
+        Err(Denial { error, reason })
     }
 }
 

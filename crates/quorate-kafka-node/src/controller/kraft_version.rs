@@ -25,6 +25,7 @@ use quorate_raft::UpgradeError;
 use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset};
 
 use super::ControllerNode;
+use crate::audit::RequestOutcome;
 
 /// The upgrade type that may only raise a level.
 const UPGRADE: i8 = 1;
@@ -124,6 +125,8 @@ impl ControllerNode {
         let KRaftVersionUpgrade { epoch, version, .. } = upgrade;
         let upgraded = self.replica.quorum.upgrade_kraft_version(now, epoch, version, false);
         if let Err(error) = upgraded {
+            // The response is an error, although the other features of the request are committed.
+            self.finish_audit(to, RequestOutcome::Unknown);
             return Some(kraft_version_upgrade_error(&error, version).into());
         }
 
@@ -143,13 +146,10 @@ impl ControllerNode {
 
     /// Everything before `high_watermark` is committed.
     pub(super) fn complete_kraft_version_upgrades(&mut self, high_watermark: Offset) {
-        for pending in self
-            .kraft_version_upgrades
-            .waiting_for_commit
-            .extract_if(.., |pending| pending.end <= high_watermark)
-        {
-            let response = Response::from(pending.response);
-            pending.to.send_response(&response, &mut self.connections);
+        let waiting = &mut self.kraft_version_upgrades.waiting_for_commit;
+        let committed: Vec<_> = waiting.extract_if(.., |it| it.end <= high_watermark).collect();
+        for pending in committed {
+            self.respond(&pending.to, pending.response.into());
         }
     }
 
@@ -160,6 +160,7 @@ impl ControllerNode {
             let error = not_controller_error(self.replica.quorum.raft().leader());
             let response = Response::from(operation.error_response(&error));
             pending.to.send_not_controller(&response, &mut self.connections);
+            self.finish_audit(&pending.to, RequestOutcome::Unknown);
         }
     }
 

@@ -1,6 +1,7 @@
 //! A controller: a [`Replica`] of Kafka's controller logic, and its listeners.
 
 mod api_versions;
+mod audit;
 mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod caller;
@@ -38,14 +39,16 @@ use quorate_raft::{PersistentState, RecoveryError};
 use quorate_sasl::Nonces;
 use quorate_types::{MonoTime, Offset, Rng};
 
+use self::audit::{PendingAudits, is_audited};
 use self::authentication::Authenticator;
 pub use self::authentication::{ListenerConfig, SecurityConfig};
 use self::health_checks::HealthChecks;
 use self::kraft_version::KRaftVersionUpgrades;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
+use crate::audit::RequestOutcome;
 use crate::codec::KafkaCodec;
-use crate::delta_events::delta_events;
+use crate::delta_events::{ReplayFilter, delta_events};
 use crate::events::{KafkaEvent, PublishedMetadata};
 use crate::metrics::{ControllerCounts, KafkaMetrics};
 
@@ -85,11 +88,13 @@ pub struct ControllerNode {
     /// Commands that wait for a lookup of the host names in them.
     resolving_commands: BTreeMap<CommandId, Command>,
     kraft_version_upgrades: KRaftVersionUpgrades,
+    audits: PendingAudits,
     /// The pending command that finalizes the feature for users' tables.
     tables_upgrade: Option<CommandId>,
     /// The last id of a request to the quorum or the engine.
     last_request_id: u64,
     published_image: MetadataImage,
+    replay: ReplayFilter,
     /// The end of the published image that last changed a feature.
     last_feature_change: Option<Offset>,
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
@@ -139,9 +144,11 @@ impl ControllerNode {
             pending_commands: BTreeMap::new(),
             resolving_commands: BTreeMap::new(),
             kraft_version_upgrades: KRaftVersionUpgrades::default(),
+            audits: PendingAudits::default(),
             tables_upgrade: None,
             last_request_id: 0,
             published_image: MetadataImage::default(),
+            replay: ReplayFilter::default(),
             last_feature_change: None,
             status: None,
             health_checks: HealthChecks::default(),
@@ -196,13 +203,21 @@ impl ControllerNode {
         self.events.push_back(event.into());
     }
 
+    /// Sends the response to a request, and audits it.
+    fn respond(&mut self, to: &Responder, response: Response) {
+        to.send_response(&response, &mut self.connections);
+        self.finish_audit(to, RequestOutcome::Responded(response));
+    }
+
     /// Handles the events of the replica.
     fn process_replica_events(&mut self, now: Now) {
+        self.replay.on_leader_high_watermark(self.replica.quorum.raft().leader_high_watermark());
         while let Some(event) = self.replica.poll() {
             match event {
                 ReplicaEvent::PeerResponse { token, response } => {
                     if let Some(to) = self.quorum_requests.remove(&token) {
                         to.send_response(&response, &mut self.connections);
+                        self.audit_quorum_response(&to, *response);
                     }
                 }
                 ReplicaEvent::CommandResponse { id, result } => {
@@ -210,11 +225,15 @@ impl ControllerNode {
                 }
 
                 ReplicaEvent::Published { state, end } => self.publish_image(now, state, end),
-                ReplicaEvent::HighWatermark(offset) => self.complete_kraft_version_upgrades(offset),
+                ReplicaEvent::HighWatermark(offset) => {
+                    self.complete_kraft_version_upgrades(offset);
+                    self.audit_committed_requests(offset);
+                }
 
                 ReplicaEvent::Leader { epoch, leader } => {
                     self.fail_kraft_version_upgrades();
                     self.fail_health_confirmations();
+                    self.audit_uncommitted_requests();
                     self.registration.on_leader_changed(now.mono);
                     self.counts.new_active_controllers += u64::from(leader.is_some());
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
@@ -238,6 +257,7 @@ impl ControllerNode {
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
                 ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),
                 ReplicaEvent::Stopped => {
+                    self.audit_abandoned_requests();
                     self.outputs.push_back(NodeOutput::Stopped { fault: None })
                 }
             }
@@ -246,6 +266,7 @@ impl ControllerNode {
 
     fn stop_with_fault(&mut self, reason: NodeFailure) {
         self.is_stopping = true;
+        self.audit_abandoned_requests();
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
 
@@ -287,6 +308,7 @@ impl ControllerNode {
 
     /// Publishes the stable metadata.
     fn publish_image(&mut self, now: Now, image: MetadataImage, end: Offset) {
+        let is_new = self.replay.on_published(end);
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
             return;
@@ -296,10 +318,12 @@ impl ControllerNode {
         if delta.has_changed(ImageSection::Features) {
             self.last_feature_change = Some(end);
         }
-        let changes = delta_events(&delta);
-        self.counts.unclean_elections += changes.unclean_elections;
-        self.counts.elections_from_elr += changes.elections_from_elr;
-        self.events.extend(changes.events);
+        if is_new {
+            let changes = delta_events(&delta);
+            self.counts.unclean_elections += changes.unclean_elections;
+            self.counts.elections_from_elr += changes.elections_from_elr;
+            self.events.extend(changes.events);
+        }
         self.published_image = delta.after().clone();
         if let Some(warning) =
             self.registration.on_metadata_published(now.mono, &self.published_image)
@@ -334,11 +358,12 @@ impl ControllerNode {
             Ok(reply) => {
                 let response = self.continue_kraft_version_upgrade(now, id, &to, reply.into());
                 if let Some(response) = response {
-                    to.send_response(&response, &mut self.connections);
+                    self.respond(&to, response);
                 }
             }
             Err(error) => {
                 self.cancel_kraft_version_upgrade(id);
+                self.audit_command_error(&to, error);
                 self.respond_with_error(&to, &body, error);
             }
         }
@@ -367,10 +392,12 @@ impl ControllerNode {
         self.connections.remove_connection(conn);
         self.authenticator.on_closed(conn);
         self.health_checks.on_connection_closed(conn);
+
+        // A change of the quorum continues without its client, and the audit needs its outcome.
         let pending: Vec<u64> = self
             .quorum_requests
             .iter()
-            .filter(|(_, to)| to.conn() == conn)
+            .filter(|(_, to)| to.conn() == conn && !is_audited(to.api()))
             .map(|(token, _)| *token)
             .collect();
         for token in pending {

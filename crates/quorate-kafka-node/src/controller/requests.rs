@@ -29,6 +29,7 @@ use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 use super::authorization::error_response;
 use super::caller;
 use super::{ControllerNode, PendingCommand, api_versions};
+use crate::audit::{Caller, RequestOutcome};
 use crate::health::HealthRequest;
 
 /// The maximum size of a request in bytes. A request is handled in one piece on the thread that Raft needs
@@ -103,7 +104,7 @@ impl ControllerNode {
                     Request::Envelope(envelope) => {
                         self.handle_envelope(now, &to, &envelope, context)
                     }
-                    request => self.handle_request(now, to, body, request, context),
+                    request => self.handle_request(now, to, body, request, context, None),
                 }
             }
             Err(error) => self.close_on_invalid_request(conn, &format!("malformed {api}: {error}")),
@@ -125,6 +126,7 @@ impl ControllerNode {
 
     /// Rejects a request as a whole.
     fn reject_request(&mut self, to: &Responder, request: Request, error: &ApiError) {
+        self.finish_audit(to, RequestOutcome::Failed(error.code));
         match error_response(request, error) {
             Some(response) => to.send_response(&response, &mut self.connections),
             None => self.connections.close_connection(to.conn()),
@@ -170,13 +172,14 @@ impl ControllerNode {
         envelope: &EnvelopeRequest,
         broker: RequestContext,
     ) {
+        let forwarder = Caller::from(&broker);
         let unwrapped = self.catch_panic(ApiKey::Envelope, |node| {
-            node.authorize(ApiKey::Envelope, &broker)?;
+            node.authorize_and_audit(to, &broker, None)?;
             Ok(unwrap_envelope(to, envelope, broker)?)
         });
         match unwrapped.flatten() {
             Ok((inner, body, request, client)) => {
-                self.handle_request(now, inner, body, request, client)
+                self.handle_request(now, inner, body, request, client, Some(forwarder))
             }
             Err(error) => {
                 let to = to.for_invalid_envelope();
@@ -185,7 +188,20 @@ impl ControllerNode {
         }
     }
 
-    /// Checks what the caller may do on the cluster, then passes the request to its handler.
+    /// Checks whether the client may call the API of a request, and reports a denial.
+    fn authorize_and_audit(
+        &mut self,
+        to: &Responder,
+        context: &RequestContext,
+        broker: Option<Caller>,
+    ) -> Result<(), ApiError> {
+        self.authorize(to.api(), context).map_err(|denial| {
+            self.audit_denial(to, context, broker, &denial);
+            denial.error
+        })
+    }
+
+    /// Checks what the caller may do on the cluster, then passes the request to its handler. `broker` has forwarded it.
     fn handle_request(
         &mut self,
         now: Now,
@@ -193,9 +209,12 @@ impl ControllerNode {
         body: Bytes,
         request: Request,
         context: RequestContext,
+        broker: Option<Caller>,
     ) {
-        let api = request.key();
-        match self.catch_panic(api, |node| node.authorize(api, &context)).flatten() {
+        self.begin_audit(&to, &request, &body, &context, broker.as_ref());
+
+        let authorize = |node: &mut Self| node.authorize_and_audit(&to, &context, broker);
+        match self.catch_panic(request.key(), authorize).flatten() {
             Ok(()) if self.is_from_broker_before_backup(&request) => {
                 self.reject_request(&to, request, &ErrorCode::StaleBrokerEpoch.into());
             }
@@ -282,6 +301,7 @@ impl ControllerNode {
                 }
                 Err(_) => {
                     let api = to.api();
+                    self.finish_audit(&to, RequestOutcome::Failed(ErrorCode::UnsupportedVersion));
                     self.close_on_invalid_request(to.conn(), &format!("{api} is not supported"));
                 }
             },
@@ -311,7 +331,7 @@ impl ControllerNode {
         handler: impl FnOnce(&Self) -> R,
     ) {
         match self.catch_panic(to.api(), |node| handler(node).into()) {
-            Ok(response) => to.send_response(&response, &mut self.connections),
+            Ok(response) => self.respond(to, response),
             Err(error) => match to.decode_request(body) {
                 Some(request) => self.reject_request(to, request, &error),
                 None => self.connections.close_connection(to.conn()),
@@ -331,7 +351,7 @@ impl ControllerNode {
         let id = CommandId(self.next_request_id());
         match self.begin_kraft_version_upgrade(now, id, &mut request) {
             Ok(()) => self.submit_operation(id, to, body, request.into(), context),
-            Err(response) => to.send_response(&response.into(), &mut self.connections),
+            Err(response) => self.respond(&to, response.into()),
         }
     }
 
@@ -349,7 +369,7 @@ impl ControllerNode {
             alter_broker_loggers(node.config(), &request, &authorizer)
         });
         match response {
-            Ok(Some(response)) => to.send_response(&response.into(), &mut self.connections),
+            Ok(Some(response)) => self.respond(&to, response.into()),
             Ok(None) => {
                 let id = CommandId(self.next_request_id());
                 self.submit_operation(id, to, body, request.into(), context);
@@ -368,7 +388,7 @@ impl ControllerNode {
         mut context: RequestContext,
     ) {
         if let Some(response) = operation.response_if_empty() {
-            return to.send_response(&response.into(), &mut self.connections);
+            return self.respond(&to, response.into());
         }
 
         context.request_bytes = body.len();

@@ -34,7 +34,7 @@ fn set_authorizer(cluster: &mut TestCluster, id: NodeId, super_users: &[&str]) {
 }
 
 /// Controllers with an authorizer whose super users are the controllers and the test.
-fn cluster_with_authorizer(controllers: i32) -> (TestCluster, NodeId) {
+pub fn cluster_with_authorizer(controllers: i32) -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::new(controllers, 0);
     for id in (1..=controllers).map(controller) {
         cluster.kill(id);
@@ -46,7 +46,7 @@ fn cluster_with_authorizer(controllers: i32) -> (TestCluster, NodeId) {
 }
 
 /// An ACL on the cluster.
-fn acl(
+pub fn acl(
     principal: &str,
     host: &str,
     operation: i8,
@@ -64,7 +64,7 @@ fn acl(
     }
 }
 
-fn create_acls(
+pub fn create_acls(
     cluster: &mut TestCluster,
     active: NodeId,
     creations: Vec<create_acls::AclCreation>,
@@ -76,7 +76,7 @@ fn create_acls(
 }
 
 /// One controller that allows the test these operations on the cluster only.
-fn cluster_that_allows(operation: Option<i8>) -> (TestCluster, NodeId) {
+pub fn cluster_that_allows(operation: Option<i8>) -> (TestCluster, NodeId) {
     let (mut cluster, active) = cluster_with_authorizer(1);
     let acls = operation.map(|operation| acl("User:ANONYMOUS", "*", operation, 3));
     create_acls(&mut cluster, active, acls.into_iter().collect());
@@ -259,8 +259,8 @@ fn denied_requests_are_reported() {
     let (mut cluster, active) = cluster_that_allows(None);
     cluster.call(active, &BrokerHeartbeatRequest::default().into());
     let is_denial = |event: &KafkaEvent| {
-        matches!(event, KafkaEvent::Denied { principal, api: ApiKey::BrokerHeartbeat, .. }
-            if principal == "User:ANONYMOUS")
+        matches!(event, KafkaEvent::Audit(audit)
+            if audit.to_string() == "BrokerHeartbeat of User:ANONYMOUS at 127.0.0.1: 1 denied")
     };
     assert!(cluster.events(active).iter().any(is_denial));
 }
@@ -370,7 +370,7 @@ fn envelope(user: &str, host: [u8; 4], request: &Request) -> EnvelopeRequest {
 }
 
 /// Forwards a request to a controller and returns the response in the Envelope.
-fn forward(
+pub fn forward(
     cluster: &mut TestCluster,
     to: NodeId,
     user: &str,

@@ -9,11 +9,12 @@ use quorate_types::{ErrorCode, NodeId};
 
 use crate::fixtures::*;
 
-/// The events since the last call, without `Published`.
+/// The events since the last call, without `Published` and `Audit`.
 fn take_events(cluster: &mut TestCluster, id: NodeId) -> Vec<String> {
     let events = cluster.take_events(id);
-    let is_not_published = |event: &&KafkaEvent| !matches!(event, KafkaEvent::Published(_));
-    events.iter().filter(is_not_published).map(KafkaEvent::to_string).collect()
+    let is_shown =
+        |event: &&KafkaEvent| !matches!(event, KafkaEvent::Published(_) | KafkaEvent::Audit(_));
+    events.iter().filter(is_shown).map(KafkaEvent::to_string).collect()
 }
 
 fn delete_topic_request(topic: &str) -> Request {
@@ -137,4 +138,36 @@ fn a_controller_reports_that_it_is_no_longer_active() {
     let inactive = position("not the active controller any more").unwrap();
     let has_leader = position(&format!("controller {next} leads the quorum")).unwrap();
     assert!(inactive < has_leader, "{events:?}");
+}
+
+#[test]
+fn a_restarted_node_reports_only_new_changes() {
+    let (mut cluster, active) = TestCluster::running(3, 2);
+    let standby = (1..=3).map(controller).find(|id| *id != active).unwrap();
+    let topic_events = |cluster: &mut TestCluster, node| -> Vec<String> {
+        let events = take_events(cluster, node).into_iter();
+        events
+            .filter(|event| event.starts_with("topic") || event.starts_with("broker 11"))
+            .collect()
+    };
+
+    // The standby and the broker replay their own logs, and fetch what they have missed.
+    for node in [standby, broker(2), active] {
+        let leader = cluster.wait_until_ready();
+        cluster.call(leader, &create_topics_request(&[&format!("before-{node}")])).unwrap();
+        cluster.run_for(Duration::from_secs(1));
+        cluster.kill(node);
+        cluster.take_events(node);
+        if node != leader {
+            cluster.call(leader, &create_topics_request(&[&format!("missed-{node}")])).unwrap();
+        }
+
+        cluster.start(node);
+        cluster.run_for(Duration::from_secs(5));
+        let leader = cluster.wait_until_ready();
+        cluster.call(leader, &create_topics_request(&[&format!("new-{node}")])).unwrap();
+        cluster.run_for(Duration::from_secs(1));
+        let expected = format!("topic new-{node} created, 1 partitions");
+        assert_eq!(topic_events(&mut cluster, node), [expected]);
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
 
+mod audit;
 mod authorization;
 mod broker_requests;
 mod controller_requests;

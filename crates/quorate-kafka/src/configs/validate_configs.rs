@@ -13,6 +13,7 @@ use quorate_metadata::{
 use quorate_types::{ErrorCode, NodeId};
 
 use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes};
+use super::static_only_keys::reject_static_only_keys;
 use super::unloadable_values::reject_unloadable_values;
 use super::{client_metrics, group_configs, tiered_storage};
 use crate::command::RequestContext;
@@ -96,6 +97,7 @@ pub(crate) fn check_config_values(
     if let ResourceExistence::MustExist(context) = existence {
         check_resource_exists(controller, image, &context.voters, resource)?;
     }
+    reject_static_only_keys(image, resource, values)?;
 
     // The policy comes last, so it sees only changes that Kafka accepts.
     match &controller.config().plugins.alter_config_policy {

@@ -44,7 +44,7 @@ pub(crate) fn delete_topics(
     let mut quota = ControllerMutationQuota::for_request(proposal, context, 5);
     for (id, name) in found {
         let (error_code, error_message) =
-            error_code_and_message(delete_topic(controller, proposal, id, &mut quota))?;
+            error_code_and_message(delete_topic(controller, proposal, id, &name, &mut quota))?;
         wanted.results.push(DeletableTopicResult {
             name: Some(name),
             topic_id: id.0,
@@ -65,8 +65,13 @@ fn delete_topic(
     controller: &KafkaController,
     proposal: &mut Proposal<'_>,
     id: TopicId,
+    name: &str,
     quota: &mut ControllerMutationQuota,
 ) -> Result<(), ItemError> {
+    if let Some(protected) = &controller.config().protected_topics {
+        protected.check_deletion(name)?;
+    }
+
     let topic = proposal.state().topics().by_id(id);
     let partitions = topic.map_or(0, |topic| topic.partition_count());
     quota.take_quota_tokens(proposal, partitions)?;

@@ -4,12 +4,14 @@
 mod create;
 mod create_partitions;
 mod delete;
+mod protected_topics;
 
 use std::collections::BTreeSet;
 
 pub(crate) use create::{create_topics, create_topics_error_response, plan_topic};
 pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
 pub(crate) use delete::{delete_topics, delete_topics_error_response};
+pub use protected_topics::ProtectedTopics;
 
 /// The items that occur once, and the duplicate ones.
 struct UniqueAndDuplicates<T> {

@@ -549,3 +549,24 @@ fn describe_cluster_lists_the_controllers_with_a_listener() {
         assert_eq!(response.error_code, error, "{endpoint_type} {version}");
     }
 }
+
+#[test]
+fn tls_settings_can_be_changed_only_for_brokers() {
+    const CONTROLLER: &str = "3000";
+    let mut cluster = Cluster::with_config(|config| config.node_id = NodeId(3000));
+    cluster.start_brokers(1);
+
+    for key in ["listener.name.controller.ssl.keystore.location", "ssl.truststore.location"] {
+        let set = [(0, key, Some("/new.pem"))];
+        assert_eq!(cluster.alter_configs((BROKER, "1"), &set), NoError);
+        for name in [CONTROLLER, ""] {
+            assert_eq!(cluster.alter_configs((BROKER, name), &set), ErrorCode::InvalidConfig);
+            assert_eq!(cluster.alter_configs((BROKER, name), &[(1, key, None)]), NoError);
+        }
+    }
+
+    let limit = [(0, "listener.name.ssl.max.connections", Some("100"))];
+    assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &limit), NoError);
+    let protect = [(0, "quorate.protected.topics", Some("orders"))];
+    assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &protect), ErrorCode::InvalidConfig);
+}

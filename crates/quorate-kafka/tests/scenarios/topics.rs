@@ -405,3 +405,23 @@ fn duplicate_topics_get_no_new_partitions() {
         assert_eq!(topics.by_name("u").expect("there").partition_count(), grown);
     }
 }
+
+#[test]
+fn a_protected_topic_is_deleted_neither_by_name_nor_by_id() {
+    let protected = quorate_kafka::ProtectedTopics::new("orders", |name| name == "orders");
+    let mut cluster = Cluster::with_config(|config| config.protected_topics = Some(protected));
+    cluster.start_brokers(1);
+    let id = cluster.create_assigned_topic("orders", &[&[1]]);
+    cluster.create_assigned_topic("scratch", &[&[1]]);
+
+    for topic in [(Some("orders"), Uuid::ZERO), (None, id.0)] {
+        let refusal = &cluster.delete_topics(&[topic]).responses[0];
+        assert_eq!(refusal.error_code, ErrorCode::PolicyViolation);
+        let message = refusal.error_message.as_deref().unwrap();
+        assert!(message.contains("protected by quorate.protected.topics=orders"), "{message}");
+    }
+
+    cluster.delete_topics(&[(Some("orders"), Uuid::ZERO), (Some("scratch"), Uuid::ZERO)]);
+    let topics = cluster.image().topics();
+    assert!(topics.by_name("orders").is_some() && topics.by_name("scratch").is_none());
+}

@@ -129,8 +129,12 @@ pub(super) fn log_events(role: &'static str, node: NodeId) -> OnEvent {
         KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
             tracing::warn!("{role} {node}: {event}")
         }
+        KafkaEvent::Audit(ref audit) if audit.has_denials() => {
+            tracing::info!("{role} {node}: {event}")
+        }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
+        | KafkaEvent::Audit(_)
         | KafkaEvent::TopicCreated { .. }
         | KafkaEvent::TopicDeleted { .. }
         | KafkaEvent::LeaderChanged { .. } => tracing::debug!("{role} {node}: {event}"),

@@ -190,8 +190,9 @@ fn value_in_directory(directory: &Path, key: &str) -> Result<Option<String>, Pro
 }
 
 /// Compiles a pattern that must match the whole name.
-fn compile_name_pattern(pattern: &str) -> Result<Regex, String> {
-    Regex::new(&format!(r"\A(?:{pattern})\z")).map_err(|error| {
+pub(super) fn compile_name_pattern(pattern: &str) -> Result<Regex, String> {
+    // An invalid pattern such as `a)|(b` would be valid inside the group.
+    Regex::new(pattern).and_then(|_| Regex::new(&format!(r"\A(?:{pattern})\z"))).map_err(|error| {
         let message = error.to_string();
         let reason = message.lines().last().unwrap_or_default();
         format!("the pattern is invalid or not supported: {}", reason.trim_start_matches("error: "))

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use quorate_kafka::AuthorizerConfig;
+use quorate_kafka::{AuthorizerConfig, ProtectedTopics};
 use quorate_node::io::Address;
 use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 
 use super::authorizer::read_authorizer;
+use super::config_providers::compile_name_pattern;
 use super::listeners::{ListenerSettings, read_listeners};
 use super::quotas::{DynamicConfigs, check_failed_authentication_delay, read_quotas};
 use super::{ProcessRoles, Settings, SettingsError, addresses, related_settings};
@@ -28,6 +29,8 @@ pub struct ControllerSettings {
     pub metrics_address: Option<Address>,
     /// The authorizer; `None` if every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
+    /// The topics that must not be deleted.
+    pub protected_topics: Option<ProtectedTopics>,
 }
 
 /// The voters, or the servers that know them.
@@ -71,6 +74,7 @@ impl ControllerSettings {
             log_dirs,
             metrics_address: read_metrics_address(settings)?,
             authorizer: read_authorizer(settings)?,
+            protected_topics: read_protected_topics(settings)?,
         };
 
         read_quotas(settings, &controller.listener_names(), &DynamicConfigs::new())?;
@@ -195,6 +199,22 @@ fn read_metrics_address(settings: &Settings) -> Result<Option<Address>, Settings
         addresses::parse_address(text).map_err(|problem| settings.setting_error(METRICS, problem))
     })
     .transpose()
+}
+
+fn read_protected_topics(settings: &Settings) -> Result<Option<ProtectedTopics>, SettingsError> {
+    let Some(pattern) = settings.text_value(ProtectedTopics::KEY) else {
+        return Ok(None);
+    };
+    let invalid = |problem: &str| settings.setting_error(ProtectedTopics::KEY, problem);
+
+    // No topic has a comma in its name, so a list would silently protect nothing.
+    let outside_braces = |part: &str| part.split('{').next().unwrap_or_default().contains(',');
+    if pattern.split('}').any(outside_braces) {
+        return Err(invalid("it is a regular expression, not a list; separate names with |"));
+    }
+
+    let names = compile_name_pattern(pattern).map_err(|problem| invalid(&problem))?;
+    Ok(Some(ProtectedTopics::new(pattern, move |topic| names.is_match(topic))))
 }
 
 /// A voter that listens at an address.

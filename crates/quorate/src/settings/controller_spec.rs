@@ -36,6 +36,7 @@ pub fn controller_spec(
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
     spec.settings.authorizer = controller.authorizer;
+    spec.settings.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
     spec
 }

@@ -79,6 +79,8 @@ pub struct Settings {
     entries: BTreeMap<String, SettingEntry>,
     /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise empty.
     prefix: String,
+    /// The values that refer to config providers, as they are written.
+    references: BTreeMap<String, String>,
     warnings: Vec<String>,
 }
 
@@ -140,6 +142,7 @@ impl Settings {
             cluster_id: None,
             entries: BTreeMap::new(),
             prefix: String::new(),
+            references: BTreeMap::new(),
             warnings: Vec::new(),
         }
     }
@@ -329,8 +332,10 @@ impl Settings {
             let place = self.setting_location(&name);
             let missing = resolved.unresolved_references.into_iter();
             self.warnings.extend(missing.map(|it| format!("{place}: {name}: {it} has no value")));
-            if let Some(entry) = self.entries.get_mut(&name) {
-                entry.value = resolved.text;
+            if let Some(entry) = self.entries.get_mut(&name)
+                && entry.value != resolved.text
+            {
+                self.references.insert(name, std::mem::replace(&mut entry.value, resolved.text));
             }
         }
         Ok(())

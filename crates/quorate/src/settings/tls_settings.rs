@@ -1,9 +1,12 @@
 //! Reads the TLS settings of a listener and of connections to other nodes.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
+use quorate_kafka::configs::is_tls_key;
 use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
 
+use super::config_providers::ConfigProviders;
 use super::key_stores::{self, KeyStoreKind};
 use super::{Settings, SettingsError};
 
@@ -14,6 +17,42 @@ const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
 const CLIENT_AUTH: &str = "ssl.client.auth";
 const ENDPOINT_IDENTIFICATION_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 const PRINCIPAL_MAPPING_RULES: &str = "ssl.principal.mapping.rules";
+
+impl Settings {
+    /// These settings with the values that config providers have for the TLS settings now.
+    ///
+    /// # Errors
+    /// If a provider cannot read its file.
+    pub fn with_current_tls_references(&self) -> Result<Settings, SettingsError> {
+        let providers = ConfigProviders::new(self)?;
+        let mut settings = self.clone();
+        for (name, reference) in self.references.iter().filter(|(name, _)| is_tls_key(name)) {
+            let resolved = providers
+                .replace_references(reference)
+                .map_err(|problem| self.setting_error(name, problem))?;
+            if let Some(entry) = settings.entries.get_mut(name) {
+                entry.value = resolved.text;
+            }
+        }
+        Ok(settings)
+    }
+
+    /// A hash of the TLS settings and of the current contents of their key and trust stores.
+    pub fn tls_fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (name, entry) in self.entries.iter().filter(|(name, _)| is_tls_key(name)) {
+            (name, &entry.value).hash(&mut hasher);
+
+            // A pipe can be read only once.
+            let path = Path::new(entry.value.trim());
+            let is_store = name.ends_with(KEYSTORE_LOCATION) || name.ends_with(TRUSTSTORE_LOCATION);
+            if is_store && path.is_file() {
+                std::fs::read(path).ok().hash(&mut hasher);
+            }
+        }
+        hasher.finish()
+    }
+}
 
 /// The TLS configuration of a listener. `has_sasl` means that clients also authenticate with SASL.
 ///

@@ -2,9 +2,9 @@
 
 use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
 use quorate_kafka::authorizer::cluster_authorization_error;
-use quorate_kafka::configs::DescribeConfigsContext;
+use quorate_kafka::configs::{DescribeConfigsContext, is_tls_key};
 use quorate_kafka::{ApiError, Principal, describe_acls, describe_configs, no_authorizer_error};
-use quorate_metadata::AclOperation;
+use quorate_metadata::{AclOperation, ConfigKind};
 use quorate_protocol::messages::{
     ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,
 };
@@ -29,7 +29,8 @@ pub(super) fn route_to_broker(
 
     // A request is decoded before it is forwarded too, so that the controller gets no malformed ones.
     let decoded = request.decode()?;
-    if let Some(error) = find_rejection(&request) {
+    if let Some(error) = find_rejection(&request).or_else(|| reject_tls_change(&request, &decoded))
+    {
         let response = error_response(decoded, &error).ok_or_else(|| unsupported(&request))?;
         let local = LocalResponse { header: request.header, response, creation: None };
         return Ok(Route::Respond(Box::new(local)));
@@ -69,6 +70,37 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
         }
         _ => None,
     }
+}
+
+/// The error of a request that sets a TLS setting of this broker, which would have no effect. Only the broker can
+/// reject it, because the controller accepts such changes for Kafka's brokers.
+fn reject_tls_change(request: &ClientRequest, decoded: &Request) -> Option<ApiError> {
+    const DELETE: i8 = 1;
+    let is_this_broker = |kind: i8, name: &str| {
+        ConfigKind(kind) == ConfigKind::BROKER && name.parse() == Ok(request.router.node.0)
+    };
+
+    let key = match decoded {
+        Request::IncrementalAlterConfigs(body) => body
+            .resources
+            .iter()
+            .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
+            .flat_map(|it| &it.configs)
+            .find(|it| it.config_operation != DELETE && is_tls_key(&it.name))
+            .map(|it| &it.name),
+        Request::AlterConfigs(body) => body
+            .resources
+            .iter()
+            .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
+            .flat_map(|it| &it.configs)
+            .find(|it| is_tls_key(&it.name))
+            .map(|it| &it.name),
+        _ => None,
+    }?;
+    let message = format!(
+        "Cannot update {key:.100} dynamically: this broker takes TLS settings only from its own configuration."
+    );
+    Some(ApiError::new(ErrorCode::InvalidConfig, message))
 }
 
 /// Passes a request to the handler of its API.

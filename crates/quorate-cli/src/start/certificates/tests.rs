@@ -1,0 +1,168 @@
+//! Replaces stores in the ways that operators and their tools do.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use super::*;
+
+const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-runtime/tests/data/tls");
+const LOCALHOST: &str = "CN=localhost,O=quorate";
+const ELSEWHERE: &str = "CN=elsewhere,O=quorate";
+
+/// The test certificates are valid from 2026 to 2126.
+const YEAR_2000: WallTime = WallTime(946_684_800_000);
+const YEAR_2100: WallTime = WallTime(4_102_444_800_000);
+const YEAR_2200: WallTime = WallTime(7_258_118_400_000);
+
+const FILES: &str = "ssl.keystore.location=DIR/key.pem\nssl.truststore.location=DIR/ca.pem\n";
+
+fn pem(name: &str) -> String {
+    fs::read_to_string(Path::new(DATA).join(name)).unwrap()
+}
+
+struct Fixture {
+    directory: tempfile::TempDir,
+    watcher: Option<StoreWatcher>,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { directory: tempfile::tempdir().unwrap(), watcher: None }
+    }
+
+    /// A controller with the certificate for `localhost` in plain files.
+    fn with_files() -> Fixture {
+        let mut fixture = Fixture::new();
+        fixture.write("key.pem", &pem("server.pem"));
+        fixture.write("ca.pem", &pem("ca.pem"));
+        fixture.load(FILES);
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn load(&mut self, stores: &str) {
+        let text = format!(
+            "process.roles=controller\nnode.id=1\nlog.dirs=/data\ncontroller.listener.names=A\n\
+             controller.quorum.bootstrap.servers=a:1\nlisteners=A://a:1\nlistener.security.protocol.map=A:SSL\n\
+             ssl.client.auth=required\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{}",
+            stores.replace("DIR", self.directory.path().to_str().unwrap())
+        );
+        let settings = Settings::parse(Path::new("c.properties"), text.as_bytes(), &[]).unwrap();
+        let controller = ControllerSettings::new(&settings).unwrap();
+        self.watcher = Some(StoreWatcher::load(&settings, &controller).unwrap().1);
+    }
+
+    /// What these many polls report.
+    fn poll(&mut self, times: usize, now: WallTime) -> Vec<String> {
+        let watcher = self.watcher.as_mut().unwrap();
+        let report = |_| watcher.poll(now).unwrap_or_else(|error| Some(format!("error: {error}")));
+        (0..times).filter_map(report).collect()
+    }
+
+    /// The subjects in a store: those for connections to other nodes, then those of the listener.
+    fn subjects(&self, store: CertificateStore) -> Vec<String> {
+        let all = self.watcher.as_ref().unwrap().in_use.certificates();
+        all.into_iter().filter(|it| it.store == store).map(|it| it.subject).collect()
+    }
+
+    /// Points `..data` at a new directory with these files, as the kubelet does.
+    fn update_secret(&self, version: &str, files: &[(&str, &str)]) {
+        for (name, text) in files {
+            self.write(&format!("{version}/{name}"), text);
+            let _ = symlink(format!("..data/{name}"), self.path(name));
+        }
+        symlink(version, self.path("..data_tmp")).unwrap();
+        fs::rename(self.path("..data_tmp"), self.path("..data")).unwrap();
+    }
+}
+
+#[test]
+fn unchanged_contents_are_not_reloaded() {
+    let mut fixture = Fixture::with_files();
+    fixture.write("key.pem", &pem("server.pem"));
+    assert_eq!(fixture.poll(5, YEAR_2100), [""; 0]);
+}
+
+#[test]
+fn every_update_of_a_kubernetes_secret_is_loaded() {
+    let files = "config.providers=dir\n\
+        config.providers.dir.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider\n\
+        ssl.keystore.key=${dir:DIR:key.pem}\nssl.keystore.certificate.chain=${dir:DIR:key.pem}\n\
+        ssl.truststore.certificates=${dir:DIR:ca.pem}\n";
+    for stores in [FILES, files] {
+        let mut fixture = Fixture::new();
+        let ca = pem("ca.pem");
+        fixture.update_secret("..0", &[("key.pem", &pem("server.pem")), ("ca.pem", &ca)]);
+        fixture.load(stores);
+
+        for (version, file, subject) in
+            [("..1", "elsewhere.pem", ELSEWHERE), ("..2", "server.pem", LOCALHOST)]
+        {
+            fixture.update_secret(version, &[("key.pem", &pem(file)), ("ca.pem", &ca)]);
+            let reports = fixture.poll(5, YEAR_2100);
+            assert!(matches!(&reports[..], [only] if only.starts_with(subject)), "{reports:?}");
+            assert_eq!(fixture.subjects(CertificateStore::Key), [subject; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_trust_store_is_not_loaded_while_it_is_written() {
+    let mut fixture = Fixture::with_files();
+    let before = fixture.subjects(CertificateStore::Trust);
+
+    // The first half is a valid store, without the authority of the peers.
+    fixture.write("ca.pem", &pem("other-ca.pem"));
+    assert_eq!(fixture.poll(1, YEAR_2100), [""; 0]);
+    fixture.write("ca.pem", &(pem("other-ca.pem") + &pem("ca.pem")));
+    assert_eq!(fixture.poll(1, YEAR_2100), [""; 0]);
+    assert_eq!(fixture.subjects(CertificateStore::Trust), before);
+
+    assert_eq!(fixture.poll(1, YEAR_2100).len(), 1);
+    assert_eq!(fixture.subjects(CertificateStore::Trust).len(), 4);
+}
+
+#[test]
+fn unusable_stores_cause_one_warning_and_the_previous_ones_stay() {
+    let new = pem("elsewhere.pem");
+    let wrong_key = pem("server.key") + &pem("alice.crt");
+    for (text, now, expected) in [
+        (Some(&new[..new.len() - 100]), YEAR_2100, "cannot be read"),
+        (Some(""), YEAR_2100, "no private key"),
+        (None, YEAR_2100, "No such file"),
+        (Some(&wrong_key), YEAR_2100, "the certificate and its private key cannot be used"),
+        (Some(&new), YEAR_2200, "has expired"),
+        (Some(&new), YEAR_2000, "is not valid for another"),
+    ] {
+        let mut fixture = Fixture::with_files();
+        match text {
+            Some(text) => fixture.write("key.pem", text),
+            None => fs::remove_file(fixture.path("key.pem")).unwrap(),
+        }
+        let reports = fixture.poll(5, now);
+        assert!(matches!(&reports[..], [only] if only.contains(expected)), "{reports:?}");
+        assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST; 2]);
+
+        // In the last case only the time changes.
+        fixture.write("key.pem", &new);
+        assert_eq!(fixture.poll(5, YEAR_2100).len(), 1, "{expected}");
+        assert_eq!(fixture.subjects(CertificateStore::Key), [ELSEWHERE; 2]);
+    }
+}
+
+#[test]
+fn an_expired_certificate_in_use_does_not_prevent_a_new_trust_store() {
+    let mut fixture = Fixture::with_files();
+    fixture.write("ca.pem", &(pem("ca.pem") + &pem("other-ca.pem")));
+    fixture.poll(2, YEAR_2200);
+    assert_eq!(fixture.subjects(CertificateStore::Trust).len(), 4);
+}

@@ -1,0 +1,450 @@
+//! The resources of each audited API, and the description of their changes.
+//!
+//! The items come from the response, because only that says what has happened if a request names a resource twice.
+//! The request adds their details.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use quorate_kafka::authorizer::acl_operation_name;
+use quorate_kafka::token_secret;
+use quorate_metadata::{AclOperation, ConfigKind};
+use quorate_protocol::messages::alter_configs::AlterConfigsResourceResponse;
+use quorate_protocol::messages::*;
+use quorate_protocol::records::EntityData;
+use quorate_types::{ErrorCode, TopicId, Uuid};
+
+use super::results::for_each_error_code;
+use super::{AuditEvent, AuditResult, quote};
+
+/// A resource of a request, with its error code in the response.
+pub(super) struct Item {
+    pub(super) resource: String,
+    pub(super) details: Arc<str>,
+    pub(super) code: ErrorCode,
+}
+
+impl Item {
+    fn new(resource: impl Into<String>, details: impl Into<Arc<str>>, code: ErrorCode) -> Item {
+        Item { resource: resource.into(), details: details.into(), code }
+    }
+}
+
+/// The only item of a request that names no resource.
+pub(super) fn cluster_item(response: Option<&Response>) -> Item {
+    let mut code = ErrorCode::None;
+    if let Some(response) = response {
+        for_each_error_code(response, |found| code = found);
+    }
+    Item::new("Cluster", "", code)
+}
+
+/// The items of a request; none if it names no resources. The request of a read is not kept.
+pub(super) fn list_items(
+    event: &AuditEvent,
+    request: Option<&Request>,
+    response: &Response,
+) -> Vec<Item> {
+    if let Response::DescribeConfigs(response) = response {
+        let item = |it: &describe_configs::DescribeConfigsResult| {
+            Item::new(config_resource(it.resource_type, &it.resource_name), "", it.error_code)
+        };
+        return response.results.iter().map(item).collect();
+    }
+    let Some(request) = request else {
+        return Vec::new();
+    };
+
+    match (request, response) {
+        (Request::CreateTopics(request), Response::CreateTopics(response)) => {
+            created_topics(request, response)
+        }
+        (_, Response::DeleteTopics(response)) => deleted_topics(event, response),
+        (Request::CreatePartitions(request), Response::CreatePartitions(response)) => with_details(
+            response.results.iter().map(|it| (topic(&it.name), it.error_code)),
+            request.topics.iter().map(|it| (topic(&it.name), format!("grow to {}", it.count))),
+        ),
+        (Request::ElectLeaders(request), Response::ElectLeaders(response)) => {
+            elections(request, response)
+        }
+        (
+            Request::AlterPartitionReassignments(request),
+            Response::AlterPartitionReassignments(response),
+        ) => reassignments(request, response),
+
+        (Request::AlterConfigs(request), Response::AlterConfigs(response)) => {
+            replaced_configs(request, response)
+        }
+        (
+            Request::IncrementalAlterConfigs(request),
+            Response::IncrementalAlterConfigs(response),
+        ) => altered_configs(request, response),
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(response)) => {
+            // All features are updated, or none.
+            let item = |it: &update_features::FeatureUpdateKey| {
+                let details = format!("level {}", it.max_version_level);
+                Item::new(format!("Feature:{}", it.feature), details, response.error_code)
+            };
+            request.feature_updates.iter().map(item).collect()
+        }
+
+        (Request::AlterClientQuotas(request), Response::AlterClientQuotas(response)) => {
+            quotas(request, response)
+        }
+        (
+            Request::AlterUserScramCredentials(request),
+            Response::AlterUserScramCredentials(response),
+        ) => scram_credentials(request, response),
+        (Request::CreateAcls(request), Response::CreateAcls(response)) => {
+            created_acls(request, response)
+        }
+        (Request::DeleteAcls(request), Response::DeleteAcls(response)) => {
+            deleted_acls(request, response)
+        }
+        _ => single_item(event, request, response).into_iter().collect(),
+    }
+}
+
+/// The item of an API whose requests have one resource.
+fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Option<Item> {
+    let code = cluster_item(Some(response)).code;
+    let (resource, details) = match (request, response) {
+        (Request::UnregisterBroker(it), _) => (format!("Broker:{}", it.broker_id), String::new()),
+        (Request::UnregisterController(it), _) => (controller(it.controller_id), String::new()),
+        (Request::AddRaftVoter(it), _) => {
+            let endpoints =
+                it.listeners.iter().map(|it| format!("{}:{}", quote(&it.host), it.port));
+            let details = format!("directory {} at {}", it.voter_directory_id, join(endpoints));
+            (controller(it.voter_id), details)
+        }
+        (Request::RemoveRaftVoter(it), _) => {
+            (controller(it.voter_id), format!("directory {}", it.voter_directory_id))
+        }
+        (Request::TransferLeader(request), Response::TransferLeader(response)) => {
+            // Without a target in the request, the leader chooses one.
+            let successor =
+                [response.successor_id, request.target_id].into_iter().find(|id| *id >= 0)?;
+            (controller(successor), "resign in its favour".into())
+        }
+
+        (Request::CreateDelegationToken(request), Response::CreateDelegationToken(response)) => {
+            let owner = match (&request.owner_principal_type, &request.owner_principal_name) {
+                (Some(kind), Some(name)) if !name.is_empty() => format!("{kind}:{name}"),
+                _ => event.client.principal.to_string(),
+            };
+            (token(Some(&response.token_id)), format!("owner {}", quote(&owner)))
+        }
+        (Request::RenewDelegationToken(it), _) => {
+            (token(find_token_id(event, &it.hmac, code)), format!("by {} ms", it.renew_period_ms))
+        }
+        (Request::ExpireDelegationToken(it), _) => {
+            let details = format!("in {} ms", it.expiry_time_period_ms.max(0));
+            (token(find_token_id(event, &it.hmac, code)), details)
+        }
+
+        // Only the manager knows which parts of the payload are secret.
+        (Request::CallManager(it), _) => ("Manager".into(), format!("{} bytes", it.payload.len())),
+        _ => return None,
+    };
+    Some(Item::new(resource, details, code))
+}
+
+/// The items of `results`, each with all `changes` of its resource.
+fn with_details(
+    results: impl Iterator<Item = (String, ErrorCode)>,
+    changes: impl Iterator<Item = (String, String)>,
+) -> Vec<Item> {
+    let mut by_resource: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (resource, change) in changes {
+        by_resource.entry(resource).or_default().push(change);
+    }
+
+    // Items share their details, because a request can repeat a resource many times.
+    let details: BTreeMap<String, Arc<str>> =
+        by_resource.into_iter().map(|(resource, all)| (resource, all.join("; ").into())).collect();
+    let item = |(resource, code): (String, ErrorCode)| {
+        let details = details.get(&resource).cloned().unwrap_or_default();
+        Item { resource, details, code }
+    };
+    results.map(item).collect()
+}
+
+fn created_topics(request: &CreateTopicsRequest, response: &CreateTopicsResponse) -> Vec<Item> {
+    let created: BTreeMap<&str, Uuid> = response
+        .topics
+        .iter()
+        .filter_map(|it| Some((it.name.as_str(), it.topic_id.non_zero()?)))
+        .collect();
+
+    let describe = |it: &create_topics::CreatableTopic| {
+        let mut parts = Vec::new();
+        parts.extend(created.get(it.name.as_str()).map(|id| format!("id {id}")));
+        if !it.assignments.is_empty() {
+            parts.push(format!("assigned partitions {}", it.assignments.len()));
+        }
+        if it.num_partitions >= 0 {
+            parts.push(format!("partitions {}", it.num_partitions));
+        }
+        if it.replication_factor >= 0 {
+            parts.push(format!("replication factor {}", it.replication_factor));
+        }
+        parts.extend(it.configs.iter().map(|config| format!("set {}", quote(&config.name))));
+        (topic(&it.name), join(parts))
+    };
+    with_details(
+        response.topics.iter().map(|it| (topic(&it.name), it.error_code)),
+        request.topics.iter().map(describe),
+    )
+}
+
+/// The response has no name for an id if the client may not describe the topic, or if the outcome is unknown.
+fn deleted_topics(event: &AuditEvent, response: &DeleteTopicsResponse) -> Vec<Item> {
+    let item = |it: &delete_topics::DeletableTopicResult| {
+        let known =
+            event.metadata.as_ref().and_then(|all| all.topics().by_id(TopicId(it.topic_id)));
+        let resource = match (&it.name, known) {
+            (Some(name), _) => topic(name),
+            (None, Some(known)) => topic(known.name()),
+            (None, None) => "Topic".to_owned(),
+        };
+        let details = it.topic_id.non_zero().map(|id| format!("id {id}")).unwrap_or_default();
+        Item::new(resource, details, it.error_code)
+    };
+    response.responses.iter().map(item).collect()
+}
+
+/// One item for the partitions of a topic that have the same result.
+fn elections(request: &ElectLeadersRequest, response: &ElectLeadersResponse) -> Vec<Item> {
+    let kind = name_of(request.election_type, &["preferred", "unclean"]);
+
+    let mut items = Vec::new();
+    for elected in &response.replica_election_results {
+        let mut by_code: BTreeMap<ErrorCode, Vec<i32>> = BTreeMap::new();
+        for partition in &elected.partition_result {
+            by_code.entry(partition.error_code).or_default().push(partition.partition_id);
+        }
+        for (code, partitions) in by_code {
+            let details = format!("{kind} election of partitions {}", join(partitions));
+            items.push(Item::new(topic(&elected.topic), details, code));
+        }
+    }
+    items
+}
+
+fn reassignments(
+    request: &AlterPartitionReassignmentsRequest,
+    response: &AlterPartitionReassignmentsResponse,
+) -> Vec<Item> {
+    // The name of a topic is repeated for each partition, and a request can contain a long one.
+    let partition = |topic: &str, index: i32| {
+        format!("Partition:{}-{index}", super::cut(topic, super::NAME_BYTES_MAX / 2))
+    };
+
+    let results = response.responses.iter().flat_map(|topic| {
+        let partitions = topic.partitions.iter();
+        partitions.map(move |it| (partition(&topic.name, it.partition_index), it.error_code))
+    });
+    let changes = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |it| {
+            let target = it.replicas.as_ref().map(|replicas| format!("to {}", join(replicas)));
+            (partition(&topic.name, it.partition_index), target.unwrap_or_else(|| "cancel".into()))
+        })
+    });
+    with_details(results, changes)
+}
+
+fn replaced_configs(request: &AlterConfigsRequest, response: &AlterConfigsResponse) -> Vec<Item> {
+    let changes = request.resources.iter().map(|it| {
+        let keys = it.configs.iter().map(|config| format!("set {}", quote(&config.name)));
+        let details = join(["delete all".to_owned()].into_iter().chain(keys));
+        (config_resource(it.resource_type, &it.resource_name), details)
+    });
+    with_details(response.responses.iter().map(config_result), changes)
+}
+
+fn altered_configs(
+    request: &IncrementalAlterConfigsRequest,
+    response: &IncrementalAlterConfigsResponse,
+) -> Vec<Item> {
+    let changes = request.resources.iter().map(|it| {
+        let keys = it.configs.iter().map(|config| {
+            let operations = ["set", "delete", "append to", "subtract from"];
+            format!("{} {}", name_of(config.config_operation, &operations), quote(&config.name))
+        });
+        (config_resource(it.resource_type, &it.resource_name), join(keys))
+    });
+    with_details(response.responses.iter().map(config_result), changes)
+}
+
+fn config_result(result: &AlterConfigsResourceResponse) -> (String, ErrorCode) {
+    (config_resource(result.resource_type, &result.resource_name), result.error_code)
+}
+
+fn quotas(request: &AlterClientQuotasRequest, response: &AlterClientQuotasResponse) -> Vec<Item> {
+    let resource = |entity: &[EntityData]| {
+        let part = |it: &EntityData| {
+            let name = it.entity_name.as_deref().map_or("<default>".into(), quote);
+            format!("{}:{name}", quote(&it.entity_type))
+        };
+        let mut parts: Vec<String> = entity.iter().map(part).collect();
+        parts.sort();
+        format!("Quota:{}", parts.join("/"))
+    };
+
+    let changes = request.entries.iter().map(|entry| {
+        let ops = entry.ops.iter().map(|op| match op.remove {
+            true => format!("delete {}", quote(&op.key)),
+            false => format!("set {} to {:?}", quote(&op.key), op.value),
+        });
+        (resource(&entry.entity), join(ops))
+    });
+    with_details(response.entries.iter().map(|it| (resource(&it.entity), it.error_code)), changes)
+}
+
+fn scram_credentials(
+    request: &AlterUserScramCredentialsRequest,
+    response: &AlterUserScramCredentialsResponse,
+) -> Vec<Item> {
+    let change = |user: &str, verb: &str, mechanism| {
+        let mechanism = name_of(mechanism, &["UNKNOWN", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
+        (format!("User:{user}"), format!("{verb} {mechanism}"))
+    };
+    let deleted = request.deletions.iter().map(|it| change(&it.name, "delete", it.mechanism));
+    let set = request.upsertions.iter().map(|it| change(&it.name, "set", it.mechanism));
+
+    let results = response.results.iter().map(|it| (format!("User:{}", it.user), it.error_code));
+    with_details(results, deleted.chain(set))
+}
+
+/// An ACL or a filter, in which `None` matches everything.
+struct AclFields<'a> {
+    resource: (i8, Option<&'a str>),
+    pattern_type: i8,
+    principal: Option<&'a str>,
+    host: Option<&'a str>,
+    operation: i8,
+    permission: i8,
+}
+
+impl<'a> AclFields<'a> {
+    fn to_item(&self, code: ErrorCode) -> Item {
+        const RESOURCE_TYPES: [&str; 8] = [
+            "Unknown",
+            "Any",
+            "Topic",
+            "Group",
+            "Cluster",
+            "TransactionalId",
+            "DelegationToken",
+            "User",
+        ];
+        let (kind, name) = self.resource;
+        let resource = format!("{}:{}", name_of(kind, &RESOURCE_TYPES), name.unwrap_or("<any>"));
+
+        let or_any = |text: Option<&'a str>| text.map_or("<any>".into(), quote);
+        let details = format!(
+            "{} {} to {} from {}, pattern {}",
+            name_of(self.permission, &["UNKNOWN", "ANY", "DENY", "ALLOW"]),
+            acl_operation_name(AclOperation(self.operation)),
+            or_any(self.principal),
+            or_any(self.host),
+            name_of(self.pattern_type, &["UNKNOWN", "ANY", "MATCH", "LITERAL", "PREFIXED"]),
+        );
+        Item::new(resource, details, code)
+    }
+}
+
+fn created_acls(request: &CreateAclsRequest, response: &CreateAclsResponse) -> Vec<Item> {
+    let created = request.creations.iter().zip(&response.results).map(|(acl, result)| {
+        let fields = AclFields {
+            resource: (acl.resource_type, Some(&acl.resource_name)),
+            pattern_type: acl.resource_pattern_type,
+            principal: Some(&acl.principal),
+            host: Some(&acl.host),
+            operation: acl.operation,
+            permission: acl.permission_type,
+        };
+        fields.to_item(result.error_code)
+    });
+    created.collect()
+}
+
+/// One item for each deleted ACL, and one for each filter that has failed.
+fn deleted_acls(request: &DeleteAclsRequest, response: &DeleteAclsResponse) -> Vec<Item> {
+    let mut items = Vec::new();
+    for (filter, result) in request.filters.iter().zip(&response.filter_results) {
+        if !result.error_code.is_none() {
+            let fields = AclFields {
+                resource: (filter.resource_type_filter, filter.resource_name_filter.as_deref()),
+                pattern_type: filter.pattern_type_filter,
+                principal: filter.principal_filter.as_deref(),
+                host: filter.host_filter.as_deref(),
+                operation: filter.operation,
+                permission: filter.permission_type,
+            };
+            items.push(fields.to_item(result.error_code));
+        }
+
+        for acl in &result.matching_acls {
+            let fields = AclFields {
+                resource: (acl.resource_type, Some(&acl.resource_name)),
+                pattern_type: acl.pattern_type,
+                principal: Some(&acl.principal),
+                host: Some(&acl.host),
+                operation: acl.operation,
+                permission: acl.permission_type,
+            };
+            items.push(fields.to_item(acl.error_code));
+        }
+    }
+    items
+}
+
+/// The id of the token with this secret.
+fn find_token_id<'a>(event: &'a AuditEvent, secret: &[u8], code: ErrorCode) -> Option<&'a str> {
+    // The search computes the secret of every token, so a client must not cause it by guessing.
+    if matches!(event.result_of(code)?, AuditResult::Failed(_)) {
+        return None;
+    }
+
+    let (image, key) = (event.metadata.as_ref()?, event.token_key.as_ref()?);
+    let mut ids = image.delegation_tokens().iter().map(|(id, _)| id);
+    ids.find(|id| token_secret(key, id) == secret)
+}
+
+fn topic(name: &str) -> String {
+    format!("Topic:{name}")
+}
+
+fn controller(id: i32) -> String {
+    format!("Controller:{id}")
+}
+
+fn token(id: Option<&str>) -> String {
+    match id {
+        Some(id) if !id.is_empty() => format!("DelegationToken:{id}"),
+        _ => "DelegationToken".to_owned(),
+    }
+}
+
+fn config_resource(kind: i8, name: &str) -> String {
+    let kind = match ConfigKind(kind) {
+        ConfigKind::TOPIC => "Topic",
+        ConfigKind::BROKER => "Broker",
+        ConfigKind::BROKER_LOGGER => "BrokerLogger",
+        ConfigKind::CLIENT_METRICS => "ClientMetrics",
+        ConfigKind::GROUP => "Group",
+        _ => "Unknown",
+    };
+    format!("{kind}:{}", if name.is_empty() { "<default>" } else { name })
+}
+
+/// The name of a code of the protocol. `names` has those of the codes from 0.
+fn name_of(code: i8, names: &[&'static str]) -> &'static str {
+    usize::try_from(code).ok().and_then(|index| names.get(index)).unwrap_or(&"UNKNOWN")
+}
+
+fn join(parts: impl IntoIterator<Item = impl Display>) -> String {
+    parts.into_iter().map(|part| part.to_string()).collect::<Vec<_>>().join(", ")
+}

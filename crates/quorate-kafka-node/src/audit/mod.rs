@@ -1,0 +1,373 @@
+//! The audit trail of a controller: who has changed what, and who was denied.
+//!
+//! A controller reports one [`AuditEvent`] for each [administrative](is_administrative) request when its result is
+//! known, and one for each other request that it denies. The event keeps the encoded request and the response, so it
+//! costs the event loop almost nothing. [`AuditEvent::entries`] decodes them; call it on another thread.
+//!
+//! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
+//! rejects because it is not the active one. The client repeats that at the active controller.
+//!
+//! Entries contain no secrets: no values of configurations, no credentials, no payloads of a manager, and no error
+//! messages, because those can quote a value.
+
+mod items;
+mod results;
+
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_kafka::{Principal, RequestContext};
+use quorate_metadata::MetadataImage;
+use quorate_protocol::codec::Reader;
+use quorate_protocol::messages::{ApiKey, Request, Response};
+use quorate_types::{ErrorCode, Secret};
+
+pub use self::results::AuditResult;
+use self::results::ResultCounts;
+use crate::controller::authorization::error_response;
+
+/// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those of its request.
+const NAME_BYTES_MAX: usize = 512;
+
+/// The same for the details of an entry.
+const DETAILS_BYTES_MAX: usize = 4096;
+
+/// Whether a controller audits all requests of this API. That includes every API that is not listed here as a read or
+/// as traffic between nodes, so a new one cannot be forgotten.
+pub fn is_administrative(api: ApiKey) -> bool {
+    let is_between_nodes = matches!(
+        api,
+        ApiKey::Fetch
+            | ApiKey::FetchSnapshot
+            | ApiKey::Vote
+            | ApiKey::BeginQuorumEpoch
+            | ApiKey::EndQuorumEpoch
+            | ApiKey::UpdateRaftVoter
+            | ApiKey::Envelope
+            | ApiKey::BrokerRegistration
+            | ApiKey::BrokerHeartbeat
+            | ApiKey::ControllerRegistration
+            | ApiKey::AlterPartition
+            | ApiKey::AssignReplicasToDirs
+            | ApiKey::AllocateProducerIds
+    );
+    let is_read = matches!(
+        api,
+        ApiKey::ApiVersions
+            | ApiKey::SaslHandshake
+            | ApiKey::SaslAuthenticate
+            | ApiKey::DescribeAcls
+            | ApiKey::DescribeCluster
+            | ApiKey::DescribeConfigs
+            | ApiKey::DescribeDelegationToken
+            | ApiKey::DescribeQuorum
+            | ApiKey::DescribeUserScramCredentials
+            | ApiKey::ListPartitionReassignments
+    );
+    !is_between_nodes && !is_read
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller {
+    /// Its principal.
+    pub principal: Principal,
+    /// Its IP address, in the form that ACLs use.
+    pub host: String,
+}
+
+impl From<&RequestContext> for Caller {
+    fn from(context: &RequestContext) -> Caller {
+        Caller { principal: context.principal.clone(), host: context.host.clone() }
+    }
+}
+
+/// How a request has ended.
+#[derive(Clone, PartialEq)]
+pub(crate) enum RequestOutcome {
+    /// The response has the result of each item.
+    Responded(Response),
+    /// The client lacks a permission for the whole request.
+    Denied { error: ErrorCode, reason: String },
+    /// The request has changed nothing.
+    Failed(ErrorCode),
+    /// The request may have taken effect, or may still do so.
+    Unknown,
+}
+
+/// A request and its outcome. It is displayed as a summary; [`entries`](AuditEvent::entries) has the resources.
+#[derive(Clone, PartialEq)]
+pub struct AuditEvent {
+    /// The client, also if a broker has forwarded its request.
+    pub client: Caller,
+    /// The client id in the request's header.
+    pub client_id: Option<String>,
+    /// The broker that has forwarded the request, and vouches for the client.
+    pub broker: Option<Caller>,
+    /// The API of the request.
+    pub api: ApiKey,
+    version: i16,
+    /// The request without its header; empty if it is not administrative. It contains secrets.
+    body: Bytes,
+    is_validation: bool,
+    /// The number of entries in a request that alters quotas.
+    quota_entries: usize,
+    /// The metadata when the request arrived, if the request names topics by id or tokens by their secret.
+    metadata: Option<Box<MetadataImage>>,
+    token_key: Option<Secret>,
+    outcome: RequestOutcome,
+    counts: ResultCounts,
+}
+
+/// The audited responses contain no floating-point numbers.
+impl Eq for AuditEvent {}
+
+impl AuditEvent {
+    /// The event of a request whose outcome is not known yet. It keeps nothing of the request's body.
+    pub(crate) fn new(api: ApiKey, context: &RequestContext, broker: Option<Caller>) -> AuditEvent {
+        AuditEvent {
+            client: context.into(),
+            client_id: context.client_id.clone(),
+            broker,
+            api,
+            version: context.api_version,
+            body: Bytes::new(),
+            is_validation: false,
+            quota_entries: 0,
+            metadata: None,
+            token_key: None,
+            outcome: RequestOutcome::Unknown,
+            counts: ResultCounts::default(),
+        }
+    }
+
+    /// Keeps the `body` of an administrative request, and what is needed to name its resources later.
+    pub(crate) fn set_request(
+        &mut self,
+        request: &Request,
+        body: &Bytes,
+        image: &MetadataImage,
+        token_key: Option<&Secret>,
+    ) {
+        self.body = body.clone();
+        match request {
+            Request::CreateTopics(request) => self.is_validation = request.validate_only,
+            Request::CreatePartitions(request) => self.is_validation = request.validate_only,
+            Request::AlterConfigs(request) => self.is_validation = request.validate_only,
+            Request::IncrementalAlterConfigs(request) => self.is_validation = request.validate_only,
+            Request::AlterClientQuotas(request) => {
+                self.is_validation = request.validate_only;
+                self.quota_entries = request.entries.len();
+            }
+            Request::UpdateFeatures(request) => self.is_validation = request.validate_only,
+
+            Request::DeleteTopics(request) if request.topics.iter().any(|it| it.name.is_none()) => {
+                self.metadata = Some(Box::new(image.clone()));
+            }
+            Request::RenewDelegationToken(_) | Request::ExpireDelegationToken(_) => {
+                self.metadata = Some(Box::new(image.clone()));
+                self.token_key = token_key.cloned();
+            }
+            _ => {}
+        }
+    }
+
+    /// Sets the outcome. Returns whether there is anything to report.
+    pub(crate) fn set_outcome(&mut self, outcome: RequestOutcome) -> bool {
+        self.outcome = match outcome {
+            // An entity that is named twice gets one error, although its first entry is applied, as in Kafka.
+            RequestOutcome::Responded(Response::AlterClientQuotas(response))
+                if response.entries.len() < self.quota_entries =>
+            {
+                RequestOutcome::Unknown
+            }
+            outcome => outcome,
+        };
+
+        let mut counts = ResultCounts::default();
+        match &self.outcome {
+            RequestOutcome::Responded(response) => {
+                let count = |code| counts.add_result(self.result_of(code));
+                if !results::for_each_error_code(response, count) {
+                    self.outcome = RequestOutcome::Unknown;
+                    counts.add_result(self.result_of(ErrorCode::None));
+                }
+            }
+            _ => counts.add_result(self.result_of(ErrorCode::None)),
+        }
+        self.counts = counts;
+
+        // Events may wait in a queue, and these parts can be much larger than the request.
+        match &mut self.outcome {
+            RequestOutcome::Responded(Response::CreateTopics(response)) => {
+                response.topics.iter_mut().for_each(|topic| topic.configs = None);
+            }
+            RequestOutcome::Responded(Response::DescribeConfigs(response)) => {
+                response.results.retain(|result| !result.error_code.is_none());
+            }
+            RequestOutcome::Responded(Response::CallManager(response)) => {
+                response.payload = Bytes::new();
+            }
+            _ => {}
+        }
+        counts.total() > 0
+    }
+
+    /// The result of an item with this error code in the response; `None` if it is not reported.
+    fn result_of(&self, code: ErrorCode) -> Option<AuditResult> {
+        let result = match self.outcome {
+            RequestOutcome::Responded(_) => AuditResult::from_error_code(code)?,
+            RequestOutcome::Denied { error, .. } => AuditResult::Denied(error),
+            RequestOutcome::Failed(error) => AuditResult::Failed(error),
+            RequestOutcome::Unknown => AuditResult::Unknown,
+        };
+        let can_change = is_administrative(self.api) && !self.is_validation;
+        (can_change || matches!(result, AuditResult::Denied(_))).then_some(result)
+    }
+
+    /// Whether the request has changed something, or may have.
+    pub fn has_changes(&self) -> bool {
+        self.counts.succeeded + self.counts.unknown > 0
+    }
+
+    /// Whether the request or a part of it was denied.
+    pub fn has_denials(&self) -> bool {
+        self.counts.denied > 0
+    }
+
+    /// An estimate of the memory that the event holds.
+    pub fn size_bytes(&self) -> usize {
+        let Principal { kind, name } = &self.client.principal;
+        let names = kind.len() + name.len() + self.client_id.as_ref().map_or(0, String::len);
+        size_of::<AuditEvent>() + names + self.body.len() + 128 * self.counts.total()
+    }
+
+    /// One entry for each resource that the request has changed or failed to change. This decodes the request, so do
+    /// not call it on the node's event loop.
+    pub fn entries(&self) -> Vec<AuditEntry<'_>> {
+        let mut reader = Reader::from_shared(&self.body);
+        let request = Request::decode(self.api, self.version, &mut reader).ok();
+
+        // An error response lists the same items as any other.
+        let response = match &self.outcome {
+            RequestOutcome::Responded(response) => Some(Cow::Borrowed(response)),
+            _ => request
+                .clone()
+                .and_then(|request| error_response(request, &ErrorCode::RequestTimedOut.into()))
+                .map(Cow::Owned),
+        };
+        let mut items = match &response {
+            Some(response) => items::list_items(self, request.as_ref(), response),
+            None => Vec::new(),
+        };
+        if items.is_empty() {
+            items.push(items::cluster_item(response.as_deref()));
+        }
+
+        let entry = |item: items::Item| {
+            let result = self.result_of(item.code)?;
+            Some(AuditEntry { event: self, resource: item.resource, details: item.details, result })
+        };
+        items.into_iter().filter_map(entry).collect()
+    }
+}
+
+/// Prints no part of the request or the response, which contain secrets.
+impl fmt::Debug for AuditEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuditEvent")
+            .field("client", &self.client)
+            .field("broker", &self.broker)
+            .field("api", &self.api)
+            .field("counts", &self.counts)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for AuditEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let principal = self.client.principal.to_string();
+        write!(f, "{} of {} at {}: {}", self.api, quote(&principal), self.client.host, self.counts)
+    }
+}
+
+/// The result of a request for one resource.
+///
+/// It is displayed as one line of `key=value`. A value with other characters than those of plain names is quoted and
+/// escaped, so a client can forge neither a field nor a line. Long values are cut.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditEntry<'a> {
+    /// The request.
+    pub event: &'a AuditEvent,
+    /// The type and the name of the resource, such as `Topic:orders`; `Cluster` if there is no other.
+    pub resource: String,
+    /// The requested change, such as `set retention.ms`. It may be empty.
+    pub details: Arc<str>,
+    /// The result.
+    pub result: AuditResult,
+}
+
+impl AuditEntry<'_> {
+    /// The keys and values of the line, in its order, without quotes. Those without a value are left out.
+    pub fn fields(&self) -> Vec<(&'static str, Cow<'_, str>)> {
+        let event = self.event;
+        let principal = |caller: &Caller| {
+            Cow::from(cut(&caller.principal.to_string(), NAME_BYTES_MAX).into_owned())
+        };
+
+        let mut fields = Vec::with_capacity(12);
+        fields.push(("result", self.result.name().into()));
+        fields.extend(self.result.error().map(|error| ("error", error.to_string().into())));
+        fields.push(("request", event.api.name().into()));
+        fields.push(("resource", cut(&self.resource, NAME_BYTES_MAX)));
+
+        fields.push(("principal", principal(&event.client)));
+        fields.push(("host", event.client.host.as_str().into()));
+        fields.extend(event.client_id.as_deref().map(|id| ("client_id", cut(id, NAME_BYTES_MAX))));
+        if let Some(broker) = &event.broker {
+            fields.push(("broker_principal", principal(broker)));
+            fields.push(("broker_host", broker.host.as_str().into()));
+        }
+
+        fields.push(("details", cut(&self.details, DETAILS_BYTES_MAX)));
+        if event.is_validation {
+            fields.push(("validate_only", "true".into()));
+        }
+        if let RequestOutcome::Denied { reason, .. } = &event.outcome {
+            fields.push(("reason", reason.as_str().into()));
+        }
+        fields.retain(|(_, value)| !value.is_empty());
+        fields
+    }
+}
+
+impl fmt::Display for AuditEntry<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut separator = "";
+        for (key, value) in self.fields() {
+            write!(f, "{separator}{key}={}", quote(&value))?;
+            separator = " ";
+        }
+        Ok(())
+    }
+}
+
+/// The text itself if it is a plain name; otherwise in quotes, with quotes and invisible characters escaped.
+fn quote(text: &str) -> Cow<'_, str> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/*@<>".contains(&byte);
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        return text.into();
+    }
+    format!("{text:?}").into()
+}
+
+/// The start of a text that is too long, followed by `...`.
+fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return text.into();
+    }
+    let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    format!("{}...", &text[..end]).into()
+}

@@ -1,0 +1,152 @@
+//! The results of audited requests, from the error codes in their responses.
+
+use std::fmt;
+
+use quorate_protocol::messages::Response;
+use quorate_types::ErrorCode;
+
+/// The result of a request for one resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AuditResult {
+    /// The change is committed.
+    Succeeded,
+    /// The controller has lost its leadership, stopped, or timed out before the commit. The change may have taken
+    /// effect, or may still do so.
+    Unknown,
+    /// The client lacks a permission, or a policy forbids the change. Nothing was changed.
+    Denied(ErrorCode),
+    /// The request was rejected for another reason. Nothing was changed.
+    Failed(ErrorCode),
+}
+
+impl AuditResult {
+    /// `None` if the client has only asked the wrong controller.
+    pub(super) fn from_error_code(code: ErrorCode) -> Option<AuditResult> {
+        match code {
+            ErrorCode::None => Some(AuditResult::Succeeded),
+            ErrorCode::NotController | ErrorCode::NotLeaderOrFollower => None,
+            ErrorCode::ClusterAuthorizationFailed
+            | ErrorCode::TopicAuthorizationFailed
+            | ErrorCode::GroupAuthorizationFailed
+            | ErrorCode::TransactionalIdAuthorizationFailed
+            | ErrorCode::DelegationTokenAuthorizationFailed
+            | ErrorCode::DelegationTokenOwnerMismatch
+            | ErrorCode::TopicDeletionDisabled
+            | ErrorCode::PolicyViolation => Some(AuditResult::Denied(code)),
+            _ => Some(AuditResult::Failed(code)),
+        }
+    }
+
+    /// `succeeded`, `unknown`, `denied` or `failed`.
+    pub fn name(self) -> &'static str {
+        match self {
+            AuditResult::Succeeded => "succeeded",
+            AuditResult::Unknown => "unknown",
+            AuditResult::Denied(_) => "denied",
+            AuditResult::Failed(_) => "failed",
+        }
+    }
+
+    /// The error with which the request was rejected.
+    pub fn error(self) -> Option<ErrorCode> {
+        match self {
+            AuditResult::Succeeded | AuditResult::Unknown => None,
+            AuditResult::Denied(error) | AuditResult::Failed(error) => Some(error),
+        }
+    }
+}
+
+/// How many items of a request have each result.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ResultCounts {
+    pub(super) succeeded: usize,
+    pub(super) unknown: usize,
+    pub(super) denied: usize,
+    failed: usize,
+}
+
+impl ResultCounts {
+    pub(super) fn add_result(&mut self, result: Option<AuditResult>) {
+        match result {
+            Some(AuditResult::Succeeded) => self.succeeded += 1,
+            Some(AuditResult::Unknown) => self.unknown += 1,
+            Some(AuditResult::Denied(_)) => self.denied += 1,
+            Some(AuditResult::Failed(_)) => self.failed += 1,
+            None => {}
+        }
+    }
+
+    pub(super) fn total(self) -> usize {
+        self.succeeded + self.unknown + self.denied + self.failed
+    }
+}
+
+impl fmt::Display for ResultCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            (self.succeeded, "succeeded"),
+            (self.unknown, "unknown"),
+            (self.denied, "denied"),
+            (self.failed, "failed"),
+        ];
+        let mut separator = "";
+        for (count, name) in counts.into_iter().filter(|(count, _)| *count > 0) {
+            write!(f, "{separator}{count} {name}")?;
+            separator = ", ";
+        }
+        Ok(())
+    }
+}
+
+/// Calls `visit` with the error code of each item of a response, or with that of the whole response. Returns whether
+/// the API is known. It runs on the event loop, so it allocates nothing.
+pub(super) fn for_each_error_code(response: &Response, mut visit: impl FnMut(ErrorCode)) -> bool {
+    macro_rules! visit_each {
+        ($items:expr) => {
+            $items.into_iter().for_each(|item| visit(item.error_code))
+        };
+    }
+
+    match response {
+        Response::CreateTopics(response) => visit_each!(&response.topics),
+        Response::DeleteTopics(response) => visit_each!(&response.responses),
+        Response::CreatePartitions(response) => visit_each!(&response.results),
+        Response::AlterConfigs(response) => visit_each!(&response.responses),
+        Response::IncrementalAlterConfigs(response) => visit_each!(&response.responses),
+        Response::DescribeConfigs(response) => visit_each!(&response.results),
+        Response::AlterClientQuotas(response) => visit_each!(&response.entries),
+        Response::AlterUserScramCredentials(response) => visit_each!(&response.results),
+        Response::CreateAcls(response) => visit_each!(&response.results),
+
+        // A filter that matches no ACL changes nothing.
+        Response::DeleteAcls(response) => {
+            let filters = &response.filter_results;
+            visit_each!(filters.iter().filter(|filter| !filter.error_code.is_none()));
+            visit_each!(filters.iter().flat_map(|filter| &filter.matching_acls));
+        }
+        Response::ElectLeaders(response) if response.error_code.is_none() => {
+            let topics = &response.replica_election_results;
+            visit_each!(topics.iter().flat_map(|topic| &topic.partition_result));
+        }
+        Response::AlterPartitionReassignments(response) if response.error_code.is_none() => {
+            visit_each!(response.responses.iter().flat_map(|topic| &topic.partitions));
+        }
+
+        Response::ElectLeaders(response) => visit(response.error_code),
+        Response::AlterPartitionReassignments(response) => visit(response.error_code),
+        Response::UpdateFeatures(response) => visit(response.error_code),
+        Response::UnregisterBroker(response) => visit(response.error_code),
+        Response::UnregisterController(response) => visit(response.error_code),
+        Response::AddRaftVoter(response) => visit(response.error_code),
+        Response::RemoveRaftVoter(response) => visit(response.error_code),
+        Response::TransferLeader(response) => visit(response.error_code),
+        Response::CreateDelegationToken(response) => visit(response.error_code),
+        Response::RenewDelegationToken(response) => visit(response.error_code),
+        Response::ExpireDelegationToken(response) => visit(response.error_code),
+        Response::CallManager(response) => visit(response.error_code),
+        Response::DescribeCluster(response) => visit(response.error_code),
+        _ => return false,
+    }
+    true
+}
