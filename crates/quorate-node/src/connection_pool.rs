@@ -25,6 +25,9 @@ use quorate_types::{MonoTime, VersionRange};
 use crate::io::{Address, ConnId, NodeInput, NodeOutput};
 use crate::metrics::ChannelMetrics;
 
+/// A connection is replaced after the peer has rejected all requests for this long.
+const REJECTION_TIME_MAX: Duration = Duration::from_secs(3);
+
 /// The reason why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutboundError {
@@ -102,6 +105,8 @@ struct PeerConnection {
     renew_login_at: Option<MonoTime>,
     /// The last reported login error.
     reported_login_error: Option<String>,
+    /// The times of the first and the last of the rejections that have followed each other.
+    rejections: Option<(MonoTime, MonoTime)>,
     queued: VecDeque<QueuedRequest>,
     sent: VecDeque<SentRequest>,
 }
@@ -114,6 +119,7 @@ impl PeerConnection {
             protocol,
             renew_login_at: None,
             reported_login_error: None,
+            rejections: None,
             queued: VecDeque::new(),
             sent: VecDeque::new(),
         }
@@ -202,6 +208,31 @@ impl ConnectionPool {
     pub fn fail_request(&mut self, id: u64) {
         let result = Err(OutboundError::Disconnected);
         self.events.push_back(PoolEvent::Response { id, result, is_sent: false });
+    }
+
+    /// Records whether the peer has rejected a request. If it keeps rejecting all, its connection is closed.
+    ///
+    /// The peer may be another node: when containers restart, a host name can resolve for a while to an IP address that
+    /// another one has got. Only a new connection looks the name up again.
+    pub fn record_outcome(&mut self, now: MonoTime, address: &Address, is_rejected: bool) {
+        let Some(connection) = self.connections.get_mut(address) else {
+            return;
+        };
+        if !is_rejected {
+            connection.rejections = None;
+            return;
+        }
+
+        // Every election has a few rejections, and must not wait for a new connection.
+        let recent =
+            connection.rejections.filter(|(_, last)| now.since(*last) < REJECTION_TIME_MAX);
+        let first = recent.map_or(now, |(first, _)| first);
+        connection.rejections = Some((first, now));
+
+        let is_idle = connection.sent.is_empty() && connection.queued.is_empty();
+        if is_idle && now.since(first) >= REJECTION_TIME_MAX {
+            self.disconnect(now, address);
+        }
     }
 
     /// The API versions of the peer at that address, if known.
@@ -513,6 +544,7 @@ impl ConnectionPool {
         }
         connection.state = ConnectionState::Disconnected { until: now + self.backoff };
         connection.renew_login_at = None;
+        connection.rejections = None;
 
         let sent = connection.sent.drain(..).filter_map(|sent| Some((sent.id?, true)));
         let queued = connection.queued.drain(..).map(|request| (request.id, false));

@@ -368,3 +368,23 @@ fn closing_all_connections_includes_one_that_is_not_established_yet() {
         matches!(test.take_outputs()[..], [NodeOutput::Close { conn: closed }] if closed == conn)
     );
 }
+
+#[test]
+fn a_connection_is_closed_when_the_peer_has_rejected_everything_for_seconds() {
+    let (mut test, conn) = PoolTest::with_connection(&[(ApiKey::Vote, 0, 2)]);
+    let vote = test.sent_headers().remove(0);
+    test.respond(conn, &vote, &VoteResponse::default().into());
+    let mut record_after = |seconds, is_rejected| {
+        test.advance_time(Duration::from_secs(seconds));
+        test.pool.record_outcome(test.now, &test.peer, is_rejected);
+        test.take_outputs()
+    };
+
+    // Rejections that are rare, or that a success interrupts, come from the right peer.
+    for (seconds, is_rejected) in [(0, true), (60, true), (2, false), (2, true), (2, true)] {
+        assert!(record_after(seconds, is_rejected).is_empty());
+    }
+    assert!(
+        matches!(record_after(2, true)[..], [NodeOutput::Close { conn: closed }] if closed == conn)
+    );
+}

@@ -193,6 +193,15 @@ fn a_controller_takes_no_part_in_a_cluster_with_another_id() {
     let mut third = cluster.spawn(3, cluster.command(3, &["start"]).env("CLUSTER_ID", "other"));
     assert_logs(&first, "of cluster other");
 
+    // Tools keep trying, as with any controller that has no leader.
+    let mut status =
+        cluster.command(1, &["quorum", "status", "--timeout", "1", "--bootstrap-controller"]);
+    let output = status.arg(format!("localhost:{}", cluster.ports[0])).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("no response within 1 s"),
+        "{output:?}"
+    );
+
     third.kill();
     let _third = cluster.start(3);
     cluster.wait_for_voters(&[1, 2, 3]);

@@ -156,6 +156,9 @@ impl DiscoveryNode {
     fn execute(&mut self, now: Now, output: DiscoveryOutput) {
         match output {
             DiscoveryOutput::Request { id, to, request } => {
+                // The answers so far have not ended the wait, so they may be those of another node.
+                self.pool.record_outcome(now.mono, &to, true);
+
                 let request = request.to_request().into();
                 self.pool.send_request(now.mono, &to, id, request, REQUEST_TIMEOUT);
             }

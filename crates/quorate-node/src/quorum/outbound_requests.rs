@@ -126,6 +126,10 @@ impl Quorum {
             self.events.push_back(QuorumEvent::Warning(text));
         }
 
+        if let (Some(to), Some(is_rejected)) = (&sent.to, is_rejection(&result)) {
+            self.pool.record_outcome(now.mono, to, is_rejected);
+        }
+
         let result = match &sent.to {
             Some(peer) => self.check_response_origin(now, request, peer, &peer_log, result),
             None => Some(result),
@@ -386,6 +390,15 @@ fn request_level_error(result: &Result<rpc::PeerResponse<Bytes>, RpcError>) -> O
         Ok(rpc::PeerResponse::ApiVersions(_)) => None,
         Ok(_) => Some(ErrorCode::None),
         Err(RpcError::Refused(error)) => Some(*error),
+        Err(_) => None,
+    }
+}
+
+/// Whether a response has an error; `None` without a response.
+fn is_rejection(result: &Result<rpc::PeerResponse<Bytes>, RpcError>) -> Option<bool> {
+    match result {
+        Ok(response) => Some(!response.error().is_none()),
+        Err(RpcError::Refused(_)) => Some(true),
         Err(_) => None,
     }
 }

@@ -404,9 +404,11 @@ pub(crate) fn format_directory(
     Ok(())
 }
 
-/// Lists every API. A client that missed its API would give up, but after a closed connection it tries again.
+/// Lists every API that a controller may have. A client that missed its API would give up, but after a closed connection it
+/// tries again.
 fn all_api_versions() -> ApiVersionsResponse {
-    let apis = ApiKey::ALL.iter().filter_map(|api| {
+    // Clients recognize a broker by this API.
+    let apis = ApiKey::ALL.iter().filter(|api| **api != ApiKey::Metadata).filter_map(|api| {
         let range = api.versions()?;
         Some(ApiVersion {
             api_key: api.code(),
