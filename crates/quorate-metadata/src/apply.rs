@@ -88,8 +88,8 @@ impl MetadataImage {
             }
             MetadataRecord::RemoveTopic(record) => self.remove_topic(record.topic_id.into()),
             MetadataRecord::Partition(record) => {
-                let id = PartitionId::new(record.topic_id.into(), record.partition_id);
-                self.topics.put_partition(id, Partition::from_record(record)?)
+                let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
+                self.topics.put_partition(id, &Partition::from_record(record)?)
             }
             MetadataRecord::PartitionChange(record) => self.topics.change_partition(record),
             MetadataRecord::ClearElr(record) => self.clear_elr(record),

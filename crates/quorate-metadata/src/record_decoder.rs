@@ -28,17 +28,36 @@ pub enum RecordDecodeError {
     },
 }
 
+/// The largest initial capacity for the records of a batch, whose header may claim any number.
+const MAX_INITIAL_CAPACITY: usize = 4096;
+
 /// The records of a data batch.
 pub fn decode_records(batch: &BatchView) -> Result<Vec<VersionedRecord>, RecordDecodeError> {
-    let base = batch.base_offset();
-    let mut records = Vec::with_capacity(batch.record_count().min(1024));
-    for value in batch.record_values() {
-        let value = value.map_err(|error| RecordDecodeError::Batch { base, error })?;
-        let at = base + records.len() as i64;
-        let record = VersionedRecord::decode_frame(&value);
-        records.push(record.map_err(|error| RecordDecodeError::Record { at, error })?);
-    }
+    let mut records = Vec::with_capacity(batch.record_count().min(MAX_INITIAL_CAPACITY));
+    for_each_record(batch, |record| {
+        records.push(record);
+        Ok::<(), RecordDecodeError>(())
+    })?;
     Ok(records)
+}
+
+/// Decodes the records of a data batch one after the other, until the first error.
+pub(crate) fn for_each_record<E: From<RecordDecodeError>>(
+    batch: &BatchView,
+    mut handle: impl FnMut(VersionedRecord) -> Result<(), E>,
+) -> Result<(), E> {
+    let base = batch.base_offset();
+    let mut at = base;
+    let mut values = batch.record_values();
+    while let Some(value) = values.next_borrowed() {
+        let value = value.map_err(|error| RecordDecodeError::Batch { base, error })?;
+        match VersionedRecord::decode_frame(value) {
+            Ok(record) => handle(record)?,
+            Err(error) => return Err(RecordDecodeError::Record { at, error }.into()),
+        }
+        at += 1;
+    }
+    Ok(())
 }
 
 /// A batch of the log as a state machine takes it: a control batch has no records for it.

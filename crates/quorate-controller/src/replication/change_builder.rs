@@ -72,11 +72,11 @@ impl<'a> PartitionChangeBuilder<'a> {
         PartitionChangeBuilder {
             id,
             partition,
-            target_isr: partition.isr.clone(),
-            target_elr: partition.elr.clone(),
-            target_replicas: partition.replicas.clone(),
-            target_removing: partition.removing.clone(),
-            target_adding: partition.adding.clone(),
+            target_isr: NodeList::from_slice(&partition.isr),
+            target_elr: NodeList::from_slice(&partition.elr),
+            target_replicas: NodeList::from_slice(&partition.replicas),
+            target_removing: NodeList::from_slice(&partition.removing),
+            target_adding: NodeList::from_slice(&partition.adding),
             target_recovery_state: partition.leader_recovery,
             unclean_shutdown_replica: None,
         }
@@ -314,9 +314,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             record.last_known_elr = Some(Vec::new());
         }
 
-        if record.last_known_elr.as_deref() == Some(node_ids_to_wire(known).as_slice()) {
-            record.last_known_elr = None;
-        }
+        record.last_known_elr.take_if(|new| *new == node_ids_to_wire(known));
     }
 
     /// Step 8.

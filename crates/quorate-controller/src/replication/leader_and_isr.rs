@@ -12,8 +12,9 @@ use super::election::Election;
 use super::isr_removals::IsrRemovalPosition;
 use crate::context::{ControllerContext, ManagerProposal};
 
-/// The number of partitions that are read from the state at a time.
-const PARTITIONS_PER_CHUNK: usize = 256;
+/// The number of partitions that are read from the state at a time. They fit into the processor's
+/// first cache.
+const PARTITIONS_PER_CHUNK: usize = 64;
 
 /// Why a broker leaves all ISRs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,9 +172,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             cache.0 = self.change_rules(proposal, topic).map(|rules| (topic, rules));
         }
 
-        if let Some((_, rules)) = &cache.0 {
-            let record = change.build(ActiveBrokers::from_proposal(proposal), rules);
-            push_partition_change(proposal, record)?;
+        if let Some((_, rules)) = &cache.0
+            && let Some(record) = change.build(ActiveBrokers::from_proposal(proposal), rules)
+        {
+            proposal.push_metadata(rules.metadata_version.versioned(record))?;
         }
         Ok(())
     }

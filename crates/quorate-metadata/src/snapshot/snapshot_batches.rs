@@ -18,7 +18,7 @@ const TARGET_BATCH_BYTES: usize = 1024 * 1024;
 pub struct SnapshotBatches {
     state: SnapshotBatchesState,
     records: SnapshotRecords,
-    /// The records that are not in a batch yet. The next one is the last element.
+    /// The records that are not in a batch yet.
     pending_records: Vec<VersionedRecord>,
     timestamp: WallTime,
 }
@@ -86,18 +86,10 @@ impl SnapshotBatches {
     fn encode_next_records(&mut self) -> Result<Vec<Bytes>, EncodeError> {
         if self.pending_records.is_empty() {
             self.pending_records = self.records.next().unwrap_or_default();
-            self.pending_records.reverse();
         }
-        let mut values = Vec::with_capacity(self.pending_records.len());
-        let mut bytes = 0;
-        while bytes < TARGET_BATCH_BYTES {
-            let Some(record) = self.pending_records.pop() else {
-                break;
-            };
-            let frame = record.encode_frame()?;
-            bytes += frame.len();
-            values.push(frame);
-        }
+        let values =
+            VersionedRecord::encode_frames_until(&self.pending_records, TARGET_BATCH_BYTES)?;
+        self.pending_records.drain(..values.len());
         Ok(values)
     }
 }

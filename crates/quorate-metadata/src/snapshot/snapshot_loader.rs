@@ -7,9 +7,8 @@ use quorate_engine::ReplicatedState;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotError, SnapshotHeader, SnapshotReader};
 use quorate_types::OffsetAndEpoch;
 
-use crate::{
-    InvalidRecord, MetadataImage, MetadataStateMachine, RecordDecodeError, decode_records,
-};
+use crate::record_decoder::for_each_record;
+use crate::{InvalidRecord, MetadataImage, MetadataStateMachine, RecordDecodeError};
 
 /// Reads a snapshot file in chunks of any size and builds its image.
 #[derive(Debug)]
@@ -115,10 +114,12 @@ impl SnapshotLoader {
             match part {
                 SnapshotEntry::Header(header) => self.header = Some(header),
                 SnapshotEntry::Data(batch) => {
-                    for record in decode_records(&batch)? {
-                        // The exact offset of a record is unknown, but it is below the end.
-                        MetadataStateMachine::apply(&mut self.image, &record, self.id.offset - 1)?;
-                    }
+                    // The exact offset of a record is unknown, but it is below the end.
+                    let at = self.id.offset - 1;
+                    for_each_record(&batch, |record| {
+                        MetadataStateMachine::apply(&mut self.image, &record, at)
+                            .map_err(SnapshotLoadError::from)
+                    })?;
                 }
                 SnapshotEntry::Footer => {}
             }

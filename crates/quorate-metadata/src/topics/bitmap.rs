@@ -1,7 +1,8 @@
 //! An immutable set of numbers, with sorted lists for sparse parts and bitmaps for dense ones.
 
 use std::ops::Range;
-use std::sync::Arc;
+
+use triomphe::Arc;
 
 use super::radix_tree::RadixTree;
 
@@ -31,14 +32,8 @@ impl Bitmap {
 
     pub(super) fn insert(&mut self, ordinal: u32) {
         let (key, low) = split_ordinal(ordinal);
-        let added = match self.chunks.get_mut(key) {
-            Some(chunk) => chunk.insert(low),
-            None => {
-                self.chunks.set(key, Some(BitmapChunk::Sparse(Arc::new(vec![low]))));
-                true
-            }
-        };
-        self.len += usize::from(added);
+        let chunk = self.chunks.get_or_insert_with(key, || BitmapChunk::Sparse(Arc::default()));
+        self.len += usize::from(chunk.insert(low));
     }
 
     pub(super) fn remove(&mut self, ordinal: u32) {

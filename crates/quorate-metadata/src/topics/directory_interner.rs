@@ -10,25 +10,26 @@ use super::radix_tree::RadixTree;
 #[derive(Clone, Default)]
 pub(super) struct DirectoryInterner {
     by_number: RadixTree<DirectoryId>,
-    numbers: OrdMap<DirectoryId, u32>,
+    /// Integers are compared faster than bytes.
+    numbers: OrdMap<u128, u32>,
 }
 
 impl DirectoryInterner {
     /// The number of that directory, which is added if it is new.
     pub(super) fn assign_number(&mut self, directory: DirectoryId) -> u32 {
-        if let Some(number) = self.numbers.get(&directory) {
+        if let Some(number) = self.numbers.get(&to_integer(directory)) {
             return *number;
         }
         // Records with 2³² directories would not fit into the memory.
         let number = self.numbers.len() as u32;
-        self.numbers.insert(directory, number);
+        self.numbers.insert(to_integer(directory), number);
         self.by_number.set(number, Some(directory));
         number
     }
 
     /// The number of that directory, if it has one.
     pub(super) fn number_of(&self, directory: DirectoryId) -> Option<u32> {
-        self.numbers.get(&directory).copied()
+        self.numbers.get(&to_integer(directory)).copied()
     }
 
     /// The directory with that number.
@@ -41,4 +42,8 @@ impl DirectoryInterner {
     pub(super) fn shares_numbering_with(&self, other: &DirectoryInterner) -> bool {
         !self.by_number.diff(&other.by_number).any(|(_, one, two)| one.is_some() && two.is_some())
     }
+}
+
+fn to_integer(directory: DirectoryId) -> u128 {
+    u128::from_le_bytes(*directory.0.as_bytes())
 }

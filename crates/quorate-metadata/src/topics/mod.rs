@@ -240,12 +240,16 @@ impl Topics {
         self.indexes.first_difference(&rebuilt)
     }
 
-    fn topic_slot(&self, id: TopicId) -> Option<u32> {
-        let latest = self.slots.get(self.last_used_slot);
-        if latest.is_some_and(|entry| entry.id == id) {
-            return Some(self.last_used_slot);
+    /// The slot and the entry of a topic that a record changes.
+    fn use_topic(&mut self, id: TopicId) -> Option<(u32, &TopicEntry)> {
+        if let Some(entry) = self.slots.get(self.last_used_slot)
+            && entry.id == id
+        {
+            return Some((self.last_used_slot, entry));
         }
-        self.by_id.get(&id).copied()
+
+        self.last_used_slot = *self.by_id.get(&id)?;
+        Some((self.last_used_slot, self.slots.get(self.last_used_slot)?))
     }
 
     fn topic_in_slot(&self, slot: u32) -> Option<Topic<'_>> {

@@ -9,6 +9,7 @@ use quorate_types::{LeaderEpoch, NodeId, PartitionEpoch};
 use smallvec::SmallVec;
 
 use super::directory_interner::DirectoryInterner;
+use super::partition::map_to_list;
 use super::partition_record::{SAME_LEADER, SAME_RECOVERY};
 use super::topic_indexes::{IndexedFields, ReplicaRole};
 use super::{LeaderRecovery, NodeList, Partition, PartitionId, PartitionLeaderChange};
@@ -118,8 +119,8 @@ impl PackedPartition {
         let replicas = self.replicas();
         let numbers = &self.directories[..replicas.len()];
         Some(Partition {
-            directories: numbers.iter().map(|number| directories.get(*number)).collect(),
-            replicas: replicas.iter().copied().map(NodeId).collect(),
+            directories: map_to_list(numbers, |number| directories.get(number)),
+            replicas: map_to_list(replicas, NodeId),
             isr: self.nodes_at(self.isr),
             removing: NodeList::new(),
             adding: NodeList::new(),
@@ -190,27 +191,48 @@ impl PackedPartition {
     }
 
     /// The indexed data of the partition. Not valid if it is stored out of line.
+    #[inline]
     pub(super) fn indexed_fields(&self) -> IndexedFields {
         let replicas = self.replicas();
-        let mut fields = IndexedFields {
-            roles: SmallVec::new(),
-            leaderless: self.leader == ReplicaPosition(0),
-            not_preferred: self.leader() != replicas.first().copied().map(NodeId),
-            reassigning: false,
-        };
+        let (mut roles, mut count) = ([(NodeId(NO_NODE), ReplicaRole::default()); 4], 0);
         for (place, replica) in replicas.iter().enumerate() {
-            let position = ReplicaPosition(place as u8 + 1);
             // A record may contain a broker twice. Positions refer to its first one.
             if !replicas[..place].contains(replica) {
-                let role = ReplicaRole {
-                    has_replica: true,
-                    leads: self.leader == position,
-                    in_isr: self.isr.iter().any(|member| member == position),
-                };
-                fields.roles.push((NodeId(*replica), role));
+                roles[count] = (NodeId(*replica), self.role_at(place));
+                count += 1;
             }
         }
-        fields
+
+        IndexedFields {
+            roles: SmallVec::from_buf_and_len(roles, count),
+            leaderless: self.is_leaderless(),
+            not_preferred: !self.has_preferred_leader(),
+            reassigning: false,
+        }
+    }
+
+    /// The brokers with their roles. A broker that is a replica twice neither leads nor is in the
+    /// ISR the second time.
+    pub(super) fn roles(&self) -> impl Iterator<Item = (NodeId, ReplicaRole)> {
+        let replicas = self.replicas().iter().enumerate();
+        replicas.map(|(place, replica)| (NodeId(*replica), self.role_at(place)))
+    }
+
+    pub(super) fn is_leaderless(&self) -> bool {
+        self.leader == ReplicaPosition(0)
+    }
+
+    pub(super) fn has_preferred_leader(&self) -> bool {
+        self.leader() == self.replicas().first().copied().map(NodeId)
+    }
+
+    fn role_at(&self, place: usize) -> ReplicaRole {
+        let position = ReplicaPosition(place as u8 + 1);
+        ReplicaRole {
+            has_replica: true,
+            leads: self.leader == position,
+            in_isr: self.isr.iter().any(|member| member == position),
+        }
     }
 
     /// Whether the partition is stored out of line.
@@ -250,8 +272,14 @@ impl PackedPartition {
         self.replicas.get(place).copied().map(NodeId)
     }
 
+    #[inline]
     fn nodes_at(&self, positions: ReplicaPositions) -> NodeList {
-        positions.iter().filter_map(|position| self.node_at(position)).collect()
+        let (mut nodes, mut count) = ([NodeId(NO_NODE); ReplicaPositions::MAX], 0);
+        for node in positions.iter().filter_map(|position| self.node_at(position)) {
+            nodes[count] = node;
+            count += 1;
+        }
+        NodeList::from_buf_and_len(nodes, count)
     }
 
     fn position(&self, node: NodeId) -> Option<ReplicaPosition> {

@@ -124,3 +124,20 @@ impl Partition {
         self.directories.get(position).copied()
     }
 }
+
+/// The list of the mapped values. For a list that needs no allocation this is several times as fast
+/// as `collect`, which checks the capacity and moves the list.
+#[inline]
+pub(super) fn map_to_list<A: Copy, B: Default, const N: usize>(
+    values: &[A],
+    map: impl Fn(A) -> B,
+) -> SmallVec<[B; N]>
+where
+    [B; N]: smallvec::Array<Item = B>,
+{
+    if values.len() > N {
+        return values.iter().copied().map(map).collect();
+    }
+    let items = std::array::from_fn(|at| values.get(at).copied().map_or_else(B::default, &map));
+    SmallVec::from_buf_and_len(items, values.len())
+}

@@ -1,8 +1,9 @@
 //! Partitions in records.
 
 use quorate_protocol::records::{PartitionChangeRecord, PartitionRecord};
-use quorate_types::{DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, Uuid};
+use quorate_types::{DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, TopicId, Uuid};
 
+use super::partition::map_to_list;
 use super::{DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId};
 use crate::{Features, InvalidRecordKind, MetadataVersion};
 
@@ -14,7 +15,7 @@ pub(super) const SAME_RECOVERY: i8 = -1;
 impl Partition {
     /// The state in a PartitionRecord.
     pub(crate) fn from_record(record: &PartitionRecord) -> Result<Partition, InvalidRecordKind> {
-        let id = PartitionId::new(record.topic_id.into(), record.partition_id);
+        let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
         let replicas = node_list(&record.replicas);
         Ok(Partition {
             directories: replica_directories(
@@ -41,7 +42,7 @@ impl Partition {
         &self,
         record: &PartitionChangeRecord,
     ) -> Result<Partition, InvalidRecordKind> {
-        let id = PartitionId::new(record.topic_id.into(), record.partition_id);
+        let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
         let or = |new: &Option<Vec<i32>>, old: &NodeList| {
             new.as_deref().map_or_else(|| old.clone(), node_list)
         };
@@ -105,7 +106,7 @@ impl Partition {
         features: &Features,
     ) -> PartitionRecord {
         let elr = |replicas: &[NodeId]| {
-            let wanted = version.has_elr() && features.is_elr_enabled() && !replicas.is_empty();
+            let wanted = !replicas.is_empty() && version.has_elr() && features.is_elr_enabled();
             wanted.then(|| raw_ids(replicas))
         };
         let directories: &[DirectoryId] =
@@ -155,7 +156,7 @@ fn leader_recovery(state: i8) -> Result<LeaderRecovery, InvalidRecordKind> {
 }
 
 fn node_list(raw: &[i32]) -> NodeList {
-    raw.iter().copied().map(NodeId).collect()
+    map_to_list(raw, NodeId)
 }
 
 fn raw_ids(nodes: &[NodeId]) -> Vec<i32> {
@@ -163,7 +164,7 @@ fn raw_ids(nodes: &[NodeId]) -> Vec<i32> {
 }
 
 fn directory_list(raw: &[Uuid]) -> DirectoryList {
-    raw.iter().copied().map(DirectoryId).collect()
+    map_to_list(raw, DirectoryId)
 }
 
 fn next_partition_epoch(epoch: PartitionEpoch) -> PartitionEpoch {

@@ -2,9 +2,13 @@
 //!
 //! A clone copies a pointer. A change copies one leaf and the path to it, if they are shared. A
 //! comparison skips shared parts.
+//!
+//! Every change asks each node on its path whether it is shared. The `Arc` of the standard library
+//! needs an atomic write for that, because of its weak references. That of `triomphe` only reads.
 
 use std::ops::Range;
-use std::sync::Arc;
+
+use triomphe::Arc;
 
 const FAN_OUT: usize = 16;
 const BITS: u32 = 4;
@@ -45,18 +49,19 @@ impl<T> Clone for TreeNode<T> {
 impl<T: Clone> RadixTree<T> {
     /// Sets or removes a value. Returns the previous one.
     pub(super) fn set(&mut self, index: u32, value: Option<T>) -> Option<T> {
-        if value.is_none() && self.get(index).is_none() {
-            return None;
+        if let Some(value) = value {
+            return self.entry(index).replace(value);
         }
-        while self.height < height_for(index) {
-            if !matches!(self.root, TreeNode::Empty) {
-                let mut top: Inner<T> = std::array::from_fn(|_| TreeNode::Empty);
-                top[0] = std::mem::replace(&mut self.root, TreeNode::Empty);
-                self.root = TreeNode::Inner(Arc::new(top));
-            }
-            self.height += 1;
-        }
-        self.root.set(index, self.height, value)
+
+        let before = self.get_mut(index)?.clone();
+        let index = u64::from(index);
+        self.root.remove_range(&(index..index + 1), self.height, 0);
+        Some(before)
+    }
+
+    /// The value at that index, which is inserted if there is none.
+    pub(super) fn get_or_insert_with(&mut self, index: u32, new: impl FnOnce() -> T) -> &mut T {
+        self.entry(index).get_or_insert_with(new)
     }
 
     /// Removes the values in that range.
@@ -68,18 +73,38 @@ impl<T: Clone> RadixTree<T> {
     /// A mutable reference to a value.
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut T> {
         self.get(index)?;
+        self.entry(index).as_mut()
+    }
+
+    /// The place of a value, on a path that is not shared. The caller must leave a value in it,
+    /// because only a removal frees empty nodes.
+    fn entry(&mut self, index: u32) -> &mut Option<T> {
+        while self.height < height_for(index) {
+            self.add_level();
+        }
+
         let mut child = &mut self.root;
         let mut level = self.height;
         loop {
             match child {
-                TreeNode::Empty => return None,
-                TreeNode::Leaf(leaf) => return Arc::make_mut(leaf)[child_index(index, 0)].as_mut(),
+                TreeNode::Empty => *child = TreeNode::without_values(level),
+                TreeNode::Leaf(leaf) => return &mut Arc::make_mut(leaf)[child_index(index, 0)],
                 TreeNode::Inner(inner) => {
                     child = &mut Arc::make_mut(inner)[child_index(index, level)];
                     level -= 1;
                 }
             }
         }
+    }
+
+    #[cold]
+    fn add_level(&mut self) {
+        if !matches!(self.root, TreeNode::Empty) {
+            let mut top: Inner<T> = std::array::from_fn(|_| TreeNode::Empty);
+            top[0] = std::mem::replace(&mut self.root, TreeNode::Empty);
+            self.root = TreeNode::Inner(Arc::new(top));
+        }
+        self.height += 1;
     }
 }
 
@@ -128,35 +153,13 @@ impl<T> RadixTree<T> {
 }
 
 impl<T: Clone> TreeNode<T> {
-    fn set(&mut self, index: u32, level: u32, value: Option<T>) -> Option<T> {
-        if let TreeNode::Empty = self {
-            *self = if level == 0 {
-                TreeNode::Leaf(Arc::new(std::array::from_fn(|_| None)))
-            } else {
-                TreeNode::Inner(Arc::new(std::array::from_fn(|_| TreeNode::Empty)))
-            };
+    #[cold]
+    fn without_values(level: u32) -> TreeNode<T> {
+        if level == 0 {
+            TreeNode::Leaf(Arc::new(std::array::from_fn(|_| None)))
+        } else {
+            TreeNode::Inner(Arc::new(std::array::from_fn(|_| TreeNode::Empty)))
         }
-
-        let removing = value.is_none();
-        let (before, empty) = match self {
-            TreeNode::Empty => return None,
-            TreeNode::Leaf(leaf) => {
-                let leaf = Arc::make_mut(leaf);
-                let before = std::mem::replace(&mut leaf[child_index(index, 0)], value);
-                (before, removing && leaf.iter().all(Option::is_none))
-            }
-            TreeNode::Inner(inner) => {
-                let inner = Arc::make_mut(inner);
-                let before = inner[child_index(index, level)].set(index, level - 1, value);
-                let empty = |child: &TreeNode<T>| matches!(child, TreeNode::Empty);
-                (before, removing && inner.iter().all(empty))
-            }
-        };
-
-        if empty {
-            *self = TreeNode::Empty;
-        }
-        before
     }
 
     /// Removes the values in the range from a subtree whose first index is `base`.
@@ -317,13 +320,15 @@ impl<'a, T> Iterator for DiffIter<'a, T> {
     }
 }
 
+#[inline]
 fn child_index(index: u32, level: u32) -> usize {
     ((index >> (BITS * level)) as usize) % FAN_OUT
 }
 
 /// The number of levels above the leaves for that index.
+#[inline]
 fn height_for(index: u32) -> u32 {
-    (u32::BITS - index.leading_zeros()).div_ceil(BITS).saturating_sub(1)
+    (index | 1).ilog2() / BITS
 }
 
 #[cfg(test)]

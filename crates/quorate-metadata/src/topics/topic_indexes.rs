@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use im::{OrdMap, OrdSet};
+use im::OrdSet;
 use quorate_types::NodeId;
 use smallvec::SmallVec;
 
 use super::bitmap::Bitmap;
-use super::{BrokerCounts, Partition};
+use super::radix_tree::RadixTree;
+use super::{BrokerCounts, PackedPartition, Partition};
 
 /// Indexes of partitions and names. All partitions are added and removed through
 /// [`TopicIndexes::update_partition`] and [`TopicIndexes::remove_range`].
@@ -18,7 +19,8 @@ use super::{BrokerCounts, Partition};
 /// are found among the replicas of a broker.
 #[derive(Clone, Default)]
 pub(super) struct TopicIndexes {
-    brokers: OrdMap<NodeId, BrokerIndexes>,
+    /// By [`broker_key`].
+    brokers: RadixTree<BrokerIndexes>,
     leaderless: Bitmap,
     not_preferred: Bitmap,
     reassigning: Bitmap,
@@ -35,6 +37,12 @@ struct BrokerIndexes {
     leader_count: usize,
     /// The number of ISRs that it belongs to.
     isr_member_count: usize,
+}
+
+impl BrokerIndexes {
+    fn is_empty(&self) -> bool {
+        self.replicas.len() == 0 && self.leader_count == 0 && self.isr_member_count == 0
+    }
 }
 
 impl TopicIndexes {
@@ -63,6 +71,22 @@ impl TopicIndexes {
         }
     }
 
+    /// Does the same for a packed partition whose replicas have not changed.
+    pub(super) fn update_leader_and_isr(
+        &mut self,
+        ordinal: u32,
+        before: &PackedPartition,
+        after: &PackedPartition,
+    ) {
+        for ((broker, old), (_, new)) in before.roles().zip(after.roles()) {
+            self.change_role(broker, ordinal, [old, new]);
+        }
+
+        let both = [before, after];
+        update_bitmap(&mut self.leaderless, ordinal, both.map(|it| it.is_leaderless()));
+        update_bitmap(&mut self.not_preferred, ordinal, both.map(|it| !it.has_preferred_leader()));
+    }
+
     /// Removes the partitions in a range of ordinals, which have these fields.
     pub(super) fn remove_range(
         &mut self,
@@ -76,12 +100,12 @@ impl TopicIndexes {
             *in_isr += usize::from(role.in_isr);
         }
         for (broker, (leads, in_isr)) in removed {
-            let shares = self.brokers.entry(broker).or_default();
+            let shares = self.brokers.get_or_insert_with(broker_key(broker), Default::default);
             shares.replicas.remove_range(range.clone());
             shares.leader_count -= leads;
             shares.isr_member_count -= in_isr;
-            if *shares == BrokerIndexes::default() {
-                self.brokers.remove(&broker);
+            if shares.is_empty() {
+                self.brokers.set(broker_key(broker), None);
             }
         }
         for set in [&mut self.leaderless, &mut self.not_preferred, &mut self.reassigning] {
@@ -93,14 +117,14 @@ impl TopicIndexes {
         if before == after {
             return;
         }
-        let shares = self.brokers.entry(broker).or_default();
+        let shares = self.brokers.get_or_insert_with(broker_key(broker), Default::default);
         update_bitmap(&mut shares.replicas, ordinal, [before.has_replica, after.has_replica]);
         shares.leader_count =
             shares.leader_count + usize::from(after.leads) - usize::from(before.leads);
         shares.isr_member_count =
             shares.isr_member_count + usize::from(after.in_isr) - usize::from(before.in_isr);
-        if *shares == BrokerIndexes::default() {
-            self.brokers.remove(&broker);
+        if shares.is_empty() {
+            self.brokers.set(broker_key(broker), None);
         }
     }
 
@@ -126,7 +150,7 @@ impl TopicIndexes {
     }
 
     pub(super) fn replicas_of(&self, broker: NodeId) -> Option<&Bitmap> {
-        self.brokers.get(&broker).map(|shares| &shares.replicas)
+        self.brokers.get(broker_key(broker)).map(|shares| &shares.replicas)
     }
 
     pub(super) fn broker_counts(&self, broker: NodeId) -> BrokerCounts {
@@ -135,7 +159,7 @@ impl TopicIndexes {
             leaders: shares.leader_count,
             isr_members: shares.isr_member_count,
         };
-        self.brokers.get(&broker).map(counts).unwrap_or_default()
+        self.brokers.get(broker_key(broker)).map(counts).unwrap_or_default()
     }
 
     pub(super) fn are_all_in_sync(&self) -> bool {
@@ -164,7 +188,7 @@ impl TopicIndexes {
             normalized_names: colliding_names,
         } = self;
         let same = [
-            ("brokers", *brokers == other.brokers),
+            ("brokers", brokers.diff(&other.brokers).next().is_none()),
             ("leaderless", *leaderless == other.leaderless),
             ("not preferred", *not_preferred == other.not_preferred),
             ("reassigning", *reassigning == other.reassigning),
@@ -221,6 +245,11 @@ impl From<&Partition> for IndexedFields {
         }
         fields
     }
+}
+
+/// The index of a broker in the tree. Records may have negative ids.
+fn broker_key(broker: NodeId) -> u32 {
+    broker.0.cast_unsigned()
 }
 
 /// The name with `_` instead of `.`; `None` if it contains neither.

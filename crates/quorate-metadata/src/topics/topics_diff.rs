@@ -150,9 +150,9 @@ impl<'a> TopicsDiff<'a> {
                 return changes.find_map(|change| PartitionLeaderChange::of(&change));
             }
 
-            let is_same =
-                one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
-            if one.leader() == two.leader() || !is_same {
+            let is_same_partition =
+                || one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
+            if one.leader() == two.leader() || !is_same_partition() {
                 return None;
             }
             Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))

@@ -82,23 +82,21 @@ impl Topics {
     pub(crate) fn put_partition(
         &mut self,
         id: PartitionId,
-        partition: Partition,
+        partition: &Partition,
     ) -> Result<(), InvalidRecordKind> {
-        let slot = self.topic_slot(id.topic).ok_or(InvalidRecordKind::UnknownTopic(id.topic))?;
+        let (slot, _) =
+            self.use_topic(id.topic).ok_or(InvalidRecordKind::UnknownTopic(id.topic))?;
         if id.index < 0 {
             return Err(InvalidRecordKind::NegativePartition(id));
         }
         if id.index >= MAX_PARTITIONS {
             return Err(InvalidRecordKind::PartitionIndexTooLarge(id));
         }
-        self.extend_ordinals(slot, id.index as u32 + 1)
-            .ok_or(InvalidRecordKind::CapacityExceeded)?;
-        let ordinal = self.slots.get(slot).and_then(|entry| entry.ordinal(id.index));
-        self.replace_partition(
-            ordinal.ok_or(InvalidRecordKind::CapacityExceeded)?,
-            slot,
-            Some(partition),
-        );
+
+        let index = id.index as u32;
+        let first =
+            self.extend_ordinals(slot, index + 1).ok_or(InvalidRecordKind::CapacityExceeded)?;
+        self.replace_partition(first + index, slot, Some(partition));
         Ok(())
     }
 
@@ -107,8 +105,9 @@ impl Topics {
         &mut self,
         record: &PartitionChangeRecord,
     ) -> Result<(), InvalidRecordKind> {
-        let id = PartitionId::new(record.topic_id.into(), record.partition_id);
-        let ordinal = self.by_id(id.topic).and_then(|topic| topic.entry.ordinal(id.index));
+        let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
+        let ordinal = self.use_topic(id.topic).and_then(|(_, entry)| entry.ordinal(id.index));
+
         // Most changes affect only the leader and the ISR. Fencing a broker can cause millions of
         // them.
         if let Some(ordinal) = ordinal
@@ -116,11 +115,7 @@ impl Topics {
             && let Some(after) = packed.merged(record)
         {
             let before = std::mem::replace(packed, after);
-            self.indexes.update_partition(
-                ordinal,
-                Some(before.indexed_fields()),
-                Some(after.indexed_fields()),
-            );
+            self.indexes.update_leader_and_isr(ordinal, &before, &after);
             return Ok(());
         }
         self.update_partition(id, |partition| partition.merged(record))
@@ -133,17 +128,16 @@ impl Topics {
         change: impl FnOnce(&Partition) -> Result<Partition, InvalidRecordKind>,
     ) -> Result<(), InvalidRecordKind> {
         let unknown = InvalidRecordKind::UnknownPartition(id);
-        let Some(slot) = self.topic_slot(id.topic) else {
+        let Some((slot, entry)) = self.use_topic(id.topic) else {
             return Err(unknown);
         };
-        let ordinal = self.slots.get(slot).and_then(|entry| entry.ordinal(id.index));
-        let found = ordinal.and_then(|ordinal| {
+        let found = entry.ordinal(id.index).and_then(|ordinal| {
             let packed = self.packed_partitions.get(ordinal)?;
             Some((ordinal, self.unpack_partition(ordinal, packed)?))
         });
         let (ordinal, before) = found.ok_or(unknown)?;
         let after = change(&before)?;
-        self.replace_partition(ordinal, slot, Some(after));
+        self.replace_partition(ordinal, slot, Some(&after));
         Ok(())
     }
 
@@ -167,16 +161,16 @@ impl Topics {
     }
 
     /// Extends the range of ordinals of a topic to `len`. Relocates the topic if its range cannot
-    /// grow. Returns `None` if there are no ordinals left.
-    fn extend_ordinals(&mut self, slot: u32, len: u32) -> Option<()> {
+    /// grow. Returns its first ordinal, or `None` if there are no ordinals left.
+    fn extend_ordinals(&mut self, slot: u32, len: u32) -> Option<u32> {
         let entry = self.slots.get(slot)?;
         let (first, old) = (entry.first_ordinal, entry.ordinal_count);
         if len <= old {
-            return Some(());
+            return Some(first);
         }
         if old > 0 && self.ordinals.extend_range(first + old, len - old) {
             self.slots.get_mut(slot)?.ordinal_count = len;
-            return Some(());
+            return Some(first);
         }
 
         // A relocated topic gets spare ordinals, so that it is relocated less often. It is placed
@@ -191,13 +185,13 @@ impl Topics {
             let packed = self.packed_partitions.get(from);
             let moved = packed.and_then(|packed| self.unpack_partition(from, packed));
             self.replace_partition(from, slot, None);
-            self.replace_partition(to + (from - first), slot, moved);
+            self.replace_partition(to + (from - first), slot, moved.as_ref());
         }
 
         self.ordinals.free(first, old);
         let entry = self.slots.get_mut(slot)?;
         (entry.first_ordinal, entry.ordinal_count) = (to, len);
-        Some(())
+        Some(to)
     }
 
     fn ordinals_of(&self, slot: u32) -> Vec<u32> {
@@ -206,18 +200,17 @@ impl Topics {
     }
 
     /// Adds, replaces or removes the partition at an ordinal. `slot` is that of its topic.
-    fn replace_partition(&mut self, ordinal: u32, slot: u32, after: Option<Partition>) {
+    fn replace_partition(&mut self, ordinal: u32, slot: u32, after: Option<&Partition>) {
         let packed = after
-            .as_ref()
             .and_then(|partition| PackedPartition::pack(partition, slot, &mut self.directories));
         let fields = packed
             .as_ref()
             .map(PackedPartition::indexed_fields)
-            .or_else(|| after.as_ref().map(IndexedFields::from));
+            .or_else(|| after.map(IndexedFields::from));
         let (packed, out_of_line) = match (packed, after) {
             (Some(packed), _) => (Some(packed), None),
             (None, Some(partition)) => {
-                (Some(PackedPartition::out_of_line(&partition, slot)), Some(partition))
+                (Some(PackedPartition::out_of_line(partition, slot)), Some(partition))
             }
             (None, None) => (None, None),
         };
@@ -226,7 +219,7 @@ impl Topics {
         let before = self.packed_partitions.set(ordinal, packed);
         let was_out_of_line = before.as_ref().is_some_and(PackedPartition::is_out_of_line);
         let out_of_line_before = match out_of_line {
-            Some(partition) => self.out_of_line.insert(ordinal, Arc::new(partition)),
+            Some(partition) => self.out_of_line.insert(ordinal, Arc::new(partition.clone())),
             // Removing a missing key would still copy the path to it.
             None if was_out_of_line => self.out_of_line.remove(&ordinal),
             None => None,
@@ -284,13 +277,14 @@ mod tests {
     proptest! {
         #[test]
         fn changing_a_packed_partition_equals_changing_the_unpacked_one(
+            replicas in prop::collection::vec(1..5, 0..4),
             changes in prop::collection::vec(change(), 1..12),
         ) {
             let id = PartitionId::new(TOPIC.into(), 0);
             let mut fast = Topics::default();
             fast.create_topic(id.topic, "orders").unwrap();
-            fast.put_partition(id, Partition::default()).unwrap();
-            let first = PartitionChangeRecord { replicas: Some(vec![1, 2, 3]), ..changes[0].clone() };
+            fast.put_partition(id, &Partition::default()).unwrap();
+            let first = PartitionChangeRecord { replicas: Some(replicas), ..changes[0].clone() };
             let mut whole = fast.clone();
             for record in std::iter::once(&first).chain(&changes) {
                 let expected = whole.update_partition(id, |partition| partition.merged(record));

@@ -1,6 +1,6 @@
 //! Encodes batches, byte for byte like Kafka's controller.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use quorate_types::{ControlRecord, Epoch, Offset, WallTime};
 
 use super::header::{CONTROL_BIT, CRC_END, LENGTH_END};
@@ -71,7 +71,7 @@ where
         return Err(BatchError::Empty);
     }
 
-    let mut batch = BytesMut::with_capacity(size);
+    let mut batch = Vec::with_capacity(size);
     batch.put_i64(base);
     batch.put_i32((size - LENGTH_END) as i32);
     batch.put_i32(epoch.0);
@@ -91,7 +91,7 @@ where
     debug_assert_eq!(batch.len(), size);
     let crc = crc32c::crc32c(&batch[CRC_END..]);
     batch[CRC_END - 4..CRC_END].copy_from_slice(&crc.to_be_bytes());
-    Ok(batch.freeze())
+    Ok(batch.into())
 }
 
 /// The size of a record without its length prefix. Sums saturate, because a size above
@@ -109,21 +109,21 @@ fn record_size(body: usize) -> usize {
     varint_size(saturating_i32(body)).saturating_add(body)
 }
 
-fn write_record(batch: &mut BytesMut, index: usize, key: Option<&[u8]>, value: &[u8]) {
+fn write_record(batch: &mut Vec<u8>, index: usize, key: Option<&[u8]>, value: &[u8]) {
     let body = record_body_size(index, key.map(<[u8]>::len), value.len());
     write_varint(batch, saturating_i32(body));
-    batch.put_u8(0); // attributes
+    batch.push(0); // attributes
     write_varint(batch, 0); // timestamp delta
     write_varint(batch, saturating_i32(index));
     match key {
         None => write_varint(batch, -1),
         Some(key) => {
             write_varint(batch, saturating_i32(key.len()));
-            batch.put_slice(key);
+            batch.extend_from_slice(key);
         }
     }
     write_varint(batch, saturating_i32(value.len()));
-    batch.put_slice(value);
+    batch.extend_from_slice(value);
     write_varint(batch, 0); // headers
 }
 

@@ -17,45 +17,69 @@ pub struct RawRecord {
 /// Iterates over the records of a batch. It ends after the first error.
 #[derive(Debug, Clone)]
 pub struct RawRecords {
+    bytes: Bytes,
+    cursor: RecordCursor,
+}
+
+/// The position among the records of a batch.
+#[derive(Debug, Clone)]
+struct RecordCursor {
     base: i64,
     control: bool,
     next: usize,
     count: usize,
-    rest: Bytes,
+    /// The number of bytes before the next record.
+    position: usize,
     error: Option<BatchError>,
 }
 
+/// The key and the value of a record.
+type KeyAndValue<'a> = (Option<&'a [u8]>, &'a [u8]);
+
 impl RawRecords {
-    pub(super) fn new(base: i64, control: bool, count: usize, rest: Bytes) -> RawRecords {
-        RawRecords { base, control, next: 0, count, rest, error: None }
+    pub(super) fn new(base: i64, control: bool, count: usize, bytes: Bytes) -> RawRecords {
+        let cursor = RecordCursor { base, control, next: 0, count, position: 0, error: None };
+        RawRecords { bytes, cursor }
     }
 
     pub(super) fn from_error(error: BatchError) -> RawRecords {
-        RawRecords {
-            base: 0,
-            control: false,
-            next: 0,
-            count: 0,
-            rest: Bytes::new(),
-            error: Some(error),
+        let mut records = RawRecords::new(0, false, 0, Bytes::new());
+        records.cursor.error = Some(error);
+        records
+    }
+}
+
+impl RecordCursor {
+    /// Decodes the next of the records in `bytes`.
+    fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<Result<KeyAndValue<'a>, BatchError>> {
+        if self.next == self.count {
+            return self.error.take().map(Err);
+        }
+
+        match self.read_record(bytes) {
+            Ok(_) if self.next + 1 == self.count && self.position < bytes.len() => {
+                Some(Err(self.invalid_record("it is followed by trailing bytes")))
+            }
+            Ok(record) => {
+                self.next += 1;
+                Some(Ok(record))
+            }
+            Err(reason) => Some(Err(self.invalid_record(reason))),
         }
     }
 
-    /// Decodes the next record.
-    fn read_record(&mut self) -> Result<RawRecord, &'static str> {
-        let mut input = &self.rest[..];
+    fn read_record<'a>(&mut self, bytes: &'a [u8]) -> Result<KeyAndValue<'a>, &'static str> {
+        let mut input = &bytes[self.position..];
         let size = read_varint(&mut input).ok_or("its length is truncated")?;
-        let body = usize::try_from(size)
+        let (body, after) = usize::try_from(size)
             .ok()
-            .filter(|size| *size <= input.len())
+            .and_then(|size| input.split_at_checked(size))
             .ok_or("it is longer than the batch")?;
-        let after = &input[body..];
-        let record = self.read_record_body(&input[..body])?;
-        self.rest = self.rest.slice_ref(after);
-        Ok(record)
+        self.position = bytes.len() - after.len();
+        self.read_record_body(body)
     }
 
-    fn read_record_body(&self, mut input: &[u8]) -> Result<RawRecord, &'static str> {
+    fn read_record_body<'a>(&self, mut input: &'a [u8]) -> Result<KeyAndValue<'a>, &'static str> {
         const TRUNCATED: &str = "it is truncated";
         let (_attributes, rest) = input.split_first().ok_or(TRUNCATED)?;
         input = rest;
@@ -66,32 +90,16 @@ impl RawRecords {
         if usize::try_from(delta) != Ok(self.next) {
             return Err("its offset delta is not consecutive");
         }
-        let key = self.read_bytes(&mut input)?;
+        let key = read_bytes(&mut input)?;
         if key.is_some() != self.control {
             return Err("it must have a key if and only if it is a control record");
         }
-        let value = self
-            .read_bytes(&mut input)?
-            .filter(|value| !value.is_empty())
-            .ok_or("it has no value")?;
+        let value =
+            read_bytes(&mut input)?.filter(|value| !value.is_empty()).ok_or("it has no value")?;
         match input {
-            [0] => Ok(RawRecord { key, value }),
+            [0] => Ok((key, value)),
             _ => Err("it has headers or trailing bytes"),
         }
-    }
-
-    /// A byte string with a length prefix; `None` for a negative length.
-    fn read_bytes(&self, input: &mut &[u8]) -> Result<Option<Bytes>, &'static str> {
-        let length = read_varint(input).ok_or("it is truncated")?;
-        if length < 0 {
-            return Ok(None);
-        }
-        let (field, rest) = usize::try_from(length)
-            .ok()
-            .and_then(|length| input.split_at_checked(length))
-            .ok_or("a field is longer than the record")?;
-        *input = rest;
-        Ok(Some(self.rest.slice_ref(field)))
     }
 
     fn invalid_record(&mut self, reason: &'static str) -> BatchError {
@@ -102,32 +110,41 @@ impl RawRecords {
     }
 }
 
+/// A byte string with a length prefix; `None` for a negative length.
+#[inline]
+fn read_bytes<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
+    let length = read_varint(input).ok_or("it is truncated")?;
+    let Ok(length) = usize::try_from(length) else {
+        return Ok(None);
+    };
+    let (field, rest) =
+        input.split_at_checked(length).ok_or("a field is longer than the record")?;
+    *input = rest;
+    Ok(Some(field))
+}
+
 impl Iterator for RawRecords {
     type Item = Result<RawRecord, BatchError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.error.take() {
-            return Some(Err(error));
-        }
-        if self.next == self.count {
-            return None;
-        }
-        match self.read_record() {
-            Ok(_) if self.next + 1 == self.count && !self.rest.is_empty() => {
-                Some(Err(self.invalid_record("it is followed by trailing bytes")))
-            }
-            Ok(record) => {
-                self.next += 1;
-                Some(Ok(record))
-            }
-            Err(reason) => Some(Err(self.invalid_record(reason))),
-        }
+        let share = |field| self.bytes.slice_ref(field);
+        let record = self.cursor.next(&self.bytes)?;
+        Some(record.map(|(key, value)| RawRecord { key: key.map(share), value: share(value) }))
     }
 }
 
 /// Iterates over the values of a data batch. It ends after the first error.
 #[derive(Debug, Clone)]
 pub struct RecordValues(pub(super) RawRecords);
+
+impl RecordValues {
+    /// The next value like [`next`](Iterator::next), but borrowed. That saves two atomic operations,
+    /// which take as long as finding the value.
+    pub fn next_borrowed(&mut self) -> Option<Result<&[u8], BatchError>> {
+        let RawRecords { bytes, cursor } = &mut self.0;
+        Some(cursor.next(bytes)?.map(|(_, value)| value))
+    }
+}
 
 impl Iterator for RecordValues {
     type Item = Result<Bytes, BatchError>;

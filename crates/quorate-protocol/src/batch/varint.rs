@@ -1,36 +1,54 @@
 //! Zigzag varints, which Kafka uses only in records.
 
-use bytes::{BufMut, BytesMut};
-
 /// The number of bytes that [`write_varint`] writes.
+#[inline]
 pub(super) fn varint_size(value: i32) -> usize {
     let bits = 32 - zigzag(value).leading_zeros() as usize;
     bits.max(1).div_ceil(7)
 }
 
 /// Writes a zigzag varint.
-pub(super) fn write_varint(into: &mut BytesMut, value: i32) {
+#[inline]
+pub(super) fn write_varint(into: &mut Vec<u8>, value: i32) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
-        into.put_u8(rest as u8 | 0x80);
+        into.push(rest as u8 | 0x80);
         rest >>= 7;
     }
-    into.put_u8(rest as u8);
+    into.push(rest as u8);
 }
 
 /// Reads a zigzag varint of 32 bits and advances `bytes`; `None` if it is truncated or too long.
+#[inline]
 pub(super) fn read_varint(bytes: &mut &[u8]) -> Option<i32> {
     let raw = u32::try_from(read_varint_bits(bytes, 5)?).ok()?;
     Some((raw >> 1) as i32 ^ -((raw & 1) as i32))
 }
 
 /// Reads a zigzag varint of 64 bits and advances `bytes`; `None` if it is truncated or too long.
+#[inline]
 pub(super) fn read_varlong(bytes: &mut &[u8]) -> Option<i64> {
     let raw = read_varint_bits(bytes, 10)?;
     Some((raw >> 1) as i64 ^ -((raw & 1) as i64))
 }
 
+#[inline]
 fn read_varint_bits(bytes: &mut &[u8], max_bytes: usize) -> Option<u64> {
+    // Lengths and offset deltas of records nearly always have one or two bytes.
+    match **bytes {
+        [low @ ..0x80, ref rest @ ..] => {
+            *bytes = rest;
+            Some(u64::from(low))
+        }
+        [low, high @ ..0x80, ref rest @ ..] => {
+            *bytes = rest;
+            Some(u64::from(low & 0x7f) | u64::from(high) << 7)
+        }
+        _ => read_long_varint_bits(bytes, max_bytes),
+    }
+}
+
+fn read_long_varint_bits(bytes: &mut &[u8], max_bytes: usize) -> Option<u64> {
     let mut raw: u128 = 0;
     for (index, byte) in bytes.iter().take(max_bytes).enumerate() {
         raw |= u128::from(byte & 0x7f) << (7 * index);
@@ -65,8 +83,15 @@ mod tests {
 
     proptest! {
         #[test]
+        fn short_varints_are_read_like_long_ones(bytes in prop::collection::vec(any::<u8>(), 0..4)) {
+            let (mut fast, mut plain) = (&bytes[..], &bytes[..]);
+            prop_assert_eq!(read_varint_bits(&mut fast, 5), read_long_varint_bits(&mut plain, 5));
+            prop_assert_eq!(fast, plain);
+        }
+
+        #[test]
         fn varints_round_trip_and_have_the_computed_size(value: i32, tail: Vec<u8>) {
-            let mut bytes = BytesMut::new();
+            let mut bytes = Vec::new();
             write_varint(&mut bytes, value);
             prop_assert_eq!(bytes.len(), varint_size(value));
             bytes.extend_from_slice(&tail);

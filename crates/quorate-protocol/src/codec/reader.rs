@@ -59,6 +59,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The number of remaining bytes.
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.end - self.position
     }
@@ -69,6 +70,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Fails if there are remaining bytes.
+    #[inline]
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
@@ -201,6 +203,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The length of a byte string or the number of array elements; `None` for null.
+    #[inline]
     pub(super) fn read_length(&mut self, format: WireFormat) -> Result<Option<usize>, DecodeError> {
         let length = if format.flexible {
             i64::from(self.read_uvarint()?) - 1
@@ -210,6 +213,7 @@ impl<'a> Reader<'a> {
         self.check_length(length)
     }
 
+    #[inline]
     fn check_length(&self, length: i64) -> Result<Option<usize>, DecodeError> {
         match usize::try_from(length) {
             Ok(length) => Ok(Some(length)),
@@ -230,6 +234,7 @@ impl<'a> Reader<'a> {
 
     /// An array of `count` elements. A count that the remaining bytes cannot hold is rejected
     /// before anything is allocated.
+    #[inline]
     pub(super) fn read_array<T: Wire>(
         &mut self,
         format: WireFormat,

@@ -55,6 +55,7 @@ impl UnknownTags {
     }
 
     /// Sorts the fields. The error is a duplicate tag.
+    #[inline]
     pub(super) fn sort(&mut self) -> Result<(), u32> {
         let Some(RawTaggedFields(tags)) = self.0.as_deref_mut() else {
             return Ok(());
@@ -67,6 +68,7 @@ impl UnknownTags {
     }
 
     /// The fields in ascending order of their tags.
+    #[inline]
     pub fn as_slice(&self) -> &[RawTaggedField] {
         self.0.as_deref().map_or(&[], |RawTaggedFields(tags)| tags)
     }

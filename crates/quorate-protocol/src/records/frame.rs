@@ -24,8 +24,8 @@ impl VersionedRecord {
     }
 
     /// Decodes the value of a data record of the log. Trailing bytes are an error.
-    pub fn decode_frame(frame: &Bytes) -> Result<VersionedRecord, DecodeError> {
-        let mut reader = Reader::from_shared(frame);
+    pub fn decode_frame(frame: &[u8]) -> Result<VersionedRecord, DecodeError> {
+        let mut reader = Reader::new(frame);
         let frame_version = reader.read_uvarint()?;
         if frame_version != FRAME_VERSION {
             return Err(
@@ -51,12 +51,25 @@ impl VersionedRecord {
     pub fn encode_frames<'a>(
         records: impl IntoIterator<Item = &'a VersionedRecord>,
     ) -> Result<Vec<Bytes>, EncodeError> {
+        VersionedRecord::encode_frames_until(records, usize::MAX)
+    }
+
+    /// The same, but stops after the record with which the values reach `target_bytes`.
+    pub fn encode_frames_until<'a>(
+        records: impl IntoIterator<Item = &'a VersionedRecord>,
+        target_bytes: usize,
+    ) -> Result<Vec<Bytes>, EncodeError> {
+        let records = records.into_iter();
         let mut writer = Writer::default();
-        let mut ends = Vec::new();
+        let mut ends = Vec::with_capacity(records.size_hint().0);
         for record in records {
             record.write(&mut writer)?;
             ends.push(writer.len());
+            if writer.len() >= target_bytes {
+                break;
+            }
         }
+
         let buffer = writer.freeze();
         let mut start = 0;
         let frames = ends.into_iter().map(|end| {
@@ -101,6 +114,14 @@ mod tests {
         assert_eq!(VersionedRecord::encode_frames([]), Ok(Vec::new()));
     }
 
+    #[test]
+    fn encoding_stops_after_the_record_that_reaches_the_target() {
+        // Each frame has four bytes.
+        let records = vec![VersionedRecord::new(0, NoOpRecord::default()); 3];
+        let count = |bytes| VersionedRecord::encode_frames_until(&records, bytes).unwrap().len();
+        assert_eq!([0, 4, 5, 8, 9, 100].map(count), [1, 1, 2, 2, 3, 3]);
+    }
+
     /// Logs contain these bytes, and Kafka has no vector for them.
     #[test]
     fn a_table_entry_has_a_fixed_format() {
@@ -115,12 +136,12 @@ mod tests {
             let record = VersionedRecord::new(0, entry);
             let frame = [&b"\x01\x90\x4e\0\x02t"[..], &[7; 16], b"\x02k", encoded, b"\0"].concat();
             assert_eq!(record.encode_frame().unwrap(), frame);
-            assert_eq!(VersionedRecord::decode_frame(&frame.into()), Ok(record));
+            assert_eq!(VersionedRecord::decode_frame(&frame), Ok(record));
         }
     }
 
     fn error_kind(frame: &'static [u8]) -> DecodeErrorKind {
-        let result = VersionedRecord::decode_frame(&Bytes::from_static(frame));
+        let result = VersionedRecord::decode_frame(frame);
         result.unwrap_err().kind()
     }
 
