@@ -96,7 +96,12 @@ impl BitmapChunk {
     fn insert(&mut self, low: u16) -> bool {
         match self {
             BitmapChunk::Sparse(members) => {
-                let Err(place) = members.binary_search(&low) else {
+                // New partitions mostly get the highest ordinals.
+                let found = match members.last() {
+                    Some(last) if *last >= low => members.binary_search(&low),
+                    _ => Err(members.len()),
+                };
+                let Err(place) = found else {
                     return false;
                 };
 

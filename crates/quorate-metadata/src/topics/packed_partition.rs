@@ -88,7 +88,8 @@ impl PackedPartition {
 
         // The directories come last, so that a partition that cannot be packed interns none.
         for (place, directory) in partition.directories.iter().enumerate() {
-            packed.directories[place] = directories.assign_number(*directory);
+            let broker = NodeId(packed.replicas[place]);
+            packed.directories[place] = directories.assign_number(broker, *directory);
         }
         Some(packed)
     }

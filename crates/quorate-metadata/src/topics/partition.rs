@@ -125,8 +125,8 @@ impl Partition {
     }
 }
 
-/// The list of the mapped values. For a list that needs no allocation this is several times as fast
-/// as `collect`, which checks the capacity and moves the list.
+/// The list of the mapped values. For a list that needs no allocation this is faster than `collect`,
+/// which checks the capacity and moves the list.
 #[inline]
 pub(super) fn map_to_list<A: Copy, B: Default, const N: usize>(
     values: &[A],
@@ -140,4 +140,19 @@ where
     }
     let items = std::array::from_fn(|at| values.get(at).copied().map_or_else(B::default, &map));
     SmallVec::from_buf_and_len(items, values.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mapped_list_equals_a_collected_one_at_every_length() {
+        let ids = [7, -1, 0, 3, 7, 9];
+        for ids in (0..=ids.len()).map(|len| &ids[..len]) {
+            let (mapped, collected): (NodeList, NodeList) =
+                (map_to_list(ids, NodeId), ids.iter().copied().map(NodeId).collect());
+            assert_eq!(mapped, collected);
+        }
+    }
 }

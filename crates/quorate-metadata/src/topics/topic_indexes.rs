@@ -247,8 +247,8 @@ impl From<&Partition> for IndexedFields {
     }
 }
 
-/// The index of a broker in the tree. Records may have negative ids.
-fn broker_key(broker: NodeId) -> u32 {
+/// The index of a broker in a [`RadixTree`]. Records may have negative ids.
+pub(super) fn broker_key(broker: NodeId) -> u32 {
     broker.0.cast_unsigned()
 }
 

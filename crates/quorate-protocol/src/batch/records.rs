@@ -138,8 +138,8 @@ impl Iterator for RawRecords {
 pub struct RecordValues(pub(super) RawRecords);
 
 impl RecordValues {
-    /// The next value like [`next`](Iterator::next), but borrowed. That saves two atomic operations,
-    /// which take as long as finding the value.
+    /// The next value like [`next`](Iterator::next), but borrowed. That saves the two atomic
+    /// operations of sharing the batch.
     pub fn next_borrowed(&mut self) -> Option<Result<&[u8], BatchError>> {
         let RawRecords { bytes, cursor } = &mut self.0;
         Some(cursor.next(bytes)?.map(|(_, value)| value))
