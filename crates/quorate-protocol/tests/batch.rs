@@ -314,7 +314,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_batches_cause_no_panic(
+    fn damaged_batches_cause_no_panic_and_borrowed_values_equal_shared_ones(
         values in any_values(),
         at: prop::sample::Index,
         byte: u8,
@@ -323,6 +323,13 @@ proptest! {
         let at = BATCH_HEADER_BYTES + at.index(good.len() - BATCH_HEADER_BYTES);
         let batch = BatchView::new(modified(&good, |bytes| bytes[at] = byte)).unwrap();
         prop_assert!(batch.record_values().count() <= values.len());
+
+        let mut borrowed = batch.record_values();
+        for value in batch.record_values() {
+            let copy = borrowed.next_borrowed().map(|it| it.map(Bytes::copy_from_slice));
+            prop_assert_eq!(copy, Some(value));
+        }
+        prop_assert_eq!(borrowed.next_borrowed(), None);
     }
 }
 

@@ -163,7 +163,10 @@ impl TopicIndexes {
     }
 
     pub(super) fn are_all_in_sync(&self) -> bool {
-        self.brokers.values().all(|shares| shares.isr_member_count == shares.replicas.len())
+        self.brokers
+            .iter_from(0)
+            .map(|(_, broker)| broker)
+            .all(|shares| shares.isr_member_count == shares.replicas.len())
     }
 
     pub(super) fn leaderless(&self) -> &Bitmap {
