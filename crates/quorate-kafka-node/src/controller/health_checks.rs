@@ -28,7 +28,7 @@ use crate::health::{
     default_min_isr, format_count, quorum_problems,
 };
 
-/// Less than a millisecond of work.
+/// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
 const PARTITIONS_PER_ROUND: usize = 2_000;
 
 /// Each check holds an image, and with it the memory of replaced partitions.

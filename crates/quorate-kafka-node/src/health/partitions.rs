@@ -79,8 +79,8 @@ impl PartitionHealth {
     /// Checks all partitions. `default_min_isr` applies where the metadata sets no `min.insync.replicas`; see
     /// [`default_min_isr`].
     ///
-    /// This takes about a second for ten million partitions, unless all of them are in sync. Do not call it on the event
-    /// loop of a node.
+    /// This takes about 1.6 s for ten million partitions or a million topics, unless all replicas are in sync. Do not
+    /// call it on the event loop of a node.
     pub fn scan(image: &MetadataImage, default_min_isr: usize) -> PartitionHealth {
         let mut scan = PartitionScan::new(image.clone(), default_min_isr, None);
         scan.run_step(usize::MAX);

@@ -95,13 +95,19 @@ impl Findings {
 
         for (&id, report) in &reports {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
-            if leader.is_some_and(|leader| leader != id) && !report.is_ready {
-                let summary = match report.has_leader {
-                    true => format!("Controller {id} has not caught up with the leader"),
-                    false => format!("Controller {id} does not hear from the leader"),
-                };
-                self.problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
+
+            // Without a leader no controller is ready, and that is reported already.
+            if leader.is_none() || report.is_ready {
+                continue;
             }
+            let summary = if leader == Some(id) {
+                format!("Leader {id} has not loaded the committed metadata yet")
+            } else if report.has_leader {
+                format!("Controller {id} has not caught up with the leader")
+            } else {
+                format!("Controller {id} does not hear from the leader")
+            };
+            self.problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
         }
 
         for (id, address) in survey.voters() {
