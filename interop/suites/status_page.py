@@ -217,6 +217,9 @@ class StatusPageSuite:
 
         self.open_page(1, f"{PARTITIONS + 6:,} in", f"{BROKERS - 2} of {BROKERS:,} active", "below the minimum ISR")
         self.save_screenshot("million")
+        self.browser.evaluate("document.querySelector('#brokers button').click()")
+        self.browser.wait_for_text(f"kafka-{3 + BROKERS}.example.org", "Show fewer")
+
         size = len(http_get(self.http[1], "/status.json")[1])
         check(size < STATUS_BYTES_MAX, f"{size} bytes")
         return f"{size // 1000} KB"
