@@ -18,6 +18,8 @@ pub(crate) struct QuorumLog<'a, C> {
     /// The end of Raft's log at the last flush.
     base: Offset,
     batches: Vec<Vec<Bytes>>,
+    /// The total size of the batches that were joined to the last of `batches`.
+    last_batch_bytes: usize,
     codec: PhantomData<C>,
 }
 
@@ -28,6 +30,7 @@ impl<'a, C> QuorumLog<'a, C> {
             quorum,
             now,
             batches: Vec::new(),
+            last_batch_bytes: 0,
             codec: PhantomData,
         }
     }
@@ -57,12 +60,25 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         let mut encoded = Vec::with_capacity(batches.len());
         for records in batches {
             let values = C::encode_records(records).map_err(|_| LogAppendError::TooLarge)?;
-            if data_batch_size(values.iter().map(Bytes::len)) > MAX_BATCH_BYTES {
+            let bytes = data_batch_size(values.iter().map(Bytes::len));
+            if bytes > MAX_BATCH_BYTES {
                 return Err(LogAppendError::TooLarge);
             }
-            encoded.push(values);
+            encoded.push((values, bytes));
         }
-        self.batches.extend(encoded);
+
+        // A record grows by up to two bytes in a longer batch, so joined batches stay well below the limit.
+        let joined_bytes_max = C::JOINED_BATCH_BYTES_MAX.min(MAX_BATCH_BYTES / 2);
+        for (values, bytes) in encoded {
+            self.last_batch_bytes += bytes;
+            match self.batches.last_mut() {
+                Some(last) if self.last_batch_bytes <= joined_bytes_max => last.extend(values),
+                _ => {
+                    self.batches.push(values);
+                    self.last_batch_bytes = bytes;
+                }
+            }
+        }
         Ok(())
     }
 

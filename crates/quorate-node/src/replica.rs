@@ -41,6 +41,10 @@ pub trait Codec {
     /// The progress of loading a snapshot.
     type SnapshotLoader;
 
+    /// The batches of one round are joined up to about this size, because each batch costs work on every replica.
+    /// With 0 each command has its own batch.
+    const JOINED_BATCH_BYTES_MAX: usize = 0;
+
     /// Encodes the records of one batch.
     ///
     /// # Errors

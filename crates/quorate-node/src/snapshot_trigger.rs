@@ -6,11 +6,12 @@ use quorate_types::MonoTime;
 
 /// A snapshot is due after a number of bytes of log, or some time after the last one.
 ///
-/// The log must also grow by the size of the last snapshot, so that the snapshots of a large
-/// cluster cost no more than its log.
+/// The log must also grow by a multiple of the size of the last snapshot, so that the snapshots of a
+/// large cluster cost no more than its log.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotTrigger {
     max_bytes: u64,
+    expansion_factor: u64,
     max_interval: Option<Duration>,
     /// The size of the last snapshot.
     last_snapshot_bytes: u64,
@@ -27,9 +28,15 @@ impl SnapshotTrigger {
 
     /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last one. Zero disables a
     /// limit.
-    pub(crate) fn new(max_bytes: u64, max_interval: Duration, now: MonoTime) -> SnapshotTrigger {
+    pub(crate) fn new(
+        max_bytes: u64,
+        expansion_factor: u64,
+        max_interval: Duration,
+        now: MonoTime,
+    ) -> SnapshotTrigger {
         SnapshotTrigger {
             max_bytes,
+            expansion_factor,
             max_interval: if max_interval.is_zero() { None } else { Some(max_interval) },
             last_snapshot_bytes: 0,
             applied_bytes: 0,
@@ -46,8 +53,9 @@ impl SnapshotTrigger {
 
     /// Whether a snapshot is due now: not if there are no new records.
     pub(crate) fn is_snapshot_due(&self, now: MonoTime) -> bool {
-        let has_enough_bytes = self.max_bytes > 0
-            && self.applied_bytes >= self.max_bytes.max(self.last_snapshot_bytes);
+        let growth = self.last_snapshot_bytes.saturating_mul(self.expansion_factor);
+        let has_enough_bytes =
+            self.max_bytes > 0 && self.applied_bytes >= self.max_bytes.max(growth);
         let is_old = self.max_interval.is_some_and(|age| now.since(self.last_snapshot_at) >= age);
         self.has_new_records && (has_enough_bytes || is_old)
     }
@@ -79,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_due_after_enough_bytes_or_time() {
-        let mut trigger = SnapshotTrigger::new(100, HOUR, MonoTime::ZERO);
+        let mut trigger = SnapshotTrigger::new(100, 1, HOUR, MonoTime::ZERO);
         assert!(!trigger.is_snapshot_due(MonoTime::ZERO + HOUR), "nothing was applied");
         trigger.add_applied_bytes(99);
         assert!(!trigger.is_snapshot_due(MonoTime::ZERO));
@@ -90,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_resets_both_limits() {
-        let mut trigger = SnapshotTrigger::new(100, HOUR, MonoTime::ZERO);
+        let mut trigger = SnapshotTrigger::new(100, 1, HOUR, MonoTime::ZERO);
         trigger.add_applied_bytes(100);
         trigger.on_snapshot_started(MonoTime(5));
         assert!(!trigger.is_snapshot_due(MonoTime(5) + HOUR));
@@ -104,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_log_grows_by_the_size_of_the_last_snapshot_before_the_next() {
-        let mut trigger = SnapshotTrigger::new(100, HOUR, MonoTime::ZERO);
+        let mut trigger = SnapshotTrigger::new(100, 1, HOUR, MonoTime::ZERO);
         trigger.on_snapshot_written(250);
         trigger.add_applied_bytes(249);
         assert!(!trigger.is_snapshot_due(MonoTime::ZERO));
@@ -116,8 +124,18 @@ mod tests {
     }
 
     #[test]
+    fn the_expansion_factor_multiplies_the_size_of_the_last_snapshot() {
+        let mut trigger = SnapshotTrigger::new(100, 4, HOUR, MonoTime::ZERO);
+        trigger.on_snapshot_written(250);
+        trigger.add_applied_bytes(999);
+        assert!(!trigger.is_snapshot_due(MonoTime::ZERO));
+        trigger.add_applied_bytes(1);
+        assert!(trigger.is_snapshot_due(MonoTime::ZERO));
+    }
+
+    #[test]
     fn zero_disables_a_limit() {
-        let mut trigger = SnapshotTrigger::new(0, Duration::ZERO, MonoTime::ZERO);
+        let mut trigger = SnapshotTrigger::new(0, 1, Duration::ZERO, MonoTime::ZERO);
         trigger.add_applied_bytes(u64::MAX);
         assert!(!trigger.is_snapshot_due(MonoTime(u64::MAX)));
     }

@@ -31,6 +31,9 @@ const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 pub struct SnapshotConfig {
     /// `metadata.log.max.record.bytes.between.snapshots`; 0 for never.
     pub max_bytes_between_snapshots: u64,
+    /// The log must also grow by this many times the size of the last snapshot. A larger factor means less work for
+    /// snapshots, but more disk space and a longer restart. Kafka has no such setting; the default is 1.
+    pub expansion_factor: u64,
     /// `metadata.log.max.snapshot.interval.ms`; 0 for never.
     pub max_interval: Duration,
     /// `metadata.max.retention.bytes` and `metadata.max.retention.ms`.
@@ -43,6 +46,7 @@ impl Default for SnapshotConfig {
     fn default() -> SnapshotConfig {
         SnapshotConfig {
             max_bytes_between_snapshots: SnapshotTrigger::DEFAULT_MAX_BYTES,
+            expansion_factor: 1,
             max_interval: SnapshotTrigger::DEFAULT_MAX_INTERVAL,
             retention: Retention::default(),
             clean_every: CLEAN_INTERVAL,
@@ -110,6 +114,7 @@ impl SnapshotScheduler {
         SnapshotScheduler {
             trigger: SnapshotTrigger::new(
                 config.max_bytes_between_snapshots,
+                config.expansion_factor,
                 config.max_interval,
                 now,
             ),

@@ -116,7 +116,6 @@ impl<N: Node> EventLoop<N> {
         Ok(())
     }
 
-    /// Queues inputs of accepted connections, and handles everything else at once.
     fn handle_message(
         &mut self,
         now: Now,
@@ -124,6 +123,12 @@ impl<N: Node> EventLoop<N> {
     ) -> Result<(), CrashRequested> {
         let input = match message {
             EventLoopMessage::Input(input) => input,
+            EventLoopMessage::Frames { conn, frames } => {
+                for frame in frames {
+                    self.accept_input(now, NodeInput::Frame { conn, frame });
+                }
+                return Ok(());
+            }
             EventLoopMessage::Opened { conn, sender, input } => {
                 self.senders.insert(conn, sender);
                 input
@@ -147,7 +152,12 @@ impl<N: Node> EventLoop<N> {
             EventLoopMessage::Wake => return Ok(()),
             EventLoopMessage::Crash => return Err(CrashRequested),
         };
+        self.accept_input(now, input);
+        Ok(())
+    }
 
+    /// Queues an input of an accepted connection, and handles any other at once.
+    fn accept_input(&mut self, now: Now, input: NodeInput) {
         match input.conn() {
             Some(conn @ ConnId::Accepted(_)) => {
                 let is_urgent = input.is_urgent();
@@ -155,7 +165,6 @@ impl<N: Node> EventLoop<N> {
             }
             Some(ConnId::Outbound(_)) | None => self.handle_input(now, input),
         }
-        Ok(())
     }
 
     fn handle_input(&mut self, now: Now, input: NodeInput) {
@@ -175,9 +184,9 @@ impl<N: Node> EventLoop<N> {
         let reason = self.execute_outputs_except_frames(&mut frames);
 
         self.round += 1;
-        for (conn, frame) in frames {
-            match (frame, self.senders.get_mut(&conn)) {
-                (Some(frame), Some(sender)) => sender.send_frame(frame, self.round),
+        for (conn, frames) in frames {
+            match (frames, self.senders.get_mut(&conn)) {
+                (Some(frames), Some(sender)) => sender.send_frames(frames, self.round),
                 (Some(_), None) => {}
                 (None, _) => drop(self.senders.remove(&conn)),
             }
@@ -185,10 +194,11 @@ impl<N: Node> EventLoop<N> {
         reason
     }
 
-    /// Collects the frames to send in `frames`; `None` stands for closing the connection.
+    /// Collects the frames to send in `frames`, consecutive ones of a connection together. `None` stands for closing the
+    /// connection.
     fn execute_outputs_except_frames(
         &mut self,
-        frames: &mut Vec<(ConnId, Option<Bytes>)>,
+        frames: &mut Vec<(ConnId, Option<Vec<Bytes>>)>,
     ) -> Option<ExitReason> {
         while let Some(output) = self.node.poll() {
             match output {
@@ -196,7 +206,10 @@ impl<N: Node> EventLoop<N> {
                 NodeOutput::Resolve { lookup, hosts } => {
                     self.connector.find_resolvable_hosts(lookup, hosts)
                 }
-                NodeOutput::Send { conn, frame } => frames.push((conn, Some(frame))),
+                NodeOutput::Send { conn, frame } => match frames.last_mut() {
+                    Some((last, Some(earlier))) if *last == conn => earlier.push(frame),
+                    _ => frames.push((conn, Some(vec![frame]))),
+                },
                 NodeOutput::Close { conn } => frames.push((conn, None)),
 
                 // Takes effect before the response is sent that lets the peer continue.

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{ConnId, NodeInput};
@@ -10,6 +11,12 @@ use crate::connection::FrameSender;
 
 pub(crate) enum EventLoopMessage {
     Input(NodeInput),
+    /// Frames that were received together. One by one, the first would begin a round and a sync of the log without the
+    /// others.
+    Frames {
+        conn: ConnId,
+        frames: Vec<Bytes>,
+    },
     /// A connection was opened.
     Opened {
         conn: ConnId,

@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::ConnectionConfig;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client_connections::ClientConnections;
-use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout};
+use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout, is_forwarded};
 use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::{EncodingError, StateMachine};
 
@@ -27,6 +27,10 @@ pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// After this time without a response the client tries another replica, and earlier if its timeout is short.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The requests that a client sends at a time. Further ones wait in the client: in a socket their attempts would time out,
+/// and the repetitions would add to the load.
+pub(crate) const IN_FLIGHT_REQUESTS_MAX: usize = 512;
 
 /// The pause between two attempts.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(10);
@@ -44,6 +48,13 @@ pub enum RequestError {
     /// The request was sent, but there was no response in time. It may have taken effect, or may still do so.
     #[error("there was no response in time; the request may have taken effect, or may still do so")]
     OutcomeUnknown,
+    /// The request was not sent, because it has waited for half of its timeout behind others of the same client, which
+    /// sends 512 at a time. The service is too slow for them, or has no leader. The request had no effect.
+    #[error(
+        "the request was not sent, because too many earlier ones of this client still wait for the service; it had no \
+         effect; submit fewer requests, and check that the service has a leader"
+    )]
+    Overloaded,
     /// The request, its records or its response are too large. The request had no effect.
     ///
     /// A request may have 8 MiB. It may lead to 10,000 records, which may have 8 MiB together with the response,
@@ -185,8 +196,13 @@ impl<S: StateMachine> Client<S> {
     /// Repeats a request until there is a response or the time is over.
     async fn send(&self, request: ClientRequest) -> Result<Bytes, RequestError> {
         let attempts = Mutex::new(RequestAttempts::new(request)?);
-        let response = timeout(self.timeout, self.send_until_response(&attempts)).await;
-        response.unwrap_or_else(|_| {
+        let deadline = Instant::now() + self.timeout;
+
+        // Under lasting overload each request would otherwise be sent just before its deadline, and none would succeed.
+        let permit = timeout(self.timeout / 2, self.connections.request_permits.acquire()).await;
+        let _permit = permit.map_err(|_| RequestError::Overloaded)?;
+
+        self.send_until_response(&attempts, deadline).await.unwrap_or_else(|| {
             if attempts.lock().may_take_effect() {
                 return Err(RequestError::OutcomeUnknown);
             }
@@ -194,11 +210,13 @@ impl<S: StateMachine> Client<S> {
         })
     }
 
-    /// Sends the request to one replica after the other, with at most one open attempt for each.
+    /// Sends the request to one replica after the other, with at most one open attempt for each. `None` if there is no
+    /// response at the deadline.
     async fn send_until_response(
         &self,
         attempts: &Mutex<RequestAttempts>,
-    ) -> Result<Bytes, RequestError> {
+        deadline: Instant,
+    ) -> Option<Result<Bytes, RequestError>> {
         let replica_count = self.connections.addresses.len();
         // The last replica gets two shares of the timeout.
         let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
@@ -214,10 +232,14 @@ impl<S: StateMachine> Client<S> {
                 next_replica = replica + 1;
             }
 
-            let ended = timeout(next_replica_delay, remove_first_ended(&mut open_attempts)).await;
+            let wait_end = deadline.min(Instant::now() + next_replica_delay);
+            let ended = timeout_at(wait_end, remove_first_ended(&mut open_attempts)).await;
             if let Ok((replica, Some(response))) = ended {
                 first.on_response(replica);
-                return response;
+                return Some(response);
+            }
+            if Instant::now() >= deadline {
+                return None;
             }
         }
     }
@@ -233,6 +255,9 @@ impl<S: StateMachine> Client<S> {
             let connection = connection.open().await?;
             let (attempt, request) = attempts.lock().next_attempt();
             let response = connection.send(&request).await.ok()?;
+            if is_forwarded(&response) {
+                self.connections.on_request_forwarded(replica);
+            }
             attempts.lock().on_response(attempt, response).transpose()
         };
 

@@ -3,13 +3,24 @@
 //! A replica that does not respond cannot be told from a slow one. So the client goes by evidence only: it keeps a
 //! connection and a replica while they respond. A request can be dropped at any time, by its timeout or by the
 //! caller, so the guards here do their work when they are dropped.
+//!
+//! Any replica forwards requests to the leader, but that costs a round trip and the time of that replica. So a busy client
+//! looks for the leader. It does so beside its requests, which must not wait for a replica that hangs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_client::{Connection, ConnectionConfig};
-use tokio::sync::OnceCell;
+use quorate_types::ErrorCode;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::timeout;
+
+use crate::client::{ATTEMPT_TIMEOUT, IN_FLIGHT_REQUESTS_MAX};
+use crate::client_request::{ClientRequest, is_forwarded, request_envelope};
+
+/// The client looks for the leader after this many forwarded requests.
+const FORWARDED_REQUESTS_PER_SEARCH: usize = 1000;
 
 /// A connection that the first of its users opens.
 type SharedConnection = Arc<OnceCell<Connection>>;
@@ -21,6 +32,9 @@ pub(crate) struct ClientConnections {
     connections: Vec<Mutex<SharedConnection>>,
     /// The index of the replica at which the next request starts.
     first_replica: AtomicUsize,
+    forwarded_request_count: AtomicUsize,
+    /// One for each request in flight. It is never closed.
+    pub(crate) request_permits: Semaphore,
     config: ConnectionConfig,
 }
 
@@ -30,6 +44,8 @@ impl ClientConnections {
             connections: addresses.iter().map(|_| Mutex::default()).collect(),
             addresses,
             first_replica: AtomicUsize::new(0),
+            forwarded_request_count: AtomicUsize::new(0),
+            request_permits: Semaphore::new(IN_FLIGHT_REQUESTS_MAX),
             config,
         }
     }
@@ -48,6 +64,30 @@ impl ClientConnections {
         }
         let connection = Arc::clone(&current);
         ConnectionInUse { connections: self, replica, connection, is_kept: false }
+    }
+
+    /// Counts a request that this replica has forwarded, and from time to time asks the others whether they lead.
+    pub(crate) fn on_request_forwarded(self: &Arc<Self>, follower: usize) {
+        let count = self.forwarded_request_count.fetch_add(1, Ordering::Relaxed) + 1;
+        if !count.is_multiple_of(FORWARDED_REQUESTS_PER_SEARCH) {
+            return;
+        }
+        for replica in (0..self.addresses.len()).filter(|replica| *replica != follower) {
+            tokio::spawn(timeout(ATTEMPT_TIMEOUT, Arc::clone(self).switch_if_leader(replica)));
+        }
+    }
+
+    /// Lets requests start at this replica if it confirms a read itself.
+    async fn switch_if_leader(self: Arc<Self>, replica: usize) -> Option<()> {
+        let connection = self.connection(replica);
+        let read = request_envelope(ClientRequest::Read.encode());
+        let response = connection.open().await?.send(&read).await.ok()?;
+        connection.keep();
+
+        if response.error_code == ErrorCode::None && !is_forwarded(&response) {
+            self.first_replica.store(replica, Ordering::Relaxed);
+        }
+        Some(())
     }
 }
 

@@ -24,6 +24,9 @@ pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
 /// The tagged field of an Envelope with the time limit of its attempt in milliseconds, if that is not the usual one.
 const ATTEMPT_TIMEOUT_TAG: u32 = 10_000;
 
+/// The empty tagged field of a response that a replica has got from the leader.
+const FORWARDED_TAG: u32 = 10_000;
+
 const SUBMIT: u8 = 0;
 const READ: u8 = 1;
 const REMOVE_VOTER: u8 = 2;
@@ -292,6 +295,16 @@ pub(crate) fn response_envelope(result: Result<Bytes, ErrorCode>) -> EnvelopeRes
         Err(error) => (None, error),
     };
     EnvelopeResponse { response_data, error_code, ..Default::default() }
+}
+
+/// Tells the client that it does not talk to the leader.
+pub(crate) fn mark_as_forwarded(mut response: EnvelopeResponse) -> EnvelopeResponse {
+    response.unknown_tags.insert(RawTaggedField { tag: FORWARDED_TAG, data: Bytes::new() });
+    response
+}
+
+pub(crate) fn is_forwarded(response: &EnvelopeResponse) -> bool {
+    response.unknown_tags.as_slice().iter().any(|field| field.tag == FORWARDED_TAG)
 }
 
 #[cfg(test)]

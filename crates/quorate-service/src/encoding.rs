@@ -5,9 +5,10 @@
 //! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch can hold. Such a
 //! record is split into fragments, which are records of their own. The log has none.
 
+use std::sync::Arc;
 use std::{fmt, mem};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_engine::DecodedBatch;
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
@@ -16,7 +17,9 @@ use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, 
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
 use crate::completed_requests::{Completion, ServiceRequestId};
-use crate::state_machine::{EncodingError, FullState, LogRecord, ServiceController, StateMachine};
+use crate::state_machine::{
+    EncodingError, FullState, FullVersion, LogRecord, ServiceController, StateMachine,
+};
 
 /// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
@@ -25,9 +28,12 @@ impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
+    const JOINED_BATCH_BYTES_MAX: usize = 64 * 1024;
+
     fn encode_records(records: &[LogRecord<S::Record>]) -> Result<Vec<Bytes>, CodecError> {
-        catch_panic(|| records.iter().map(encode_log_record::<S>).collect())
-            .map_err(CodecError::new)?
+        let mut buffer = BytesMut::new();
+        let encode = |record| encode_log_record::<S>(record, &mut buffer);
+        catch_panic(|| records.iter().map(encode).collect()).map_err(CodecError::new)?
     }
 
     fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord<S::Record>>, CodecError> {
@@ -41,11 +47,12 @@ impl<S: StateMachine> Codec for ServiceController<S> {
     }
 
     fn snapshot_content(
-        full: FullState<S>,
+        version: FullVersion<S>,
         header: &SnapshotHeader,
         id: OffsetAndEpoch,
         now: WallTime,
     ) -> Result<Box<dyn SnapshotContent>, CodecError> {
+        let full = catch_panic(|| version.to_full_state()).map_err(CodecError::new)?;
         Ok(Box::new(SnapshotEncoder::new(full, header, id.epoch, now)?))
     }
 
@@ -53,7 +60,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
         loading: &mut Option<SnapshotDecoder<S>>,
         id: OffsetAndEpoch,
         chunk: Bytes,
-    ) -> Result<Option<LoadedState<FullState<S>>>, CodecError> {
+    ) -> Result<Option<LoadedState<FullVersion<S>>>, CodecError> {
         let failed = |error: CodecError| CodecError::in_snapshot(id, error);
         let mut current =
             loading.take().filter(|loading| loading.id == id).unwrap_or_else(|| SnapshotDecoder {
@@ -69,7 +76,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
                 return Err(CodecError::in_snapshot(id, "the file ends before its footer"));
             }
             return Ok(Some(LoadedState {
-                state: current.full_state,
+                state: current.full_state.into(),
                 last_append_time: current.last_append_time,
                 warning: None,
             }));
@@ -104,12 +111,21 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<Bytes, CodecError> {
-    let mut bytes = Vec::new();
+/// The size of a completed request without its response.
+const COMPLETED_BYTES: usize = 25;
+
+/// Encodes a record in the free room of `bytes`, so that small records share an allocation.
+fn encode_log_record<S: StateMachine>(
+    record: &LogRecord<S::Record>,
+    bytes: &mut BytesMut,
+) -> Result<Bytes, CodecError> {
     match record {
         LogRecord::Change(change) => {
+            let change = S::encode_record(change).map_err(CodecError::new)?;
+            // The completion of the request often follows.
+            bytes.reserve(1 + change.len() + 2 * COMPLETED_BYTES);
             bytes.put_u8(CHANGE);
-            bytes.extend(S::encode_record(change).map_err(CodecError::new)?);
+            bytes.put_slice(&change);
         }
 
         LogRecord::Completed { request, at_ms, completion } => {
@@ -119,20 +135,21 @@ fn encode_log_record<S: StateMachine>(record: &LogRecord<S::Record>) -> Result<B
                 Completion::ResponseDropped => (COMPLETED_WITHOUT_RESPONSE, &[][..]),
             };
 
+            bytes.reserve(COMPLETED_BYTES + response.len());
             bytes.put_u8(kind);
             bytes.put_u128(request.0);
             bytes.put_i64(*at_ms);
             bytes.put_slice(response);
         }
     }
-    Ok(bytes.into())
+    Ok(bytes.split().freeze())
 }
 
 fn decode_log_record<S: StateMachine>(
     mut value: &[u8],
 ) -> Result<LogRecord<S::Record>, EncodingError> {
     match value.try_get_u8()? {
-        CHANGE => S::decode_record(value).map(LogRecord::Change),
+        CHANGE => S::decode_record(value).map(Arc::new).map(LogRecord::Change),
         kind @ (COMPLETED | COMPLETED_WITHOUT_EFFECT | COMPLETED_WITHOUT_RESPONSE) => {
             Ok(LogRecord::Completed {
                 request: ServiceRequestId(value.try_get_u128()?),
@@ -271,9 +288,10 @@ impl SnapshotEncoder {
         let completed = full.completed_requests.into_iter().map(|(request, completion, at_ms)| {
             LogRecord::Completed { request, at_ms, completion }
         });
-        let records = changes.map(LogRecord::Change).chain(completed);
-        let values = records.flat_map(|record| {
-            let (encoded, error) = match encode_log_record::<S>(&record) {
+        let records = changes.map(Arc::new).map(LogRecord::Change).chain(completed);
+        let mut buffer = BytesMut::with_capacity(TARGET_BATCH_BYTES);
+        let values = records.flat_map(move |record| {
+            let (encoded, error) = match encode_log_record::<S>(&record, &mut buffer) {
                 Ok(encoded) => (Some(encoded), None),
                 Err(error) => (None, Some(error)),
             };

@@ -79,6 +79,7 @@ pub mod conformance;
 mod directory;
 mod encoding;
 mod first_start;
+mod leadership;
 mod options;
 mod peers;
 mod running_replica;
@@ -86,6 +87,7 @@ mod service;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod state_machine;
+mod state_versions;
 #[cfg(feature = "tls")]
 mod tls;
 
@@ -94,6 +96,7 @@ pub use client::{Client, RequestError};
 pub use completed_requests::ServiceRequestId;
 pub use directory::{DirectoryError, found_alone};
 pub use im::OrdMap;
+pub use leadership::Leadership;
 pub use options::ReplicaOptions;
 pub use peers::{InvalidPeers, Peers};
 pub use quorate_engine::EarlyReturn;

@@ -1,10 +1,11 @@
 //! One replica of a service as a node without I/O: it handles the requests of clients and of its peers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
+use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause, Priority};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
@@ -22,12 +23,14 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::rpc::VoterChangeResponse;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
-use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic};
+use quorate_types::{
+    Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic,
+};
 use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::service::CommittedState;
-use crate::state_machine::{Command, OnHandled, ServiceController, StateMachine};
+use crate::state_machine::{Command, FullVersion, OnHandled, ServiceController, StateMachine};
 
 /// The APIs of a replica. All but the last two are only for its peers and for tools.
 const APIS: [ApiKey; 11] = [
@@ -53,6 +56,10 @@ const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit of the leader transfer when a replica stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
+/// The requests in one round of the engine. A round costs no copy of the state, so it can be short: the followers then
+/// write its records while the leader handles the next requests.
+const ROUND_REQUESTS_MAX: usize = 32;
+
 /// A replica of a service.
 pub(crate) struct RunningReplica<S: StateMachine> {
     replica: Replica<ServiceController<S>>,
@@ -68,6 +75,8 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     status: NodeStatus,
     other_clusters: OtherClusters,
     committed_state: watch::Sender<CommittedState<S>>,
+    /// The epoch in which this replica handles requests.
+    leader_epoch: watch::Sender<Option<Epoch>>,
     /// What a leader had committed when this replica first heard of it, or led itself.
     first_leader_high_watermark: Option<Offset>,
     pub(crate) events: VecDeque<NodeEvent>,
@@ -82,6 +91,7 @@ pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) quorum: QuorumConfig,
     pub(crate) rng: Rng,
     pub(crate) committed_state: watch::Sender<CommittedState<S>>,
+    pub(crate) leader_epoch: watch::Sender<Option<Epoch>>,
     /// For the simulator.
     pub(crate) on_handled: Option<OnHandled>,
 }
@@ -95,10 +105,10 @@ impl<S: StateMachine> RunningReplica<S> {
         conn_ids: ConnIdAllocator,
         now: Now,
     ) -> Result<RunningReplica<S>, RecoveryError> {
-        let NodeConfig { service, status, quorum, mut rng, committed_state: committed, on_handled } =
-            config;
+        let NodeConfig { service, status, quorum, mut rng, on_handled, .. } = config;
         let controller = ServiceController { service, on_handled };
-        let engine = EngineConfig::default();
+        let engine =
+            EngineConfig { round_commands_max: ROUND_REQUESTS_MAX, ..EngineConfig::default() };
         let client_id = quorum.raft.local.id.to_string();
         let backoff = quorum.raft.retry_backoff;
 
@@ -113,7 +123,8 @@ impl<S: StateMachine> RunningReplica<S> {
             last_request_id: 0,
             status,
             other_clusters: OtherClusters::default(),
-            committed_state: committed,
+            committed_state: config.committed_state,
+            leader_epoch: config.leader_epoch,
             first_leader_high_watermark: None,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -301,7 +312,9 @@ impl<S: StateMachine> RunningReplica<S> {
                 continue;
             };
             match result {
-                Ok(response @ Response::Envelope(_)) => self.send_response(&to, response),
+                Ok(Response::Envelope(response)) => {
+                    self.send_response(&to, client_request::mark_as_forwarded(response))
+                }
                 // The leader may have handled the request.
                 _ => self.respond_to_client(&to, Err(ErrorCode::NetworkException)),
             }
@@ -328,16 +341,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     }
                 }
 
-                ReplicaEvent::Published { state, end } => {
-                    self.committed_state.send_replace(CommittedState {
-                        full_state: state,
-                        end: OffsetAndEpoch {
-                            offset: end,
-                            epoch: self.replica.quorum.raft().epoch(),
-                        },
-                        has_caught_up: self.has_caught_up(end),
-                    });
-                }
+                ReplicaEvent::Published { state, end } => self.publish_state(state, end),
 
                 ReplicaEvent::ReadConfirmed { upto, end } => {
                     let later = self.pending_reads.split_off(&ReadId(upto.0 + 1));
@@ -364,10 +368,8 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::Peer(event) => self.report_event(event),
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
 
-                // The state would be wrong from now on.
-                ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
-                    let fault = Some(NodeFailure::other(error));
-                    self.outputs.push_back(NodeOutput::Stopped { fault });
+                ReplicaEvent::EngineError(EngineError::Committed { cause }) => {
+                    self.stop_on_apply_error(cause)
                 }
                 ReplicaEvent::EngineError(error) => {
                     self.report_event(NodeEvent::Fault(error.to_string()))
@@ -380,6 +382,30 @@ impl<S: StateMachine> RunningReplica<S> {
                 }
             }
         }
+    }
+
+    /// Applies committed records to the state that readers see. They wait meanwhile, so they see no half of a request.
+    fn publish_state(&mut self, version: FullVersion<S>, end: Offset) {
+        let has_caught_up = self.has_caught_up(end);
+        let end = OffsetAndEpoch { offset: end, epoch: self.replica.quorum.raft().epoch() };
+
+        let mut applied = Ok(());
+        self.committed_state.send_modify(|committed| {
+            applied = version.state.commit();
+            *committed = match applied {
+                Ok(()) => CommittedState { version, end, has_caught_up },
+                Err(_) => CommittedState::empty(),
+            };
+        });
+        if let Err(panic) = applied {
+            self.stop_on_apply_error(ErrorCause::Panicked(panic));
+        }
+    }
+
+    /// Stops the replica, because its state would be wrong from now on.
+    fn stop_on_apply_error(&mut self, cause: ErrorCause<Infallible>) {
+        let fault = Some(NodeFailure::other(EngineError::Committed { cause }));
+        self.outputs.push_back(NodeOutput::Stopped { fault });
     }
 
     /// Whether a state that ends at `end` has everything that was committed when this replica started.
@@ -399,6 +425,14 @@ impl<S: StateMachine> RunningReplica<S> {
         if end > Offset::ZERO && self.has_caught_up(end) {
             self.committed_state.send_modify(|committed| committed.has_caught_up = true);
         }
+    }
+
+    /// Follows the publication of the state, which a task that learns of the leadership may read at once.
+    fn publish_leader_epoch(&self) {
+        // The engine does not know if the replica has lost its state.
+        let has_state = self.committed_state.borrow().has_caught_up;
+        let epoch = self.replica.engine.active_epoch().filter(|_| has_state);
+        self.leader_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
@@ -503,6 +537,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
             self.process_replica_events(now);
         }
         self.record_first_leader_high_watermark();
+        self.publish_leader_epoch();
         self.forwarder.tick(now.mono);
         self.process_forwarded_responses();
         self.connections.drain_outputs(&mut self.outputs);

@@ -24,14 +24,15 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::backup::{self, BackupError};
-use crate::client::{Client, RequestError, connection_config};
+use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX, RequestError, connection_config};
 use crate::completed_requests::ServiceRequestId;
 use crate::directory;
 use crate::first_start::{ReplicaNode, StartMode};
+use crate::leadership::Leadership;
 use crate::options::{self, ReplicaOptions};
 use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
 use crate::running_replica::NodeConfig;
-use crate::state_machine::{FullState, StateMachine};
+use crate::state_machine::{FullVersion, StateMachine};
 
 /// How long a read waits until this replica has the records that it must contain.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,9 +40,13 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often [`Service::serve`] checks that the replica is running.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth of what a busy
+/// service writes (Ongaro's thesis, 5.1.2).
+const SNAPSHOT_EXPANSION_FACTOR: u64 = 4;
+
 /// The committed state of a replica.
 pub(crate) struct CommittedState<S: StateMachine> {
-    pub(crate) full_state: FullState<S>,
+    pub(crate) version: FullVersion<S>,
     /// The offset after the last record, and the epoch of the replica.
     pub(crate) end: OffsetAndEpoch,
     /// Whether it has everything that was committed when the replica started. Before that it is empty, or a state of
@@ -53,14 +58,14 @@ impl<S: StateMachine> CommittedState<S> {
     /// The state without records.
     pub(crate) fn empty() -> CommittedState<S> {
         CommittedState {
-            full_state: FullState::default(),
+            version: FullVersion::default(),
             end: OffsetAndEpoch::default(),
             has_caught_up: false,
         }
     }
 
     pub(crate) fn state_and_offset(&self) -> (S::State, i64) {
-        (self.full_state.state.clone(), self.end.offset.0)
+        (self.version.state.to_state(), self.end.offset.0)
     }
 
     fn state_if_caught_up(&self) -> Option<(S::State, i64)> {
@@ -74,6 +79,7 @@ pub struct Service<S: StateMachine> {
     node: NodeHandle,
     client: Client<S>,
     committed_state: watch::Receiver<CommittedState<S>>,
+    leadership: Leadership,
     /// For connections of clients.
     client_listener_tls: Option<ServerTls>,
     #[cfg(feature = "http")]
@@ -268,18 +274,23 @@ impl<S: StateMachine> Service<S> {
         let (clock, rng) = (Clock::new(), os_seeded_rng());
         let quorum = quorum_config(status.key(), address, peers);
         let (publisher, committed) = watch::channel(CommittedState::empty());
+        let (leader_epoch, leadership) = watch::channel(None);
         let config = NodeConfig {
             service,
             status,
             quorum,
             rng,
             committed_state: publisher,
+            leader_epoch,
             on_handled: None,
         };
         let node = ReplicaNode::new(config, recovered, mode, clock.now())
             .map_err(|error| StartError::from_raft_error(directory, error))?;
 
-        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits: Limits::default() };
+        // All tasks of a client share one connection.
+        let limits =
+            Limits { max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX, ..Limits::default() };
+        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits };
         let name = format!("{}-{id}", S::name());
         let worker = DiskWorker::new(files.log);
         let sockets = Sockets {
@@ -311,6 +322,7 @@ impl<S: StateMachine> Service<S> {
             node,
             client: Client::new(&address.to_string()).with_config(client_config),
             committed_state: committed,
+            leadership: Leadership(leadership),
             client_listener_tls: security.client_listener_tls,
             #[cfg(feature = "http")]
             _http: http,
@@ -369,7 +381,8 @@ impl<S: StateMachine> Service<S> {
     /// # Errors
     /// [`BackupError::Read`] if the state cannot be read, and others if the file cannot be written.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<OffsetAndEpoch, BackupError> {
-        let read = |committed: &CommittedState<S>| (committed.full_state.clone(), committed.end);
+        let read =
+            |committed: &CommittedState<S>| (committed.version.to_full_state(), committed.end);
         let (full, end) = self.read_linearizable_state(read).await?;
         let path = path.as_ref().to_owned();
         let write = move || backup::write_backup(full, end, &path).map(|()| end);
@@ -390,6 +403,12 @@ impl<S: StateMachine> Service<S> {
     /// returns.
     pub fn watch(&self) -> Watch<S> {
         Watch(self.committed_state.clone())
+    }
+
+    /// Tells in which epoch this replica leads, and waits for that to change. The answer can be stale; see
+    /// [`Leadership`]. It does not keep the replica running.
+    pub fn leadership(&self) -> Leadership {
+        self.leadership.clone()
     }
 
     /// Accepts [clients](Client) at this address, which accepts no requests of replicas. Without a host, as in
@@ -497,6 +516,9 @@ pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers)
         listener: REPLICA_LISTENER_NAME.to_owned(),
         bootstrap_servers: peers.addresses().cloned().collect(),
         batch_cache_bytes: BATCH_CACHE_BYTES,
-        snapshots: SnapshotConfig::default(),
+        snapshots: SnapshotConfig {
+            expansion_factor: SNAPSHOT_EXPANSION_FACTOR,
+            ..SnapshotConfig::default()
+        },
     }
 }

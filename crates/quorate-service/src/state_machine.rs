@@ -1,6 +1,7 @@
 //! The trait that a service implements, and its adapter to the engine.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
-use crate::completed_requests::{CompletedRequests, Completion, ServiceRequestId};
+use crate::completed_requests::{CompletedRequests, Completion, RequestIndex, ServiceRequestId};
+use crate::state_versions::{SpeculativeState, StateVersion};
 
 /// A larger response to a request without records is not written to the log. A repetition computes it again.
 const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -23,12 +25,12 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 /// Only the leader handles requests. Every replica applies the records in the same order. The value itself
 /// holds configuration only; it is not replicated.
 pub trait StateMachine: Sized + Send + 'static {
-    /// The replicated state. It is cloned for every round of requests and for every snapshot, so clones must
+    /// The replicated state. It is cloned for every read and for every snapshot, so clones must
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
     /// One change of the state. Records stay in the log, so later versions of the service must be able to
     /// read them: add fields with `#[serde(default)]`, and new variants at any place.
-    type Record: Serialize + DeserializeOwned + Clone + Send + 'static;
+    type Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static;
     /// A request of a client.
     type Request: Serialize + DeserializeOwned + Send + 'static;
     /// The response to a request, including the errors of the service.
@@ -117,7 +119,10 @@ pub trait StateMachine: Sized + Send + 'static {
     /// # Errors
     /// If the value cannot be encoded. The request fails.
     fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodingError> {
-        Ok(serde_json::to_vec(value)?)
+        // Most values fit, and are not moved while they grow.
+        let mut bytes = Vec::with_capacity(512);
+        serde_json::to_writer(&mut bytes, value)?;
+        Ok(bytes)
     }
 
     /// Decodes what [`encode`](Self::encode) has encoded.
@@ -182,6 +187,12 @@ impl<S: StateMachine> Changes<'_, S> {
     pub fn next_offset(&self) -> i64 {
         self.proposal.next_offset()
     }
+
+    /// The epoch of this leader. A request that only the leader may make can carry the epoch of its sender
+    /// ([`Leadership`](crate::Leadership)), and be rejected if that is another one.
+    pub fn epoch(&self) -> i32 {
+        self.proposal.epoch()
+    }
 }
 
 /// Hides the engine's types from the service.
@@ -190,16 +201,20 @@ pub(crate) trait Propose<S: StateMachine> {
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn>;
     fn now_ms(&self) -> i64;
     fn next_offset(&self) -> i64;
+    fn epoch(&self) -> i32;
 }
 
 impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     fn state(&self) -> &S::State {
-        &Proposal::state(self).state
+        self.soft_state().speculative.state()
     }
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         // The other replicas apply what they read from the log, so the leader does the same.
-        Proposal::push(self, LogRecord::Change(reload_record::<S>(&record)))
+        let record = Arc::new(reload_record::<S>(&record));
+        Proposal::push(self, LogRecord::Change(Arc::clone(&record)))?;
+        self.soft_state_mut().speculative.apply(&record);
+        Ok(())
     }
 
     fn now_ms(&self) -> i64 {
@@ -208,6 +223,10 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
 
     fn next_offset(&self) -> i64 {
         Proposal::next_offset(self).0
+    }
+
+    fn epoch(&self) -> i32 {
+        Proposal::epoch(self).0
     }
 }
 
@@ -224,7 +243,7 @@ pub(crate) fn reload_record<S: StateMachine>(record: &S::Record) -> S::Record {
 #[derive(Debug, Clone)]
 pub(crate) enum LogRecord<R> {
     /// A record of the service.
-    Change(R),
+    Change(Arc<R>),
     /// A request that led to the records before it, and its response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
 }
@@ -246,16 +265,61 @@ impl<S: StateMachine> FullState<S> {
     }
 }
 
-impl<S: StateMachine> Clone for FullState<S> {
-    fn clone(&self) -> Self {
-        FullState { state: self.state.clone(), completed_requests: self.completed_requests.clone() }
-    }
-}
-
 impl<S: StateMachine> Default for FullState<S> {
     fn default() -> Self {
         FullState { state: S::State::default(), completed_requests: CompletedRequests::default() }
     }
+}
+
+/// A version of the [`FullState`], as the engine keeps it.
+pub(crate) struct FullVersion<S: StateMachine> {
+    pub(crate) state: StateVersion<S>,
+    completed_requests: CompletedRequests,
+}
+
+impl<S: StateMachine> FullVersion<S> {
+    /// # Panics
+    /// See [`StateVersion::to_state`].
+    pub(crate) fn to_full_state(&self) -> FullState<S> {
+        let completed_requests = self.completed_requests.clone();
+        FullState { state: self.state.to_state(), completed_requests }
+    }
+}
+
+impl<S: StateMachine> From<FullState<S>> for FullVersion<S> {
+    fn from(FullState { state, completed_requests }: FullState<S>) -> Self {
+        FullVersion { state: StateVersion::new(state), completed_requests }
+    }
+}
+
+impl<S: StateMachine> Clone for FullVersion<S> {
+    fn clone(&self) -> Self {
+        let completed_requests = self.completed_requests.clone();
+        FullVersion { state: self.state.clone(), completed_requests }
+    }
+}
+
+impl<S: StateMachine> Default for FullVersion<S> {
+    fn default() -> Self {
+        FullState::default().into()
+    }
+}
+
+/// What only the leader has.
+pub(crate) struct ServiceSoftState<S: StateMachine> {
+    speculative: SpeculativeState<S>,
+    request_index: RequestIndex,
+}
+
+/// The changes of a request or a tick, on a state without the records that the engine has dropped.
+fn begin_changes<'a, S: StateMachine>(
+    proposal: &'a mut Proposal<'_, ServiceController<S>>,
+) -> Changes<'a, S> {
+    let version = &Proposal::state(proposal).state;
+    if !proposal.soft_state().speculative.is_state_of(version) {
+        proposal.soft_state_mut().speculative = SpeculativeState::new(version);
+    }
+    Changes { proposal }
 }
 
 /// A request with the id that recognizes its repetitions.
@@ -316,16 +380,21 @@ impl<S: StateMachine> ServiceController<S> {
 }
 
 impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
-    type State = FullState<S>;
+    type State = FullVersion<S>;
     type Record = LogRecord<S::Record>;
     type Error = Infallible;
 
     fn apply(
-        full: &mut FullState<S>,
+        full: &mut FullVersion<S>,
         record: &LogRecord<S::Record>,
         _: Offset,
     ) -> Result<(), Infallible> {
-        full.apply(record);
+        match record {
+            LogRecord::Change(record) => full.state.push(Arc::clone(record)),
+            LogRecord::Completed { request, completion, at_ms } => {
+                full.completed_requests.add(*request, completion, *at_ms)
+            }
+        }
         Ok(())
     }
 }
@@ -333,24 +402,44 @@ impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
 impl<S: StateMachine> CommandHandler for ServiceController<S> {
     type Command = Command<S>;
     type Response = Result<Bytes, ErrorCode>;
-    type SoftState = ();
+    type SoftState = ServiceSoftState<S>;
     type Task = ();
 
-    fn new_soft_state(&self, _: &FullState<S>, _: MonoTime) {}
+    fn new_soft_state(&self, full: &FullVersion<S>, _: MonoTime) -> ServiceSoftState<S> {
+        ServiceSoftState {
+            speculative: SpeculativeState::new(&full.state),
+            request_index: RequestIndex::new(&full.completed_requests),
+        }
+    }
+
+    fn on_record_appended(
+        &self,
+        soft: &mut ServiceSoftState<S>,
+        full: &FullVersion<S>,
+        record: &LogRecord<S::Record>,
+        _: Offset,
+        _: MonoTime,
+    ) {
+        if let LogRecord::Completed { request, .. } = record {
+            soft.request_index.add(*request, &full.completed_requests);
+        }
+    }
 
     fn handle(
         &self,
         proposal: &mut Proposal<'_, Self>,
         command: &Command<S>,
     ) -> Result<Result<Bytes, ErrorCode>, EarlyReturn> {
-        let is_completed = match proposal.state().completed_requests.get(command.id) {
-            Some(Completion::Response(response)) => return Ok(Ok(response.clone())),
+        let completed_requests = &proposal.state().completed_requests;
+        let completion = proposal.soft_state().request_index.get(command.id, completed_requests);
+        let is_completed = match completion {
+            Some(Completion::Response(response)) => return Ok(Ok(response)),
             Some(Completion::ResponseDropped) => return Ok(Err(RESPONSE_LOST)),
             Some(Completion::NoEffect) => true,
             None => false,
         };
 
-        let response = self.service.handle(&mut Changes { proposal }, &command.request)?;
+        let response = self.service.handle(&mut begin_changes(proposal), &command.request)?;
         let has_effect = !proposal.records().is_empty();
         if is_completed && has_effect {
             // The client may have the earlier response, which says that nothing has changed.
@@ -397,7 +486,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
         proposal.allow_split();
-        self.service.tick(&mut Changes { proposal })?;
+        self.service.tick(&mut begin_changes(proposal))?;
         self.report_call(proposal, None);
         Ok(self.service.tick_interval())
     }

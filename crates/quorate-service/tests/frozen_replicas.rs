@@ -1,4 +1,5 @@
-//! A client leaves a replica that accepts connections but does not respond, and stays with one that is only slow.
+//! A client leaves a replica that accepts connections but does not respond, and stays with one that is only slow. It
+//! limits its requests while they wait, and finds the leader if it has many.
 
 mod common;
 
@@ -12,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use common::{Response, Words, free_port, peers, read_words, start_replica};
@@ -227,4 +229,56 @@ async fn a_request_succeeds_through_a_follower_if_the_leader_needs_more_than_a_s
     for (count, replica) in (1..).zip(&replicas) {
         assert_eq!(replica.submit(format!("word {count}")).await, Ok(Response::Added { count }));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_beyond_the_limit_of_a_client_wait_or_fail_without_an_effect() {
+    let service = ProxiedService::start().await;
+    service.proxies.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
+    let client = service.client();
+    let mut patient = JoinSet::new();
+    for _ in 0..1000 {
+        let client = client.clone();
+        patient.spawn(async move { client.submit("patient".into()).await });
+    }
+
+    // Until the others have begun, a request fails in another way. An empty word has no effect.
+    let impatient = client.with_timeout(Duration::from_millis(100));
+    let overloaded =
+        async { while impatient.submit(String::new()).await != Err(RequestError::Overloaded) {} };
+    timeout(Duration::from_secs(10), overloaded).await.unwrap();
+    assert_eq!(impatient.submit("impatient".into()).await, Err(RequestError::Overloaded));
+
+    service.proxies.iter().for_each(|proxy| proxy.set_mode(Mode::Forward));
+    for response in patient.join_all().await {
+        response.unwrap();
+    }
+    assert_eq!(read_words(&service.replicas[0]).await, ["patient"; 1000]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_client_moves_to_the_leader_although_another_replica_is_frozen() {
+    let mut service = ProxiedService::start().await;
+    let leads = |replica: &Service<Words>| replica.leadership().epoch().is_some();
+    let leader = service.replicas.iter().position(leads).unwrap();
+    service.proxies.swap(leader, 2);
+    service.replicas.swap(leader, 2);
+    service.proxies[1].set_mode(Mode::Frozen);
+
+    let client = service.client();
+    let moved = async {
+        loop {
+            let mut requests = JoinSet::new();
+            for client in vec![client.clone(); 100] {
+                requests.spawn(async move { client.submit(String::new()).await.unwrap() });
+            }
+            requests.join_all().await;
+
+            let used: Vec<bool> = service.proxies.iter().map(Proxy::take_was_used).collect();
+            if used == service.replicas.iter().map(leads).collect::<Vec<_>>() {
+                return;
+            }
+        }
+    };
+    timeout(Duration::from_secs(60), moved).await.expect("only the leader gets requests");
 }

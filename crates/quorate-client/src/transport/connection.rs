@@ -15,9 +15,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
-use super::stream::{self, AsyncReadWrite, read_frame, write_frame};
+use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
 use super::{ClientError, ConnectionConfig};
 use crate::{ConnectionProtocol, ProtocolError, ProtocolEvent};
+
+/// Queued requests are written together until they have this many bytes.
+const WRITE_BYTES: usize = 64 * 1024;
 
 /// The result of a request: the response with its version.
 type ResponseResult = Result<(i16, Response), ProtocolError>;
@@ -74,7 +77,7 @@ impl Connection {
         let mut stream = stream::connect(server, config).await.map_err(failed)?;
         let mut next = protocol.on_connected().map_err(invalid)?;
         let renew_after = loop {
-            write_frame(&mut stream, &next).await.map_err(failed)?;
+            write_frames(&mut stream, &[next]).await.map_err(failed)?;
             let frame = read_frame(&mut stream).await.map_err(failed)?;
             match protocol.handle_frame(&frame).map_err(invalid)? {
                 ProtocolEvent::Continue(frame) => next = frame,
@@ -156,13 +159,13 @@ impl Connection {
         let api = request.api();
         let invalid = |error| ClientError::from_protocol_error(&self.server, error);
         let response = self.enqueue_request(request).map_err(invalid)?;
-        let server = self.server.clone();
+        let server = || self.server.clone();
         match timeout(request_timeout, response).await {
             Ok(Ok(reply)) => reply.map_err(invalid),
-            Ok(Err(_closed)) => Err(ClientError::Disconnected { server, api }),
+            Ok(Err(_closed)) => Err(ClientError::Disconnected { server: server(), api }),
             Err(_elapsed) => {
                 self.close();
-                Err(ClientError::TimedOut { server, api, timeout: request_timeout })
+                Err(ClientError::TimedOut { server: server(), api, timeout: request_timeout })
             }
         }
     }
@@ -198,8 +201,20 @@ async fn run_connection(
     let (sent, mut pending) = mpsc::unbounded_channel();
 
     let write = async {
-        while let Some((frame, to)) = queue.recv().await {
-            if sent.send(to).is_err() || write_frame(&mut writer, &frame).await.is_err() {
+        while let Some(first) = queue.recv().await {
+            // tokio runs a woken task next, so this one would write each request alone, before the other callers run.
+            tokio::task::yield_now().await;
+
+            let (mut frames, mut bytes) = (Vec::new(), 0);
+            let mut next = Some(first);
+            while let Some((frame, to)) = next {
+                bytes += frame.len();
+                frames.push(frame);
+                // The receiver lives as long as this future.
+                let _ = sent.send(to);
+                next = if bytes < WRITE_BYTES { queue.try_recv().ok() } else { None };
+            }
+            if write_frames(&mut writer, &frames).await.is_err() {
                 return;
             }
         }

@@ -41,16 +41,18 @@ pub(super) async fn connect(
     Ok(Box::new(stream))
 }
 
-/// Writes a frame with its length.
-pub(super) async fn write_frame(
+/// Writes frames with their lengths.
+pub(super) async fn write_frames(
     stream: &mut (impl AsyncWrite + Unpin),
-    frame: &[u8],
+    frames: &[Bytes],
 ) -> io::Result<()> {
-    let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
-    // One write, so one packet.
-    let mut message = Vec::with_capacity(4 + frame.len());
-    message.extend_from_slice(&length.to_be_bytes());
-    message.extend_from_slice(frame);
+    // One write, so as few packets as possible.
+    let mut message = Vec::with_capacity(frames.iter().map(|frame| 4 + frame.len()).sum());
+    for frame in frames {
+        let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
+        message.extend_from_slice(&length.to_be_bytes());
+        message.extend_from_slice(frame);
+    }
     stream.write_all(&message).await?;
     stream.flush().await
 }

@@ -11,6 +11,7 @@ mod flow_control;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -39,6 +40,9 @@ use crate::limits::Limits;
 
 /// The timeout for writing the last frames to a peer that does not read, when the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum room in the buffer of a connection for frames that are not announced yet.
+const READ_AHEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// The minimum interval between equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -271,17 +275,13 @@ impl Connection {
 
     async fn read_frames(&self, mut read: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut buffer = BytesMut::new();
+        let mut received = 0;
         loop {
-            while let Some(frame) = next_frame(&mut buffer, self.max_frame_bytes())? {
-                if let Some(flow) = &self.flow {
-                    flow.admit_request(&frame).await;
-                }
-                let conn = self.id;
-                let input = NodeInput::Frame { conn, frame };
-                self.context.inbox.send_input(input);
-            }
-            buffer.reserve(bytes_to_reserve(&buffer));
-            let received = read.read_buf(&mut buffer).await?;
+            self.pass_frames_to_node(&mut buffer).await?;
+
+            // A peer that sends much at a time gets larger reads.
+            buffer.reserve(bytes_to_reserve(&buffer).max(READ_AHEAD_BYTES_MAX.min(2 * received)));
+            received = read.read_buf(&mut buffer).await?;
             if received == 0 {
                 return Ok(());
             }
@@ -289,6 +289,30 @@ impl Connection {
                 flow.record_received_bytes(received);
             }
         }
+    }
+
+    /// Removes the complete frames from the buffer. Those that flow control admits at once reach the node together.
+    async fn pass_frames_to_node(&self, buffer: &mut BytesMut) -> io::Result<()> {
+        let admitted = Mutex::new(Vec::new());
+        let mut admit_all = pin!(async {
+            while let Some(frame) = next_frame(buffer, self.max_frame_bytes())? {
+                if let Some(flow) = &self.flow {
+                    flow.admit_request(&frame).await;
+                }
+                admitted.lock().push(frame);
+            }
+            Ok(())
+        });
+
+        poll_fn(|context| {
+            let poll = admit_all.as_mut().poll(context);
+            let frames = std::mem::take(&mut *admitted.lock());
+            if !frames.is_empty() {
+                self.context.inbox.send_message(EventLoopMessage::Frames { conn: self.id, frames });
+            }
+            poll
+        })
+        .await
     }
 
     fn max_frame_bytes(&self) -> usize {

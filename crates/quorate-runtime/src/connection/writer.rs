@@ -1,12 +1,12 @@
 //! The sending side of a connection.
 //!
-//! The event loop writes a small frame itself if the socket accepts it at once, which saves two
-//! switches of threads. Large frames, several frames of one round, and what the socket does not
+//! The event loop writes small frames itself if the socket accepts them at once, which saves two
+//! switches of threads. Large frames, later frames of one round, and what the socket does not
 //! accept are queued for the connection's task, which joins small frames into one write. While
 //! frames are queued, later ones are queued behind them, so all leave in the order in which they
 //! were sent. With TLS, the task writes everything.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -112,42 +112,58 @@ impl FrameSender {
         }
     }
 
-    /// Sends a frame with its length before it. Only the first frame of a round of the event loop
-    /// is written at once: further ones are better written together.
-    pub(crate) fn send_frame(&mut self, frame: Bytes, round: u64) {
+    /// Sends frames, each with its length before it. Only the first call in a round of the event
+    /// loop writes at once: the frames of further ones are better written together.
+    pub(crate) fn send_frames(&mut self, frames: Vec<Bytes>, round: u64) {
         let is_first = self.last_round.replace(round) != Some(round);
         let is_idle = self.queued_frame_count.load(Ordering::Acquire) == 0;
         let mut written = 0;
-        // A frame is written here only if none is queued, so that it cannot overtake another.
+        // Frames are written here only if none is queued, so that they cannot overtake another.
         if let Some(socket) = &self.socket
             && is_first
             && is_idle
-            && frame.len() <= COPY_BYTES_MAX
         {
             // The task gets the same error again, and closes the connection.
-            written = try_write(socket, &frame).unwrap_or(0);
+            written = try_write(socket, &frames).unwrap_or(0);
         }
 
-        let is_written = written == 4 + frame.len();
-        if let Some(flow) = &self.flow {
-            flow.record_response(if is_written { 0 } else { frame.len() });
-            if is_written {
-                flow.record_written_responses(1, 0);
+        for frame in frames {
+            let written_bytes = written.min(4 + frame.len());
+            written -= written_bytes;
+
+            let is_written = written_bytes == 4 + frame.len();
+            if let Some(flow) = &self.flow {
+                flow.record_response(if is_written { 0 } else { frame.len() });
+                if is_written {
+                    flow.record_written_responses(1, 0);
+                }
             }
-        }
 
-        if !is_written {
-            self.queued_frame_count.fetch_add(1, Ordering::AcqRel);
-            // Fails only if the connection is closed. The node is notified of that anyway.
-            let _ = self.queue.send(QueuedFrame { frame, written_bytes: written });
+            if !is_written {
+                self.queued_frame_count.fetch_add(1, Ordering::AcqRel);
+                // Fails only if the connection is closed. The node is notified of that anyway.
+                let _ = self.queue.send(QueuedFrame { frame, written_bytes });
+            }
         }
     }
 }
 
-fn try_write(socket: &OwnedWriteHalf, frame: &[u8]) -> io::Result<usize> {
-    let prefix = length_prefix(frame)?;
-    let parts = [IoSlice::new(&prefix), IoSlice::new(frame)];
-    socket.try_write_vectored(&parts)
+/// Writes the first frames, as long as they are small together. Returns the number of written bytes.
+fn try_write(socket: &OwnedWriteHalf, frames: &[Bytes]) -> io::Result<usize> {
+    let mut joined = Vec::new();
+    for frame in frames {
+        if joined.len() + frame.len() > COPY_BYTES_MAX {
+            break;
+        }
+        joined.reserve(4 + frame.len());
+        joined.extend_from_slice(&length_prefix(frame)?);
+        joined.extend_from_slice(frame);
+    }
+
+    if joined.is_empty() {
+        return Ok(0);
+    }
+    socket.try_write(&joined)
 }
 
 fn length_prefix(frame: &[u8]) -> io::Result<[u8; 4]> {
@@ -269,20 +285,37 @@ mod tests {
         let (mut sender, mut peer) = connect_frame_sender().await;
         // Far more than the socket buffers before the peer reads, and several frames a round.
         for n in 0..300 {
-            sender.send_frame(frame(n), n as u64 / 3);
+            sender.send_frames(vec![frame(n)], n as u64 / 3);
         }
         for n in 0..300 {
             assert_eq!(read_frame(&mut peer).await, frame(n), "frame {n}");
         }
-        sender.send_frame(frame(1), 1000);
+        sender.send_frames(vec![frame(1)], 1000);
         assert_eq!(read_frame(&mut peer).await, frame(1));
+    }
+
+    #[tokio::test]
+    async fn joined_frames_stay_whole_when_the_socket_accepts_only_a_part() {
+        let (mut sender, mut peer) = connect_frame_sender().await;
+        sender.socket.clone().unwrap().writable().await.unwrap();
+        let small = |n: usize| Bytes::from(vec![n as u8; 1000 + n % 7]);
+
+        let mut count = 0;
+        while sender.queued_frame_count.load(Ordering::Acquire) == 0 {
+            sender.send_frames((count..count + 10).map(small).collect(), count as u64);
+            count += 10;
+        }
+        assert!(count > 10, "the first frames were written at once");
+        for n in 0..count {
+            assert_eq!(read_frame(&mut peer).await, small(n), "frame {n}");
+        }
     }
 
     #[tokio::test]
     async fn a_dropped_sender_closes_the_connection_once_all_frames_are_written() {
         let (mut sender, mut peer) = connect_frame_sender().await;
         for n in 0..50 {
-            sender.send_frame(frame(n), 0);
+            sender.send_frames(vec![frame(n)], 0);
         }
         drop(sender);
         for n in 0..50 {
@@ -297,9 +330,9 @@ mod tests {
         // Tokio knows that a new socket is writable only once the reactor was polled.
         let socket = sender.socket.clone().unwrap();
         socket.writable().await.unwrap();
-        sender.send_frame(frame(0), 0);
+        sender.send_frames(vec![frame(0)], 0);
         assert_eq!(sender.queued_frame_count.load(Ordering::Acquire), 0);
-        sender.send_frame(frame(1), 0);
+        sender.send_frames(vec![frame(1)], 0);
         assert_eq!(sender.queued_frame_count.load(Ordering::Acquire), 1);
         assert_eq!(read_frame(&mut peer).await, frame(0));
         assert_eq!(read_frame(&mut peer).await, frame(1));

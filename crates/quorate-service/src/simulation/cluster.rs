@@ -82,6 +82,7 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
         let local = ReplicaKey::new(id, self.directory_ids.get(&id).copied());
         let mut config = quorum_config(local, address, &self.peers);
         config.snapshots.max_bytes_between_snapshots = MAX_BYTES_BETWEEN_SNAPSHOTS;
+        config.snapshots.expansion_factor = 1;
         config
     }
 }
@@ -128,6 +129,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             quorum: self.quorum_config(id, &address),
             rng: rng.fork(),
             committed_state: publisher,
+            leader_epoch: watch::Sender::default(),
             on_handled: Some(Box::new(on_handled)),
         };
         Ok(ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)?)

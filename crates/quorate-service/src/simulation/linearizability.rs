@@ -15,6 +15,7 @@ struct ModelProposal<S: StateMachine> {
     pushed_count: i64,
     offset: i64,
     now_ms: i64,
+    epoch: i32,
 }
 
 impl<S: StateMachine> Propose<S> for ModelProposal<S> {
@@ -34,6 +35,10 @@ impl<S: StateMachine> Propose<S> for ModelProposal<S> {
 
     fn next_offset(&self) -> i64 {
         self.offset + self.pushed_count
+    }
+
+    fn epoch(&self) -> i32 {
+        self.epoch
     }
 }
 
@@ -121,6 +126,7 @@ fn explains_response<S: StateMachine>(
         pushed_count: 0,
         offset: call.offset,
         now_ms: call.now_ms,
+        epoch: call.epoch.0,
     };
     let (service, request) =
         ((world.simulation.cluster.new_service)(), operation.decode_request::<S>());

@@ -126,6 +126,7 @@ impl ClusterSpec {
             batch_cache_bytes: [0, 1_500, 1 << 22][rng.index(3)],
             snapshots: SnapshotConfig {
                 max_bytes_between_snapshots: [0, 1_500, 6_000][rng.index(3)],
+                expansion_factor: 1,
                 max_interval: [Duration::ZERO, ms(3_000)][rng.index(2)],
                 retention: Retention {
                     bytes: [None, Some(0), Some(8_000)][rng.index(3)],

@@ -327,6 +327,7 @@ pub(super) fn open_memory_log() -> Result<OpenedLog, StartError> {
     let (log, recovered) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), config)?;
     let snapshots = SnapshotConfig {
         max_bytes_between_snapshots: MEMORY_LOG_BYTES,
+        expansion_factor: 1,
         max_interval: Duration::ZERO,
         // Only the last snapshot is kept.
         retention: Retention { bytes: Some(0), age_ms: None },

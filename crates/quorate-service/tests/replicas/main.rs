@@ -1,6 +1,10 @@
 //! Three replicas in one process, on real sockets and files.
 
+#[path = "../common/mod.rs"]
 mod common;
+mod leadership;
+mod notes;
+mod state;
 
 use std::net::TcpListener;
 use std::path::Path;

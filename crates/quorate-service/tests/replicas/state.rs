@@ -1,0 +1,83 @@
+//! The state is changed in place, and yet nobody sees the records of a failed request, or half of a request.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_service::prelude::*;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::common::peers;
+use crate::notes::{INVALID, Notes, Request, add, start_notes, start_three};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_do_not_clone_the_state() {
+    let directory = TempDir::new().unwrap();
+    let replicas = start_three(&directory, &peers(1..=3)).await;
+    for count in 1..=100 {
+        assert_eq!(replicas[0].submit(add("note")).await, Ok(Some(count)));
+    }
+
+    for replica in &replicas {
+        let (list, _) = replica.read().await.unwrap();
+        // This read clones it, and so does each election.
+        let clone_count = list.clone_count.load(Ordering::Relaxed);
+        assert!(clone_count < 10, "{clone_count}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_requests_between_uncommitted_ones_leave_no_trace() {
+    let directory = TempDir::new().unwrap();
+    let replicas = Arc::new(start_three(&directory, &peers(1..=3)).await);
+
+    let mut tasks = JoinSet::new();
+    for number in 0..300 {
+        let replicas = Arc::clone(&replicas);
+        tasks.spawn(async move {
+            let (request, error) = match number {
+                150 => (Request::Add(vec![String::new(); 10_001]), RequestError::TooLarge),
+                _ if number % 20 == 3 => {
+                    (Request::AddAndPanic("lost".into()), RequestError::Failed)
+                }
+                _ if number % 20 == 9 => (add(INVALID), RequestError::Failed),
+                _ => {
+                    let pair = vec![number.to_string(); 2];
+                    let count = replicas[0].submit(Request::Add(pair.clone())).await.unwrap();
+                    let lengths = replicas.iter().filter_map(Service::local_state);
+                    assert!(lengths.map(|(list, _)| list.notes.len()).all(|len| len % 2 == 0));
+                    return Some((count.unwrap(), pair));
+                }
+            };
+            assert_eq!(replicas[0].submit(request).await, Err(error));
+            None
+        });
+    }
+
+    // The responses are from the leader's speculative state, and reads from the committed one.
+    let mut added: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
+    added.sort();
+    assert!(added.iter().map(|(count, _)| *count).eq((1..=added.len()).map(|pairs| 2 * pairs)));
+    let expected: Vec<String> = added.into_iter().flat_map(|(_, pair)| pair).collect();
+    for replica in replicas.iter() {
+        assert_eq!(replica.read().await.unwrap().0.notes, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_cannot_apply_a_committed_record_stops_and_shows_no_state() {
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
+    let files = directory.path().join("1");
+    quorate_service::found_alone::<Notes>(&peers, &files).unwrap();
+    let lenient = Service::start(Notes::<false>, 1, &files, &peers).await.unwrap();
+    lenient.submit(Request::Add(vec!["half".into(), INVALID.into()])).await.unwrap();
+    lenient.shutdown().await.unwrap();
+
+    let strict = start_notes(&directory, 1, &peers).await;
+    assert_eq!(strict.leadership().acquired().await, None);
+    assert!(strict.watch().next().await.is_none());
+    assert!(strict.local_state().is_none());
+    let error = strict.shutdown().await.unwrap_err().to_string();
+    assert!(error.contains("cannot apply a committed batch"), "{error}");
+    assert!(error.contains("as requested"), "{error}");
+}
