@@ -237,5 +237,8 @@ pub fn measure_failover(
         thread::sleep(Duration::from_millis(2));
     }
     measurements.add_millis("failover_ms", start.elapsed());
-    Ok(())
+
+    // `benches/compare` restarts the killed controller, which has caught up once it has this topic.
+    let request = create_topics_request("after-failover", 1, REPLICATION_FACTOR, false);
+    check(&quorum.connect()?.call(CREATE_TOPICS_VERSION, &request)?)
 }
