@@ -220,7 +220,7 @@ mod tests {
     fn the_documentation_contains_the_tables() {
         let document = include_str!("../../../../docs/operations/configuration.md");
         assert!(
-            document.contains(&keys_to_markdown()),
+            document.contains(keys_to_markdown().trim_end()),
             "docs/operations/configuration.md must contain these tables:\n{}",
             keys_to_markdown()
         );
