@@ -17,7 +17,8 @@ RUN install --directory --owner 1000 --group 1000 --mode 0750 /var/lib/quorate
 COPY --from=build /source/target/dist/quorate /usr/local/bin/quorate
 USER 1000:1000
 
-ENV KAFKA_LOG_DIRS=/var/lib/quorate
+# KAFKA_LOG_DIRS and KAFKA_METADATA_LOG_DIR take precedence over this one, so any of the three overrides it.
+ENV KAFKA_LOG_DIR=/var/lib/quorate
 VOLUME ["/var/lib/quorate"]
 EXPOSE 9093 9404
 

@@ -41,8 +41,10 @@ spec:
   replicas: 3
   # The first pod cannot become ready without the others.
   podManagementPolicy: Parallel
-  # A controller with a new disk is ready some seconds before it is a voter again.
-  minReadySeconds: 15
+  # With parallel pods, a rolling update deletes a pod although another is down, and ignores the disruption budget.
+  # docs/operations/containers.md has a script that replaces the pods safely.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: quorate

@@ -102,7 +102,7 @@ tests:
         alertname: QuorateControllerNotReady
         exp_alerts:
           - exp_labels: {job: quorate, instance: b, severity: warning}
-            exp_annotations: {summary: The controller at b does not reach the leader or does not catch up.}
+            exp_annotations: {summary: The controller at b does not reach the leader or does not become ready.}
     promql_expr_test:
       - {expr: 'count(ALERTS)', eval_time: 3m, exp_samples: [{labels: '{}', value: 2}]}
 

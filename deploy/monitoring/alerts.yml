@@ -52,7 +52,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The controller at {{ $labels.instance }} does not reach the leader or does not catch up.
+          summary: The controller at {{ $labels.instance }} does not reach the leader or does not become ready.
 
       # A rolling restart takes one election for each controller at most.
       - alert: QuorateFrequentElections

@@ -99,7 +99,7 @@ class ContainersSuite:
             code = server.terminate(30)
         check(code == 0, f"exit code {code}")
 
-    @step("a lone pod is live and not ready; three are ready; one with a new volume becomes a voter again")
+    @step("a lone pod is live and not ready; three are ready; one with a new volume is ready when it is a voter again")
     def stateful_set(self):
         [stateful_set] = [document for document in self.read_yaml(MANIFEST) if document["kind"] == "StatefulSet"]
         [spec] = stateful_set["spec"]["template"]["spec"]["containers"]
@@ -125,12 +125,34 @@ class ContainersSuite:
         servers[0].kill()
         shutil.rmtree(engine.volume(pods[0]))
         servers[0].start()
+        wait_until(lambda: probe(pods[0], "readinessProbe") == 200, 60, "readiness of the pod with a new volume")
+
+        # The disruption budget now allows this. Without the vote of the new volume, no leader could follow.
+        servers[1].kill()
+        address = engine.address(pods[0].host, CONTROLLER_PORT)
+        health = [str(self.context.quorate), "health", "--without", "1", "--bootstrap-controller", address]
+        wait_until(lambda: run(health)[0] == 0, 60, "majority without pod 1")
+        servers[1].start()
         after = self.wait_for_voters(engine, pods)
 
         codes = [server.terminate(30) for server in servers]
         check(codes == [0] * len(pods), f"exit codes {codes}")
         check(not any("unknown key" in server.text() for server in servers), servers[0].text())
         return f"voter 0 had the directory {before[0]}, and has {after[0]}"
+
+    @step("each variable for a directory overrides the one in the image")
+    def image_directory(self):
+        [compose] = self.read_yaml(COMPOSE_FILE)
+        name, service = next((name, it) for name, it in compose["services"].items() if "build" in it)
+        container = containers.compose_container(name, service)
+        environment = LocalEngine(self.context, compose["services"]).environment(container)
+
+        for variable in ("KAFKA_LOG_DIR", "KAFKA_LOG_DIRS", "KAFKA_METADATA_LOG_DIR"):
+            home = self.context.directory(variable)
+            moved = {key: str(home / "image") for key in environment if "LOG_DIR" in key}
+            command = [str(self.context.quorate), "format", "--standalone", "--cluster-id", environment["CLUSTER_ID"]]
+            code, out = run(command, env=environment | moved | {variable: str(home / "own")})
+            check(code == 0 and (home / "own" / "meta.properties").exists(), f"{variable}: {out}")
 
     @step("the health check of Compose fails for a lone controller, and passes for three")
     def compose_controllers(self):

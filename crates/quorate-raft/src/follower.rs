@@ -354,6 +354,18 @@ impl<P> Raft<P> {
         can_join && self.kraft_version() > KRaftVersion::STATIC && !self.is_voter()
     }
 
+    /// Whether this node is on its way to becoming a voter: it is an observer that joins by itself, or its addition is
+    /// not committed yet. Until then the quorum cannot count on its vote.
+    pub fn is_joining(&self) -> bool {
+        if !self.is_voter() {
+            return self.wants_to_join();
+        }
+
+        let committed = self.high_watermark.max(self.leader_high_watermark());
+        committed
+            .is_some_and(|end| !self.version_and_voters_before(end).1.contains(self.config.local))
+    }
+
     fn needs_update_voter(&self) -> bool {
         let RoleState::Follower(follower) = &self.role else {
             return false;

@@ -13,12 +13,13 @@ use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
 use quorate::kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
+use quorate::node::founding::{Founders, Founding};
 use quorate::node::io::Address;
 use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
-use quorate::types::{DirectoryId, Rng, VoterSet};
+use quorate::types::{DirectoryId, ReplicaKey, Rng, VoterSet};
 
 use crate::output;
 use crate::settings_source::load_settings;
@@ -118,6 +119,14 @@ impl Format {
                 at: Clock::new().now().wall,
             };
             quorate::storage::format(&OsVfs, dir, &spec)?;
+
+            // Otherwise a start with variables could not tell this directory from one of a new static quorum.
+            let joins = self.no_initial_controllers && node.controller_listener.is_some();
+            if is_metadata && joins && settings.is_from_environment() {
+                let owner = ReplicaKey::new(spec.node, Some(spec.directory));
+                let founding = Founding { cluster_id: spec.cluster_id, founders: Founders::new() };
+                founding.save(&OsVfs, dir, owner, spec.at)?;
+            }
         }
         Ok(true)
     }

@@ -1,7 +1,7 @@
 //! Asks all controllers at once what they know. It needs no leader.
 //!
-//! The named controllers are asked first, then the voters that they list. A controller of quorate adds a
-//! [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
+//! The named controllers are asked first, then the voters and observers that they list. A controller of quorate adds
+//! a [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use quorate::client::{ClientError, Connection, ConnectionConfig};
 use quorate::kafka_node::health::{HealthReport, HealthRequest};
 use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
 use quorate::settings;
-use quorate::types::{Address, ErrorCode, NodeId};
+use quorate::types::{Address, ErrorCode, NodeId, Uuid};
 use tokio::task::JoinSet;
 
 use super::quorum_info::{QuorumInfo, describe_quorum_request};
@@ -72,7 +72,7 @@ impl ControllerArgs {
         Ok(result)
     }
 
-    /// Asks the named controllers and all voters.
+    /// Asks the named controllers, all voters, and the controllers that observe the leader.
     pub async fn survey(&self, config: &ConnectionConfig, request: &HealthRequest) -> Survey {
         let named = self.bootstrap_controller.clone();
         let mut survey = Survey { named, results: BTreeMap::new() };
@@ -87,7 +87,7 @@ impl ControllerArgs {
             survey.results.extend(tasks.join_all().await);
             survey.reject_other_clusters();
 
-            let listed = survey.controllers().flat_map(|it| it.voters.values().flatten());
+            let listed = survey.controllers().flat_map(Controller::listed_addresses);
             let new = listed.filter(|address| !survey.results.contains_key(*address));
             addresses =
                 new.take(ADDRESSES_MAX.saturating_sub(survey.results.len())).cloned().collect();
@@ -115,6 +115,8 @@ pub enum SurveyError {
     OtherCluster(String),
     #[error("it is controller {0}")]
     OtherController(NodeId),
+    #[error("it has the directory {found}, not the voter's {expected}")]
+    OtherDirectory { found: Uuid, expected: Uuid },
     #[error("no address on this listener is known")]
     NoAddress,
 }
@@ -197,6 +199,24 @@ impl Controller {
         Ok(())
     }
 
+    /// The addresses of the voters and of the other controllers that it knows.
+    fn listed_addresses(&self) -> impl Iterator<Item = &String> {
+        let observers = self.report.iter().flat_map(|report| &report.observers);
+        self.voters.values().flatten().chain(observers)
+    }
+
+    /// The directory that it knows for a voter. Static voters have none.
+    fn voter_directory(&self, id: NodeId) -> Option<Uuid> {
+        let directory = match &self.report {
+            Some(report) => report.voters.iter().find(|it| it.id == id.0)?.directory_id,
+            None => {
+                let mut voters = self.quorum.partition.current_voters.iter();
+                voters.find(|it| it.replica_id == id.0)?.replica_directory_id
+            }
+        };
+        Some(directory).filter(|directory| *directory != Uuid::ZERO)
+    }
+
     /// Its id. One of Kafka's controllers tells it only while it leads.
     pub fn id(&self) -> Option<NodeId> {
         match &self.report {
@@ -264,23 +284,48 @@ impl Survey {
 
     /// The voters according to the leader, or else to the controller with the newest metadata.
     pub fn voters(&self) -> BTreeMap<NodeId, Option<String>> {
+        self.voters_source().map(|it| it.voters.clone()).unwrap_or_default()
+    }
+
+    fn voters_source(&self) -> Option<&Controller> {
         let progress = |it: &&Controller| {
             let end = it.report.as_ref().map(|report| report.metadata_end);
             (!it.voters.is_empty(), end, it.quorum.partition.leader_epoch)
         };
-        let source = self.leader().or_else(|| self.controllers().max_by_key(progress));
-        source.map(|it| it.voters.clone()).unwrap_or_default()
+        self.leader().or_else(|| self.controllers().max_by_key(progress))
     }
 
     /// The response of a voter at its address, where its peers and the brokers connect too.
     pub fn voter(&self, id: NodeId, address: Option<&String>) -> Result<&Controller, SurveyError> {
-        let Some(result) = address.and_then(|address| self.results.get(address)) else {
-            return self.controllers().find(|it| it.id() == Some(id)).ok_or(SurveyError::NoAddress);
+        let controller = match address.and_then(|address| self.results.get(address)) {
+            Some(result) => result.as_ref().map_err(SurveyError::clone)?,
+            None => {
+                self.controllers().find(|it| it.id() == Some(id)).ok_or(SurveyError::NoAddress)?
+            }
         };
-        let controller = result.as_ref().map_err(SurveyError::clone)?;
-        match controller.id() {
-            Some(other) if other != id => Err(SurveyError::OtherController(other)),
-            _ => Ok(controller),
+        if let Some(other) = controller.id().filter(|other| *other != id) {
+            return Err(SurveyError::OtherController(other));
+        }
+
+        controller.report.as_ref().map_or(Ok(()), |report| self.check_directory(report))?;
+        Ok(controller)
+    }
+
+    /// Whether a controller is known not to be a voter.
+    pub fn is_observer(&self, report: &HealthReport) -> bool {
+        let voters = self.voters();
+        let has_voter_id = voters.contains_key(&NodeId(report.node_id));
+        !voters.is_empty() && (!has_voter_id || self.check_directory(report).is_err())
+    }
+
+    /// A voter is an id with a directory (KIP-853). A controller with that id and another disk does not vote.
+    fn check_directory(&self, report: &HealthReport) -> Result<(), SurveyError> {
+        let found = report.directory_id;
+        match self.voters_source().and_then(|it| it.voter_directory(NodeId(report.node_id))) {
+            Some(expected) if expected != found => {
+                Err(SurveyError::OtherDirectory { found, expected })
+            }
+            _ => Ok(()),
         }
     }
 

@@ -4,7 +4,7 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka_node::health::HealthRequest;
-use quorate::protocol::messages::TransferLeaderRequest;
+use quorate::protocol::messages::{TransferLeaderRequest, TransferLeaderResponse};
 use quorate::types::{ErrorCode, NodeId};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -44,7 +44,7 @@ enum Outcome {
     Elected(Leadership),
     /// Nothing has changed, for this reason.
     Rejected(String),
-    /// The leader may have resigned.
+    /// The leader may have resigned, or has lost its leadership in another way.
     Unknown(String),
 }
 
@@ -116,9 +116,7 @@ impl TransferLeader {
             TransferLeaderRequest { target_id: self.to.unwrap_or(-1), ..Default::default() };
         match leader.connection.send(&request).await {
             Ok(response) if response.error_code == ErrorCode::None => {}
-            Ok(response) => {
-                return Outcome::Rejected(error_text(response.error_code, &response.error_message));
-            }
+            Ok(response) => return outcome_of_error(previous, &response),
             Err(ClientError::Unsupported { .. }) => {
                 return Outcome::Rejected(format!(
                     "leader {} is one of Kafka's controllers, which give up the leadership only when they stop",
@@ -141,6 +139,18 @@ impl TransferLeader {
             )),
         }
     }
+}
+
+/// The meaning of a response with an error.
+fn outcome_of_error(previous: Leadership, response: &TransferLeaderResponse) -> Outcome {
+    // Any voter may lead by now, also the target.
+    if response.error_code == ErrorCode::NotLeaderOrFollower {
+        let id = previous.id;
+        return Outcome::Unknown(format!(
+            "voter {id} has lost the leadership before it could transfer it"
+        ));
+    }
+    Outcome::Rejected(error_text(response.error_code, &response.error_message))
 }
 
 /// Asks the former leader until it has a live leader of a later epoch.
@@ -213,6 +223,21 @@ mod tests {
             let result = judge(target.map(NodeId), previous, elected);
             assert_eq!((result.outcome, result.leader_id), (expected, Some(winner)));
             assert_eq!(result.error.is_some(), expected == "lost", "{result:?}");
+        }
+    }
+
+    #[test]
+    fn a_leader_that_is_deposed_during_the_transfer_leaves_the_outcome_unknown() {
+        let previous = Leadership { id: NodeId(1), epoch: 4 };
+        for (error_code, expected) in [
+            (ErrorCode::NotLeaderOrFollower, ("unknown", None)),
+            (ErrorCode::NotEnoughReplicas, ("rejected", Some(1))),
+        ] {
+            let response = TransferLeaderResponse { error_code, ..Default::default() };
+            let result =
+                judge(Some(NodeId(2)), Some(previous), outcome_of_error(previous, &response));
+            assert_eq!((result.outcome, result.leader_id), expected);
+            assert!(result.error.is_some());
         }
     }
 }

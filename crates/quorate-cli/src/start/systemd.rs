@@ -3,6 +3,7 @@
 //! "Ready" means that the start has succeeded on this machine: the settings are valid, the listeners are open, and the
 //! log is loaded or the controller waits for the other founders. It does not depend on a leader. Otherwise the first of
 //! three controllers that are started in turn would block its `systemctl start`, and be killed at the timeout.
+//! Unlike `/readyz`, it does not wait until a controller with a new disk votes either, because that needs a leader.
 
 use std::ffi::OsStr;
 use std::io;

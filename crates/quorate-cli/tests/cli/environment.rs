@@ -134,6 +134,23 @@ fn three_controllers_start_from_variables_and_one_with_an_empty_disk_becomes_a_v
 }
 
 #[test]
+fn the_cluster_is_not_healthy_until_a_new_disk_is_a_voter() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let [_first, _second, mut third] = [1, 2, 3].map(|id| cluster.start(id));
+    cluster.wait_for_voters(&[1, 2, 3]);
+
+    cluster.lose_disk(3, &mut third);
+    let third = cluster.start(3);
+
+    // Between the removal and the addition, controller 3 is neither named nor a voter.
+    let first = format!("localhost:{}", cluster.ports[0]);
+    let mut health = cluster.command(1, &["health", "--bootstrap-controller", &first]);
+    assert!(wait_until(|| health.output().unwrap().status.success()), "{}", third.log());
+    assert_eq!(cluster.voters(), [1, 2, 3].map(|id| cluster.directory_id(id)));
+}
+
+#[test]
 fn a_removed_voter_joins_neither_after_a_restart_nor_with_an_empty_disk() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);
@@ -251,6 +268,45 @@ fn an_existing_static_quorum_continues_and_an_empty_disk_does_not_vote_in_it() {
     let [_first, _second, third] = [1, 2, 3].map(|id| cluster.start(id));
     assert!(wait_until(|| cluster.voters().len() == 3));
     assert_logs(&third, "does not report its state");
+}
+
+#[test]
+fn a_directory_with_neither_voters_nor_a_log_is_refused_with_the_remedy() {
+    let with_files = ProcessCluster::new(true);
+    let cluster =
+        Containers { ports: with_files.ports.clone(), directory: with_files.path().to_owned() };
+
+    let mut refused = cluster.start(1);
+    assert_logs(&refused, "has neither a log nor initial voters");
+    assert_logs(&refused, "Empty the directory");
+    assert_eq!(refused.wait().code(), Some(1));
+}
+
+#[test]
+fn a_directory_that_is_formatted_with_the_variables_and_without_voters_joins() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let [_first, _second, mut third] = [1, 2, 3].map(|id| cluster.start(id));
+    cluster.wait_for_voters(&[1, 2, 3]);
+
+    cluster.lose_disk(3, &mut third);
+    let format = ["format", "--no-initial-controllers", "--cluster-id", CLUSTER_ID];
+    assert_success(&cluster.command(3, &format).output().unwrap());
+    let _third = cluster.start(3);
+    cluster.wait_for_voters(&[1, 2, 3]);
+}
+
+#[test]
+fn without_a_variable_for_the_directory_nothing_is_formatted() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    for arguments in [&["start"][..], &["format", "--standalone", "--cluster-id", CLUSTER_ID]] {
+        let mut command = cluster.command(1, arguments);
+        let mut refused = cluster.spawn(1, command.env_remove("KAFKA_LOG_DIRS"));
+        assert_logs(&refused, "KAFKA_LOG_DIRS");
+        assert_eq!(refused.wait().code(), Some(1));
+        assert_logs(&refused, "set it to a directory on a persistent disk");
+    }
 }
 
 #[test]

@@ -120,27 +120,101 @@ fn fenced_brokers_and_their_partitions_are_named() {
 }
 
 #[test]
-fn the_leadership_moves_to_a_live_voter_and_not_to_a_dead_one() {
+fn a_voter_that_has_lost_its_directory_is_a_problem_and_an_observer_is_a_note() {
     let (mut cluster, leader, followers) = healthy_cluster(false);
-    let transfer = |id: usize| format!("quorum transfer-leader --to {id}");
-    for id in [followers[1], followers[0], leader] {
-        wait_for(&cluster, &transfer(id), 0, &[&format!("voter {id} ")]);
-        assert_eq!(cluster.status()["leaderId"], id);
+    cluster.start_observer("");
+    wait_for(&cluster, "health", 0, &["Controller 4 is only an observer"]);
+
+    let id = followers[0];
+    cluster.replace_disk(id);
+    let lost = format!("Voter {id} has lost its directory");
+    wait_for(&cluster, "health --json", 1, &[&lost, "\"notVoting\""]);
+    assert_must_not_stop(&cluster, leader, &[]);
+}
+
+/// The options of a transfer, and what it must do.
+struct Transfer {
+    options: String,
+    code: i32,
+    phrase: String,
+    next_leader: usize,
+}
+
+impl Transfer {
+    fn succeeds(target: usize, verb: &str) -> Transfer {
+        let (options, phrase) =
+            (format!("--to {target}"), format!("voter {target} {verb} in epoch"));
+        Transfer { options, code: 0, phrase, next_leader: target }
     }
-    wait_for(&cluster, &transfer(leader), 0, &["already leads"]);
-    wait_for(&cluster, &transfer(9), 1, &["not transferred: node 9 is not a voter"]);
 
-    let (dead, live) = (followers[0], followers[1]);
+    fn is_rejected(target: usize, leader: usize, reason: &str) -> Transfer {
+        let (options, phrase) = (format!("--to {target}"), format!("not transferred: {reason}"));
+        Transfer { options, code: 1, phrase, next_leader: leader }
+    }
+}
+
+/// Runs the transfer that `plan` gives for the present leader, and compares its output and its effect.
+///
+/// On a loaded machine any election can begin or end unexpectedly. So a mismatch is added to `mismatches`, and a new
+/// transfer is planned. The third mismatch fails the test.
+#[track_caller]
+fn check_transfer(
+    cluster: &ProcessCluster,
+    mismatches: &mut Vec<String>,
+    plan: impl Fn(usize) -> Transfer,
+) {
+    let leadership = || {
+        let status = cluster.status();
+        let number = |key: &str| usize::try_from(status[key].as_u64().unwrap()).unwrap();
+        (number("leaderId"), number("leaderEpoch"))
+    };
+
+    loop {
+        let (leader, epoch) = leadership();
+        let Transfer { options, code, phrase, next_leader } = plan(leader);
+        let command = format!("quorum transfer-leader {options}");
+        let (found, printed, errors) = cluster.run(&Vec::from_iter(command.split(' ')));
+        let output = Vec::from_iter((printed + &errors).split_whitespace()).join(" ");
+
+        let after = leadership();
+        let has_effect = after.0 == next_leader && (after.1 > epoch) == (next_leader != leader);
+        if found == Some(code) && output.contains(&phrase) && has_effect {
+            return;
+        }
+
+        mismatches
+            .push(format!("`{command}`: {found:?}, {output}; {:?} to {after:?}", (leader, epoch)));
+        assert!(mismatches.len() < 3, "{mismatches:#?}\n{}", cluster.logs());
+    }
+}
+
+#[test]
+fn the_leadership_moves_to_a_live_voter_and_not_to_a_dead_one() {
+    let (mut cluster, ..) = healthy_cluster(false);
+    let mismatches = &mut Vec::new();
+
+    // From each voter to both others.
+    for step in [1, 1, 1, 2, 2, 2] {
+        check_transfer(&cluster, mismatches, |leader| {
+            Transfer::succeeds((leader - 1 + step) % 3 + 1, "leads")
+        });
+    }
+    check_transfer(&cluster, mismatches, |leader| Transfer::succeeds(leader, "already leads"));
+    check_transfer(&cluster, mismatches, |leader| {
+        Transfer::is_rejected(9, leader, "node 9 is not a voter")
+    });
+
+    let dead = if cluster.status()["leaderId"] == 1 { 2 } else { 1 };
     cluster.process_mut(dead).kill();
-    wait_for(
-        &cluster,
-        &transfer(dead),
-        1,
-        &[&format!("not transferred: voter {dead} is down or lags")],
-    );
+    check_transfer(&cluster, mismatches, |leader| {
+        Transfer::is_rejected(dead, leader, &format!("voter {dead} is down or lags"))
+    });
 
-    let printed = wait_for(&cluster, "quorum transfer-leader --json", 0, &["\"transferred\""]);
-    let result: Value = serde_json::from_str(&printed).unwrap();
-    let ids = [&result["leaderId"], &result["previousLeaderId"]];
-    assert!(ids.contains(&&live.into()) && ids.contains(&&leader.into()), "{result}");
+    check_transfer(&cluster, mismatches, |leader| {
+        let live = (1..=3).find(|id| ![dead, leader].contains(id)).unwrap();
+        let phrase = format!(
+            r#""leaderId": {live}, "outcome": "transferred", "previousLeaderId": {leader}"#
+        );
+        Transfer { options: "--json".into(), code: 0, phrase, next_leader: live }
+    });
 }

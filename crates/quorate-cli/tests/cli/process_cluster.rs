@@ -102,6 +102,14 @@ impl ProcessCluster {
         self.start(4);
     }
 
+    /// Kills a controller, and starts it with a newly formatted directory.
+    pub fn replace_disk(&mut self, id: usize) {
+        self.process_mut(id).kill();
+        fs::remove_dir_all(self.path().join(format!("data-{id}"))).unwrap();
+        self.format(id, self.ports[id - 1], "", &["--no-initial-controllers"]);
+        self.start(id);
+    }
+
     /// The process of a controller.
     pub fn process(&self, id: usize) -> &Process {
         self.processes[id - 1].as_ref().unwrap()

@@ -19,7 +19,7 @@ use quorate_node::metrics::{EventLoopMetrics, Readiness};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::DescribeQuorumResponse;
 use quorate_raft::ReadId;
-use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey, Uuid};
 
 use super::ControllerNode;
 use crate::health::{
@@ -305,17 +305,23 @@ impl ControllerNode {
             Duration::from_millis(warning_ms),
         );
 
-        let voters = self.voter_ids().into_iter().map(|id| VoterAddress {
-            id: id.0,
-            address: self.voter_address(id, &context.listener).map(|it| it.to_string()),
+        let raft = self.replica.quorum.raft();
+        let directory_id = |key: ReplicaKey| key.directory.map_or(Uuid::ZERO, |it| it.0);
+        let voters = raft.voters().replica_keys().map(|key| VoterAddress {
+            id: key.id.0,
+            directory_id: directory_id(key),
+            address: self.voter_address(key.id, &context.listener).map(|it| it.to_string()),
             ..Default::default()
         });
         HealthReport {
             node_id: node.0,
+            directory_id: directory_id(self.replica.quorum.config().raft.local),
             cluster_id,
             has_leader,
             is_ready: quorum.readiness.is_ready(),
+            is_joining: raft.is_joining(),
             voters: voters.collect(),
+            observers: self.observer_addresses(now.mono, &context.listener),
             quorum_problems: problems_to_wire(quorum_problems(has_leader, &quorum.voters)),
             certificate_problems: problems_to_wire(certificate_problems),
             metadata_end: self.published_end().0,
@@ -329,7 +335,25 @@ impl ControllerNode {
         if let Some(endpoint) = endpoints.iter().find(|it| it.name == listener) {
             return Some(Address::from(endpoint));
         }
+        self.registered_address(id, listener)
+    }
 
+    /// The addresses of the controllers that fetch from this leader without a vote. One that replaces its disk is no
+    /// voter between the removal and the addition, so a client could not find it otherwise.
+    fn observer_addresses(&self, now: MonoTime, listener: &str) -> Vec<String> {
+        let quorum = &self.replica.quorum;
+
+        // The leader remembers an observer for minutes after it has stopped.
+        let silence_max = quorum.config().raft.fetch_timeout * 2;
+        let observers = quorum.raft().describe_quorum(now).observers.into_iter();
+        observers
+            .filter(|it| it.time_since_last_fetch.is_some_and(|time| time < silence_max))
+            .filter_map(|it| self.registered_address(it.replica.id, listener))
+            .map(|address| address.to_string())
+            .collect()
+    }
+
+    fn registered_address(&self, id: NodeId, listener: &str) -> Option<Address> {
         let registered = &self.published_image.controller(id)?.endpoints;
         let endpoint = registered.iter().find(|it| it.name == listener)?;
         Some(Address::new(endpoint.host.clone(), endpoint.port))

@@ -5,7 +5,7 @@
 
 use quorate_protocol::codec::{Fields, Message, RawTaggedField, Reader, UnknownTags};
 use quorate_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Uuid};
 
 use super::{PartitionExample, PartitionList, Problem, ProblemKind};
 
@@ -37,14 +37,20 @@ pub struct HealthRequest {
 pub struct HealthReport {
     /// The controller.
     pub node_id: i32,
+    /// The id of its directory.
+    pub directory_id: Uuid,
     /// Its cluster.
     pub cluster_id: String,
     /// Whether it leads, or hears from a leader.
     pub has_leader: bool,
-    /// Whether it has also caught up with that leader.
+    /// Whether it has also caught up with that leader, and is not joining the voters.
     pub is_ready: bool,
+    /// Whether it joins the voters, and its addition is not committed yet.
+    pub is_joining: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
+    /// If it leads: the `host:port` of each other controller that fetches from it as an observer.
+    pub observers: Vec<String>,
     /// The problems of the quorum that it sees.
     pub quorum_problems: Vec<ProblemData>,
     /// The problems of its certificates.
@@ -62,6 +68,8 @@ pub struct HealthReport {
 pub struct VoterAddress {
     /// The voter.
     pub id: i32,
+    /// The id of its directory; zero in a static quorum.
+    pub directory_id: Uuid,
     /// Its `host:port` on the listener of the request; null if it has none there.
     pub address: Option<String>,
     /// Unknown tagged fields.

@@ -44,6 +44,8 @@ problem_kinds! {
     SilentVoter = "silentVoter",
     /// No controller of the cluster responds at an address.
     UnreachableAddress = "unreachableAddress",
+    /// A voter has lost its directory, or a controller that joins the voters does not vote yet.
+    NotVoting = "notVoting",
     /// A controller has not caught up with the leader.
     LaggingController = "laggingController",
     /// A broker is fenced.

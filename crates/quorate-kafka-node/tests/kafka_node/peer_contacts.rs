@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
 use quorate_node::metrics::{Readiness, VoterMetrics};
-use quorate_types::NodeId;
+use quorate_storage::vfs::MemVfs;
+use quorate_types::{DirectoryId, NodeId, Uuid};
 
 use crate::fixtures::*;
 
@@ -155,4 +156,25 @@ fn a_restarted_follower_is_ready_only_with_the_topics_that_it_has_missed() {
     cluster.start(follower);
     assert!(cluster.run_until(seconds(10), |cluster| readiness(cluster, follower).is_ready()));
     assert!(cluster.has_topic(follower, "missed"));
+}
+
+#[test]
+fn a_controller_with_a_new_disk_is_ready_only_when_the_quorum_survives_another_failure() {
+    let (mut cluster, leader, [replaced, other]) = settled_cluster();
+    let disk = MemVfs::new();
+    format_disk(&disk, replaced, DirectoryId(Uuid::from_bytes([100; 16])), None);
+    cluster.kill(replaced);
+    cluster.replace_disk(replaced, disk);
+    cluster.config(replaced).auto_join = true;
+    cluster.start(replaced);
+
+    let is_joining = |cluster: &TestCluster| readiness(cluster, replaced) == Readiness::Joining;
+    assert!(cluster.run_until(seconds(10), is_joining));
+    assert!(cluster.run_until(seconds(30), |cluster| readiness(cluster, replaced).is_ready()));
+    assert!(cluster.quorum(replaced).unwrap().raft().is_voter());
+    assert_eq!(cluster.quorum(leader).unwrap().raft().is_changing_voters(), Some(false));
+
+    cluster.kill(other);
+    cluster.call(leader, &create_topics_request(&["later"])).unwrap();
+    assert!(cluster.run_until(seconds(10), |cluster| cluster.has_topic(replaced, "later")));
 }

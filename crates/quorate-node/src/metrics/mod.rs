@@ -102,7 +102,7 @@ pub struct QuorumMetrics {
     pub log_end: OffsetAndEpoch,
     /// All voters, in the order of their ids.
     pub voters: Vec<VoterMetrics>,
-    /// Whether this node has a live leader and has caught up with it.
+    /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
     pub readiness: Readiness,
     /// The requests that this node sends to voters.
     pub channel: ChannelMetrics,
@@ -152,7 +152,9 @@ pub enum Readiness {
     /// It has a live leader, but has not applied the committed records yet, or has fallen behind by five fetch
     /// timeouts (10 s by default).
     CatchingUp,
-    /// It has a live leader and has caught up.
+    /// It has caught up and joins the voters, for example with a new disk, but its addition is not committed yet.
+    Joining,
+    /// It has a live leader and has caught up. It is a voter, or an observer that does not join by itself.
     Ready,
 }
 
@@ -168,6 +170,7 @@ impl fmt::Display for Readiness {
         f.write_str(match self {
             Readiness::NoLeader => "this node has no live leader",
             Readiness::CatchingUp => "this node has not caught up with the leader",
+            Readiness::Joining => "this node is joining the voters and does not vote yet",
             Readiness::Ready => "this node has a leader and has caught up",
         })
     }

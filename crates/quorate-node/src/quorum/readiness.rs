@@ -1,9 +1,12 @@
-//! Whether this node is ready: it has a live leader, and has applied what that leader has committed.
+//! Whether this node is ready: it has a live leader, has applied what that leader has committed, and is not
+//! joining the voters.
 //!
 //! - A leader is live once it has committed a record of its epoch, and until it resigns, which it does without a
 //!   majority. For a follower it is live as long as it responds within the fetch timeout.
 //! - Under steady writes a follower is never at the high watermark, and the number of records that it lacks says
 //!   nothing. So the delay is measured in time: how long it takes to apply a high watermark after learning of it.
+//! - An orchestrator stops the next node once this one is ready. If this one did not vote yet, that would take the
+//!   majority, and without a leader it could never be added.
 
 use std::time::Duration;
 
@@ -65,12 +68,13 @@ impl CatchUp {
 }
 
 impl Quorum {
-    /// Whether this node has a live leader and has caught up with it.
+    /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
     pub fn readiness(&self, now: MonoTime) -> Readiness {
         match self.live_high_watermark(now) {
             None => Readiness::NoLeader,
-            Some(_) if self.catch_up.is_caught_up => Readiness::Ready,
-            Some(_) => Readiness::CatchingUp,
+            Some(_) if !self.catch_up.is_caught_up => Readiness::CatchingUp,
+            Some(_) if self.raft.is_joining() => Readiness::Joining,
+            Some(_) => Readiness::Ready,
         }
     }
 

@@ -251,8 +251,19 @@ impl ControllerSpec {
             // The configured voters only name the founders, unless the log is that of an existing static quorum.
             let has_voters =
                 |(_, record): &(Offset, ControlRecord)| matches!(record, ControlRecord::Voters(_));
-            if boot.log.end == Offset::ZERO || boot.log.control_records.iter().any(has_voters) {
+            if boot.log.control_records.iter().any(has_voters) {
                 boot.static_voters = None;
+            }
+
+            // A new static quorum and a new disk for a dynamic one are formatted alike. As static voters, two such disks
+            // would elect a second leader; as observers, a new quorum would wait for ever.
+            if boot.static_voters.is_some() && boot.log.end == Offset::ZERO {
+                return Err(StartError::other(format!(
+                    "{} is formatted, but has neither a log nor initial voters, so the controller cannot tell whether \
+                     its cluster exists. Empty the directory, and the controller founds or joins the cluster; or \
+                     format it again with --initial-controllers. A new static quorum needs a properties file",
+                    path.display()
+                )));
             }
         }
         let mut node = ControllerNode::new(config, boot, rng, runtime.clock.now())

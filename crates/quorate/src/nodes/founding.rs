@@ -207,7 +207,8 @@ impl ControllerSpec {
     /// with auto-join.
     ///
     /// # Errors
-    /// If its files, sockets or threads cannot be used, or the directory belongs to no cluster or to another one.
+    /// If its files, sockets or threads cannot be used, or the directory belongs to no cluster or to another one. Also if
+    /// there are [`static_voters`](Self::static_voters), and the directory was formatted without voters and has no log.
     pub fn start_member(
         mut self,
         sockets: Vec<TcpListener>,

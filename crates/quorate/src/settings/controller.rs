@@ -61,6 +61,7 @@ impl ControllerSettings {
         let mut listeners = read_listeners(settings, roles)?.of_controller;
         let quorum = read_quorum(settings, node, &listeners[0].endpoint.name, roles)?;
         advertise_voter_address(&mut listeners[0], &quorum, node);
+        check_directory_is_set(settings)?;
         let (metadata_log_dir, log_dirs) = read_directories(settings);
 
         related_settings::check_related_settings(settings)?;
@@ -232,6 +233,18 @@ pub fn voter_at(
         }],
         kraft_versions: VersionRange { min: 0, max: 1 },
     }
+}
+
+/// With variables, an empty directory is formatted without a command. So a cluster in the default directory would be
+/// founded anew whenever `/tmp` is emptied, which systemd's `PrivateTmp` does at each restart.
+fn check_directory_is_set(settings: &Settings) -> Result<(), SettingsError> {
+    let is_set = ["log.dirs", "log.dir", "metadata.log.dir"].iter().any(|key| settings.is_set(key));
+    if is_set || !settings.is_from_environment() {
+        return Ok(());
+    }
+
+    let problem = "set it to a directory on a persistent disk; the default, /tmp/kafka-logs, would lose the cluster's metadata";
+    Err(settings.setting_error("log.dirs", problem))
 }
 
 /// The directories of a broker's replicas, in the order of the file.

@@ -19,6 +19,7 @@ const FOREIGN_NAMES: &[&str] = &[
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
     "NotEnoughReplicasException",
+    "OnDelete",
     "SunX509",
     "repository",
 ];

@@ -6,7 +6,7 @@ use quorate::kafka_node::health::{HealthRequest, Problem, ProblemKind, quorum_pr
 use quorate::types::NodeId;
 
 use super::Findings;
-use crate::remote::survey::{Controller, Survey};
+use crate::remote::survey::{Controller, Survey, SurveyError};
 
 pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings {
     let mut findings = Findings::default();
@@ -16,6 +16,7 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings 
         return findings;
     }
     findings.check_controllers(survey);
+    findings.check_observers(survey);
 
     let Some(report) = findings.check_metadata(survey, request).await else {
         return findings;
@@ -63,7 +64,7 @@ impl Findings {
         self.problems.extend(all.filter(|problem| known.insert((problem.kind, problem.node))));
     }
 
-    /// Adds the voters and the named addresses at which no controller of this cluster responds.
+    /// Adds the voters and the named addresses at which the expected controller does not respond.
     pub(super) fn check_addresses(&mut self, survey: &Survey) {
         let kind = ProblemKind::UnreachableAddress;
         let voters = survey.voters();
@@ -71,7 +72,14 @@ impl Findings {
             if let Err(error) = survey.voter(*id, address.as_ref()) {
                 let detail =
                     address.as_ref().map_or(error.to_string(), |at| format!("{at}: {error}"));
-                self.add(kind, Some(*id), format!("Voter {id} cannot be reached"), detail);
+                if matches!(error, SurveyError::OtherDirectory { .. }) {
+                    let summary = format!(
+                        "Voter {id} has lost its directory, and the controller at its address is only an observer"
+                    );
+                    self.add(ProblemKind::NotVoting, Some(*id), summary, detail);
+                } else {
+                    self.add(kind, Some(*id), format!("Voter {id} cannot be reached"), detail);
+                }
             }
         }
 
@@ -96,6 +104,13 @@ impl Findings {
         for (&id, report) in &reports {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
 
+            if report.is_joining {
+                let summary =
+                    format!("Controller {id} is joining the voters and does not vote yet");
+                self.problems.push(Problem::new(ProblemKind::NotVoting, Some(id), summary));
+                continue;
+            }
+
             // Without a leader no controller is ready, and that is reported already.
             if leader.is_none() || report.is_ready {
                 continue;
@@ -117,5 +132,22 @@ impl Findings {
                 ));
             }
         }
+    }
+
+    /// Notes the controllers that stay observers. That may be intended, but they do not make the quorum safer.
+    fn check_observers(&mut self, survey: &Survey) {
+        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let observers = reports.filter(|report| !report.is_joining && survey.is_observer(report));
+        let ids: BTreeSet<_> = observers.map(|report| NodeId(report.node_id)).collect();
+
+        // One with the id of a voter may only be too new to know that it replaces that voter.
+        let voters = survey.voters();
+        self.notes.extend(ids.iter().map(|id| match voters.contains_key(id) {
+            true => format!(
+                "Unless controller {id} replaces the voter with its id by itself, use `quorate quorum remove` and \
+                 `quorate quorum add`."
+            ),
+            false => format!("Controller {id} is only an observer; `quorate quorum add` makes it a voter."),
+        }));
     }
 }

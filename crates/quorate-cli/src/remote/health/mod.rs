@@ -19,9 +19,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Say what is wrong with the cluster, or whether a node may be stopped.
 ///
-/// It asks every controller, so it also works without a leader. It reports silent voters, addresses that cannot be
-/// reached, fenced brokers, partitions that are offline or below their minimum ISR, and certificates that expire.
-/// The exit code is 0 only if there is no problem. It needs Describe on the cluster.
+/// It asks every controller, so it also works without a leader. It reports voters that are silent or have lost their
+/// directory, addresses that cannot be reached, fenced brokers, partitions that are offline or below their minimum ISR,
+/// and certificates that expire. The exit code is 0 only if there is no problem. It needs Describe on the cluster.
 #[derive(Debug, Args)]
 pub struct Health {
     #[command(flatten)]

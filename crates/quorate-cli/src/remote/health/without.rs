@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Findings;
 use crate::remote::RETRY_INTERVAL;
-use crate::remote::survey::{Controller, Survey, describe};
+use crate::remote::survey::{Controller, Survey, SurveyError, describe};
 
 /// A voter that runs fetches at least twice a second.
 const FETCH_WAIT: Duration = Duration::from_secs(2);
@@ -74,10 +74,16 @@ impl Findings {
         let mut candidates = BTreeSet::new();
         for (&id, address) in voters.iter().filter(|(id, _)| **id != node) {
             match survey.voter(id, address.as_ref()) {
+                Ok(voter) if voter.report.as_ref().is_some_and(|report| report.is_joining) => {
+                    obstacles.push(format!("the addition of voter {id} is not committed"));
+                }
                 Ok(voter) if voter.report.as_ref().is_some_and(|report| !report.is_ready) => {
                     obstacles.push(format!("voter {id} has not caught up"));
                 }
                 Ok(_) => drop(candidates.insert(id)),
+                Err(SurveyError::OtherDirectory { .. }) => {
+                    obstacles.push(format!("voter {id} has lost its directory"));
+                }
                 Err(error) => obstacles.push(format!("voter {id} cannot be reached ({error})")),
             }
         }

@@ -15,6 +15,7 @@ use quorate_kafka_node::health::default_min_isr;
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate_metadata::MetadataImage;
 use quorate_node::metrics::NodeMetrics;
+use quorate_node::metrics::Readiness;
 use quorate_runtime::http::{HttpServer, NodeReport, StaticFile};
 use quorate_runtime::{Clock, LoadedCertificates};
 use quorate_types::NodeId;
@@ -102,7 +103,7 @@ impl ControllerHttp {
         let (published, certificates) = (node.published().clone(), node.certificates().clone());
 
         self.server.serve_node(node.metrics().clone(), move |metrics: KafkaMetrics| {
-            if metrics.node.quorum.readiness.is_ready() {
+            if matches!(metrics.node.quorum.readiness, Readiness::Joining | Readiness::Ready) {
                 page.changes.lock().end_replay();
             }
             let (published, certificates) = (published.clone(), certificates.clone());

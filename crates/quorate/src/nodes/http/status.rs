@@ -8,7 +8,7 @@ use quorate_kafka_node::health::{
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::LoadedCertificate;
 use quorate_node::io::Address;
-use quorate_node::metrics::{QuorumMetrics, VoterMetrics};
+use quorate_node::metrics::{QuorumMetrics, Readiness, VoterMetrics};
 use quorate_types::{NodeId, WallTime};
 use serde_json::{Value, json};
 
@@ -110,6 +110,7 @@ impl Status<'_> {
             "epoch": self.quorum.epoch.0,
             "highWatermark": self.quorum.high_watermark.map(|offset| offset.0),
             "isReady": self.quorum.readiness.is_ready(),
+            "isJoining": self.quorum.readiness == Readiness::Joining,
             "hasLeaderView": leader == Some(self.node) || self.leader_view.is_some(),
             "voters": Value::from_iter(self.quorum.voters.iter().map(voter_json)),
         })

@@ -78,7 +78,8 @@ function showVerdict({ node, problems, quorum }) {
   show("verdict",
     element("h2", headline),
     element("ul", problems.map((problem) => element(`li.name.${level(problem)}`, problem.text))),
-    !quorum.isReady && element("p.note",
+    quorum.isJoining && element("p.note", "This controller is joining the voters and does not vote yet."),
+    !quorum.isReady && !quorum.isJoining && element("p.note",
       `This controller ${quorum.leader === null ? "has no leader" : "is catching up"}, so its brokers and partitions may be out of date.`),
     quorum.leader !== null && !quorum.hasLeaderView && element("p.note",
       `Only the leader watches all voters, and it has not shared its view. Open the page of controller ${quorum.leader}.`));
