@@ -41,8 +41,9 @@ use crate::limits::Limits;
 /// The timeout for writing the last frames to a peer that does not read, when the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum room in the buffer of a connection for frames that are not announced yet.
-const READ_AHEAD_BYTES_MAX: usize = 64 * 1024;
+/// A connection reads ahead by at most this fraction of [`Limits::max_memory_bytes`]: 16 KiB by default. Received bytes
+/// count against that limit before flow control can delay them.
+const READ_AHEAD_MEMORY_DIVISOR: usize = 4096;
 
 /// The minimum interval between equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -275,12 +276,13 @@ impl Connection {
 
     async fn read_frames(&self, mut read: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut buffer = BytesMut::new();
+        let read_ahead_bytes_max = self.context.limits.max_memory_bytes / READ_AHEAD_MEMORY_DIVISOR;
         let mut received = 0;
         loop {
             self.pass_frames_to_node(&mut buffer).await?;
 
             // A peer that sends much at a time gets larger reads.
-            buffer.reserve(bytes_to_reserve(&buffer).max(READ_AHEAD_BYTES_MAX.min(2 * received)));
+            buffer.reserve(bytes_to_reserve(&buffer).max(read_ahead_bytes_max.min(2 * received)));
             received = read.read_buf(&mut buffer).await?;
             if received == 0 {
                 return Ok(());
