@@ -5,6 +5,8 @@
 //! the next records. Otherwise the response tells the fetcher to truncate its log or to load a
 //! snapshot (KIP-595). The leader never truncates its own log (Leader Append-Only; Raft, figure 3).
 
+use std::time::Duration;
+
 use quorate_types::{
     Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VoterSet,
 };
@@ -107,9 +109,20 @@ impl<P> Raft<P> {
         let response = self.build_fetch_response(leader_state, &fetch);
         let is_paced = !is_voter && self.has_many_replicas(leader_state);
         match fetch_wait(&fetch, &response, is_paced) {
-            Some(wait) => self.pending_fetches.add(self.now, from, fetch, wait),
+            Some(wait) => {
+                let expiry = self.fetch_expiry(&fetch, is_paced);
+                self.pending_fetches.add(expiry, from, fetch, wait);
+            }
             None => self.respond(from, Response::Fetch(response)),
         }
+    }
+
+    /// When the maximum wait of a new fetch ends.
+    fn fetch_expiry(&self, fetch: &FetchRequest, is_paced: bool) -> MonoTime {
+        let requested = Duration::from_millis(u64::try_from(fetch.max_wait_ms).unwrap_or(0));
+
+        // Paced fetches are served by their expiry, so all others would overtake one that waits longer.
+        self.now + if is_paced { requested.min(self.config.fetch_max_wait) } else { requested }
     }
 
     /// Whether the fetches of observers are paced; see `pending_fetches.rs`.

@@ -11,8 +11,8 @@
 //!    these pauses. The observers' next fetches arrive at the same pace, so they fill no queue.
 //! 3. The pause is longer while records wait for their commit. Observers then take more commits with
 //!    each response, and leave most of the processor to the writes.
-//! 4. The fetch whose maximum wait ends first is served first, and none waits beyond that. So no
-//!    observer starves.
+//! 4. The fetch whose maximum wait ends first is served first, and none waits beyond that. The wait
+//!    is at most [`fetch_max_wait`](crate::Config::fetch_max_wait), so no observer starves.
 //!
 //! Pacing only delays a response. Its content is determined when it is sent, as for any other fetch.
 
@@ -61,10 +61,10 @@ pub(crate) struct PendingFetches {
 }
 
 impl PendingFetches {
-    /// Adds a fetch, which waits for at most its own maximum wait.
+    /// Adds a fetch, whose maximum wait ends at `expiry`.
     pub(crate) fn add(
         &mut self,
-        now: MonoTime,
+        expiry: MonoTime,
         from: RequestId,
         request: FetchRequest,
         wait: FetchWait,
@@ -74,8 +74,7 @@ impl PendingFetches {
             FetchWait::Commit => &mut self.awaiting_commit,
             FetchWait::Turn => &mut self.awaiting_turn,
         };
-        let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-        queue.insert((now + max_wait, from), request);
+        queue.insert((expiry, from), request);
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -183,6 +183,26 @@ fn no_observer_starves_under_continuous_writes_and_all_count_as_caught_up() {
 }
 
 #[test]
+fn an_observer_with_a_long_maximum_wait_is_not_overtaken_for_ever() {
+    let mut leader = Leader::with_observers(OBSERVERS);
+    leader.send_fetch(7, |fetch| fetch.max_wait_ms = 60_000);
+
+    for _ in 0..100 {
+        let end = leader.node.raft.log_end().0;
+        leader.node.append(1);
+        leader.node.receive_fetch(2, end, leader.node.epoch());
+
+        for (id, response) in leader.responses_within(MILLISECOND) {
+            if id == 7 {
+                return;
+            }
+            leader.fetch(id, end, Offset::to_wire(response.high_watermark));
+        }
+    }
+    panic!("the others have had several turns");
+}
+
+#[test]
 fn without_a_commit_a_paced_fetch_ends_with_its_maximum_wait() {
     let mut leader = Leader::with_observers(OBSERVERS);
     leader.node.append(2);
