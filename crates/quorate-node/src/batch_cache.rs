@@ -90,6 +90,14 @@ impl BatchCache {
         }
     }
 
+    /// Whether the batches from `from` up to the end `limit` are cached, and have at most `max_bytes`.
+    pub(crate) fn has_within(&self, from: Offset, limit: Offset, max_bytes: usize) -> bool {
+        let skipped = self.batches.partition_point(|batch| batch.end <= from);
+        let mut batches = self.batches.range(skipped..).take_while(|batch| batch.end <= limit);
+        from >= self.start_offset()
+            && batches.try_fold(max_bytes, |left, it| left.checked_sub(it.bytes.len())).is_some()
+    }
+
     /// Returns whole batches from `from` on, up to the end `limit`: at most `max_bytes` and 8 MiB, but at least
     /// one batch if there is one. `None` if they must be read from disk.
     pub fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Option<Vec<EncodedBatch>> {

@@ -41,6 +41,9 @@ const PAUSE: Duration = Duration::from_millis(30);
 /// The duration of the creates without a pause.
 const BUSY_TIME: Duration = Duration::from_secs(2);
 
+/// The partitions of each large topic, the most that a controller creates at once.
+const LARGE_PARTITIONS: i32 = 9_999;
+
 /// When the last follower has learned that a create is committed, or the error of a follower.
 type Report = anyhow::Result<Instant>;
 
@@ -90,7 +93,7 @@ impl FollowedQuorum {
         let (mut creates, mut last_followers) = (Vec::new(), Vec::new());
         for _ in 0..WARM_UP_CREATES + MEASURED_CREATES {
             let start = Instant::now();
-            self.create_topic()?;
+            self.create_topic(PARTITIONS as i32)?;
             creates.push(start.elapsed());
             last_followers.extend(self.wait_for_followers()?.map(|at| at - start));
             thread::sleep(PAUSE);
@@ -112,7 +115,7 @@ impl FollowedQuorum {
         let end = Instant::now() + BUSY_TIME;
         while Instant::now() < end {
             let start = Instant::now();
-            self.create_topic()?;
+            self.create_topic(PARTITIONS as i32)?;
             creates.push(start.elapsed());
             starts.push(start);
         }
@@ -129,10 +132,35 @@ impl FollowedQuorum {
         Ok(())
     }
 
-    fn create_topic(&mut self) -> anyhow::Result<()> {
+    /// Creates large topics without a pause, so that each follower has megabytes to fetch.
+    pub fn measure_large_creates(
+        &mut self,
+        count: usize,
+        measurements: &mut Measurements,
+    ) -> anyhow::Result<()> {
+        let start = Instant::now();
+        let mut creates = Vec::new();
+        for _ in 0..count {
+            let start = Instant::now();
+            self.create_topic(LARGE_PARTITIONS)?;
+            creates.push(start.elapsed());
+        }
+        measurements.add_millis("large_create_p50_ms", DurationStats::of(creates).median());
+
+        let mut last_follower = None;
+        for _ in 0..count {
+            last_follower = self.wait_for_followers()?;
+        }
+        if let Some(at) = last_follower {
+            measurements.add_millis("large_last_follower_ms", at - start);
+        }
+        Ok(())
+    }
+
+    fn create_topic(&mut self, partitions: i32) -> anyhow::Result<()> {
         self.create_count += 1;
         let name = format!("followed-{}-{}", self.follower_count, self.create_count);
-        let request = create_topics_request(&name, PARTITIONS as i32, REPLICATION_FACTOR, false);
+        let request = create_topics_request(&name, partitions, REPLICATION_FACTOR, false);
         check(&self.connection.call(CREATE_TOPICS_VERSION, &request)?)
     }
 

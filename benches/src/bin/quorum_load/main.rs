@@ -55,6 +55,10 @@ struct Options {
     /// Create topics while so many brokers follow the log. Several numbers are separated by commas.
     #[arg(long, value_delimiter = ',')]
     followers: Vec<usize>,
+    /// The number of topics with 9,999 partitions to create while they follow. The load fails if a
+    /// follower is disconnected.
+    #[arg(long, default_value_t = 0, requires = "followers")]
+    followed_large: usize,
     /// Run only the load of `--followers`, against a server that does nothing but the syncs and the
     /// round trips. Its files are in this directory.
     #[arg(long, requires = "followers", conflicts_with = "controllers", value_name = "DIRECTORY")]
@@ -115,6 +119,9 @@ fn main() -> anyhow::Result<()> {
         let mut row = Measurements::default();
         followed.measure_single_creates(&mut row)?;
         followed.measure_busy_creates(&mut row)?;
+        if options.followed_large > 0 {
+            followed.measure_large_creates(options.followed_large, &mut row)?;
+        }
         followers.push(row);
     }
 

@@ -135,7 +135,8 @@ impl DiskReads {
             .any(|read| matches!(read, PendingRead::Committed { from: start } if *start == from))
     }
 
-    fn can_start_peer_read(&self) -> bool {
+    /// Whether a read for a peer would run at once.
+    pub(super) fn can_start_peer_read(&self) -> bool {
         self.running_reads.values().filter(|read| read.peer_request().is_some()).count()
             < PEER_READS_MAX
     }

@@ -77,7 +77,7 @@ impl Quorum {
 
         match read {
             Some(PendingRead::Fetch { request, response }) => {
-                self.complete_fetch(request, &response, &batches);
+                self.complete_fetch(now.mono, request, &response, &batches);
             }
             Some(PendingRead::Committed { from }) => {
                 self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
@@ -89,7 +89,7 @@ impl Quorum {
             Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
         }
 
-        self.start_queued_reads();
+        self.start_queued_reads(now);
     }
 
     /// Whether the log may have been truncated during the read, so that its result means nothing.
@@ -124,10 +124,11 @@ impl Quorum {
         self.outputs.extend(job.map(NodeOutput::Disk));
     }
 
-    pub(super) fn start_queued_reads(&mut self) {
+    pub(super) fn start_queued_reads(&mut self, now: Now) {
         while let Some(job) = self.disk_reads.start_next_read() {
             self.outputs.push(NodeOutput::Disk(job));
         }
+        self.send_due_responses(now.mono);
     }
 }
 

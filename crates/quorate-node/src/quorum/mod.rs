@@ -4,6 +4,7 @@
 //!   [`BatchCache`].
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
+//! - Large responses to observers take turns, so that they need little memory (`response_budget.rs`).
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
 //! - No fetch is sent to a leader before its log is known to be of the same history (`history_check.rs`).
@@ -24,6 +25,7 @@ mod readiness;
 mod recovered_log;
 mod request_messages;
 mod requests;
+mod response_budget;
 mod responses;
 mod snapshot_verifier;
 mod snapshots;
@@ -50,6 +52,7 @@ use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
 use self::readiness::{CatchUp, LeaderResponse};
 use self::recovered_log::RecoveryChecks;
+use self::response_budget::ResponseBudget;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
@@ -160,6 +163,7 @@ pub struct Quorum {
     /// Checks the snapshot that is being fetched.
     snapshot_verifier: SnapshotVerifier,
     pending_requests: BTreeMap<RequestId, requests::PendingRequest>,
+    response_budget: ResponseBudget,
     disk_reads: DiskReads,
     read_ahead: Option<ReadAhead>,
     /// The snapshot that is being loaded. Committed batches are not read meanwhile.
@@ -216,6 +220,7 @@ impl Quorum {
             has_reported_missing_voter: false,
             snapshot_verifier: SnapshotVerifier::default(),
             pending_requests: BTreeMap::new(),
+            response_budget: ResponseBudget::default(),
             disk_reads: DiskReads::default(),
             read_ahead: None,
             snapshot_load: None,
@@ -242,6 +247,7 @@ impl Quorum {
             self.step_raft(now, RaftInput::Tick);
         }
 
+        self.send_due_responses(now.mono);
         self.update_readiness(now.mono);
         self.check_peer_contacts(now.mono);
     }
@@ -252,6 +258,7 @@ impl Quorum {
             self.raft.deadline(),
             self.pool.deadline(),
             self.history_checks.deadline(),
+            self.response_budget.deadline(),
             Some(self.snapshot_scheduler.deadline()),
         ];
         deadlines.into_iter().flatten().min()
@@ -393,12 +400,12 @@ impl Quorum {
             DiskDone::ReadSnapshot { token, result } => {
                 match self.disk_reads.finish_read(token) {
                     Some(PendingRead::Snapshot { request, response }) => {
-                        self.complete_fetch_snapshot(request, *response, result);
+                        self.complete_fetch_snapshot(now.mono, request, *response, result);
                     }
                     Some(PendingRead::Load { id }) => self.on_snapshot_chunk_read(now, id, result),
                     _ => {}
                 }
-                self.start_queued_reads();
+                self.start_queued_reads(now);
             }
         }
     }
@@ -456,6 +463,7 @@ impl Quorum {
                         self.history_checks.forget_verified_leader();
                         self.on_leader_contact();
                     }
+                    self.end_waiting_responses(now.mono);
                     self.events.push_back(QuorumEvent::Leader { epoch, leader, epoch_start });
                 }
                 Raft::LoadSnapshot { snapshot } => {
@@ -465,8 +473,8 @@ impl Quorum {
                 Raft::ReadConfirmed { upto, end } => {
                     self.events.push_back(QuorumEvent::ReadConfirmed { upto, end });
                 }
-                // The voters are read from Raft when they are needed.
-                Raft::VotersChanged { .. } => {}
+                // The next commit may need a new voter whose response waits like an observer's.
+                Raft::VotersChanged { .. } => self.end_waiting_responses(now.mono),
                 // `on_disk_done` has reported the error.
                 Raft::Fatal { reason: FatalError::Disk { .. } } => {}
                 Raft::Fatal { reason } => {
@@ -479,6 +487,7 @@ impl Quorum {
         for (to, body) in to_observers {
             self.send_response(now, to, body);
         }
+        self.send_due_responses(now.mono);
         self.report_identity_conflict();
         self.save_disk_replacement();
         self.report_missing_voter();

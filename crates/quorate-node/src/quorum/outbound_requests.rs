@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
-use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Response};
+use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Request, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_raft::{Destination, OutboundId, RaftBatch, RaftInput, RpcError};
 use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, VersionRange};
@@ -82,14 +82,19 @@ impl Quorum {
     /// Sends a request at once.
     pub(super) fn send_to_peer(&mut self, now: Now, request: PeerRequest) {
         let PeerRequest { id, to, body, timeout } = request;
-        let message = self.request_to_wire(&body);
+        let is_check = HistoryChecks::is_check_request(id);
+        let mut message = self.request_to_wire(&body);
+
+        // A check looks at one batch only, and a response has at least one.
+        if is_check && let Request::Fetch(fetch) = &mut message {
+            fetch.max_bytes = 1;
+        }
         self.pool.send_request(now.mono, &to, id.0, message, timeout);
 
         let fetch_offset = match body {
             rpc::Request::Fetch(fetch) => Some(fetch.offset),
             _ => None,
         };
-        let is_check = HistoryChecks::is_check_request(id);
         self.outbound_requests.insert(id, OutboundRequest { to: Some(to), fetch_offset, is_check });
     }
 

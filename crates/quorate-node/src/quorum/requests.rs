@@ -2,6 +2,8 @@
 //!
 //! The cluster id, topic and partition are checked here, in Kafka's order. Raft checks the rest.
 
+use std::time::Duration;
+
 use quorate_protocol::messages::{
     self, AddRaftVoterResponse, BeginQuorumEpochRequest, BeginQuorumEpochResponse,
     DescribeQuorumRequest, DescribeQuorumResponse, EndQuorumEpochRequest, EndQuorumEpochResponse,
@@ -10,7 +12,9 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::rpc::{self, LeaderAndEpoch};
 use quorate_raft::{RaftInput, RequestId};
-use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, Uuid, VersionRange};
+use quorate_types::{
+    Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Uuid, VersionRange,
+};
 
 use super::conversions::{
     METADATA_TOPIC, default_error_message, endpoints_from_wire, replica_key_from_wire, single_item,
@@ -56,6 +60,12 @@ pub(super) struct PendingRequest {
     pub(super) listener: String,
     /// Whether it is a fetch of a replica that is not a voter.
     is_observer_fetch: bool,
+    /// The sender of a Fetch or a FetchSnapshot, if it has an id.
+    pub(super) replica: Option<ReplicaKey>,
+    /// Until when its response may wait for room in the budget.
+    pub(super) expiry: MonoTime,
+    /// The limit for the records of a Fetch. A larger batch is sent alone.
+    pub(super) max_bytes: usize,
 }
 
 /// The request for Raft, or the response that rejects it.
@@ -69,6 +79,14 @@ impl Quorum {
     /// If the API is not one of the quorum's.
     pub fn handle_request(&mut self, now: Now, info: RequestInfo, request: Request) {
         let RequestInfo { token, version, listener } = info;
+        let mut max_bytes = self.config.raft.max_fetch_bytes as usize;
+        let mut max_wait = self.config.raft.fetch_max_wait;
+        if let Request::Fetch(fetch) = &request {
+            max_bytes = max_bytes.min(fetch.max_bytes.try_into().unwrap_or(0));
+            max_wait =
+                max_wait.min(Duration::from_millis(fetch.max_wait_ms.try_into().unwrap_or(0)));
+        }
+
         let checked = match request {
             Request::Vote(request) => self.vote_request_from_wire(request),
             Request::BeginQuorumEpoch(request) => {
@@ -96,14 +114,26 @@ impl Quorum {
                 }
 
                 let from = RequestId(token);
-                let is_observer_fetch = match &body {
-                    rpc::Request::Fetch(fetch) => {
-                        fetch.replica.is_none_or(|replica| !self.raft.voters().contains(replica))
-                    }
-                    _ => false,
+                let replica = match &body {
+                    rpc::Request::Fetch(fetch) => fetch.replica,
+                    rpc::Request::FetchSnapshot(fetch) => fetch.replica,
+                    _ => None,
                 };
+                let is_observer_fetch = matches!(body, rpc::Request::Fetch(_))
+                    && replica.is_none_or(|replica| !self.raft.voters().contains(replica));
+                if let Some(replica) = replica {
+                    self.response_budget.record_request(replica.id);
+                }
 
-                let pending = PendingRequest { version, listener, is_observer_fetch };
+                let expiry = now.mono + max_wait;
+                let pending = PendingRequest {
+                    version,
+                    listener,
+                    is_observer_fetch,
+                    replica,
+                    expiry,
+                    max_bytes,
+                };
                 self.pending_requests.insert(from, pending);
                 self.record_peer_request(now.mono, &body);
                 self.handle_raft_request(now, from, body);

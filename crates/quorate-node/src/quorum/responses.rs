@@ -8,12 +8,13 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::RequestId;
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
-use quorate_types::{Endpoint, ErrorCode, NodeId, Offset, OffsetAndEpoch, Uuid};
+use quorate_types::{Endpoint, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Uuid};
 
 use super::conversions::{
     METADATA_TOPIC, concat_batches, default_error_message, directory_to_wire, endpoints_to_wire,
     pick_endpoint,
 };
+use super::response_budget::UnreadResponse;
 use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
@@ -78,10 +79,10 @@ impl Quorum {
         let listener = &request.listener;
         let response = match response {
             rpc::Response::Fetch(response) => {
-                return self.send_fetch_response(to, response);
+                return self.send_within_budget(now.mono, to, UnreadResponse::Fetch(response));
             }
             rpc::Response::FetchSnapshot(response) => {
-                return self.send_fetch_snapshot_response(to, response);
+                return self.send_within_budget(now.mono, to, UnreadResponse::Snapshot(response));
             }
             rpc::Response::Vote(response) => {
                 let granted = response.granted;
@@ -144,19 +145,28 @@ impl Quorum {
         leadership.endpoints = known.into_iter().collect();
     }
 
-    fn send_fetch_response(&mut self, to: RequestId, response: rpc::FetchResponse) {
+    /// Adds the batches from the cache or from disk, and responds.
+    pub(super) fn send_fetch_response(
+        &mut self,
+        now: MonoTime,
+        to: RequestId,
+        response: rpc::FetchResponse,
+    ) {
         let FetchResult::Records(range) = &response.body else {
-            return self.complete_fetch(to, &response, &[]);
+            return self.complete_fetch(now, to, &response, &[]);
+        };
+        let Some(request) = self.pending_requests.get(&to) else {
+            return;
         };
 
-        let limit = self.config.raft.max_fetch_bytes as usize;
+        let limit = request.max_bytes;
         match self.batch_cache.read(range.start, range.end, limit) {
             Some(batches) => {
                 // A response of the leader of an epoch holds no records of a later one.
                 let epoch = response.leadership.epoch;
                 let records: Vec<_> =
                     batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect();
-                self.complete_fetch(to, &response, &records);
+                self.complete_fetch(now, to, &response, &records);
             }
             None => {
                 let range = range.clone();
@@ -169,23 +179,30 @@ impl Quorum {
     /// Responds to a fetch with these batches.
     pub(super) fn complete_fetch(
         &mut self,
+        now: MonoTime,
         to: RequestId,
         response: &rpc::FetchResponse,
         records: &[EncodedBatch],
     ) {
         if let Some(request) = self.pending_requests.remove(&to) {
+            self.count_response(now, &request, records.iter().map(|batch| batch.bytes.len()).sum());
             let response = fetch_response_to_wire(response, records, &request.listener);
             self.queue_response(to.0, Response::Fetch(response));
         }
     }
 
-    fn send_fetch_snapshot_response(
+    /// Adds the chunk from disk, and responds.
+    pub(super) fn send_fetch_snapshot_response(
         &mut self,
+        now: MonoTime,
         to: RequestId,
         response: rpc::FetchSnapshotResponse,
     ) {
+        if !self.pending_requests.contains_key(&to) {
+            return;
+        }
         if !response.error.is_none() {
-            return self.complete_fetch_snapshot(to, response, Ok(Bytes::new()));
+            return self.complete_fetch_snapshot(now, to, response, Ok(Bytes::new()));
         }
 
         let (id, position, max_bytes) =
@@ -203,6 +220,7 @@ impl Quorum {
     /// Responds to a FetchSnapshot request with this chunk.
     pub(super) fn complete_fetch_snapshot(
         &mut self,
+        now: MonoTime,
         to: RequestId,
         raft_response: rpc::FetchSnapshotResponse,
         chunk: Result<Bytes, DiskJobError>,
@@ -217,6 +235,7 @@ impl Quorum {
             // Fetch, which names the current one.
             Err(_) => (ErrorCode::SnapshotNotFound, Bytes::new()),
         };
+        self.count_response(now, &request, chunk.len());
 
         let mut response =
             fetch_snapshot_response_to_wire(&raft_response.leadership, error, &request.listener);

@@ -231,7 +231,7 @@ impl SingleController {
         self.send_request(conn, 2, sasl_authenticate_request(message))
     }
 
-    fn input(&mut self, input: NodeInput) {
+    pub fn input(&mut self, input: NodeInput) {
         self.node.handle(now_at(self.now), input);
     }
 
