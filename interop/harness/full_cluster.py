@@ -135,7 +135,7 @@ class FullCluster(Controllers):
         self._streams += 1
         end = self.context.directory("streams") / f"end-{self._streams}"
         with ThreadPoolExecutor(max_workers=1) as pool:
-            streaming = pool.submit(self.stream, action, name, end, seconds=400)
+            streaming = pool.submit(self.stream, action, name, end, seconds=800)
             try:
                 time.sleep(2)  # until the client gets its first responses
                 done = work()

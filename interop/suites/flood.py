@@ -6,6 +6,7 @@ import select
 import struct
 import threading
 import time
+from collections import Counter
 
 from harness import wire
 from harness.stall_monitor import StallMonitor
@@ -23,6 +24,8 @@ RSS_MIB = 150  # the limit for a controller
 RSS_ANNOUNCED_MIB = 40  # the limit for the growth by 200 announcements of 10 MB
 LOG_BYTES = 40_000  # the limit for the growth of a controller's log in one step
 LOG_BYTES_PER_S = 1500  # the same for long steps, because some lines are repeated every ten seconds
+AUDITED_REJECTIONS = 100  # the limit for the audit lines of one result and API in ten seconds
+AUDIT_LINE_BYTES = 8192
 RESPONSE_MAX_S = 2.0  # for a response to a valid request on the busy machine
 HOPS = 10  # threads and disks that a response passes; each can be delayed by a stall of the machine
 TIMEOUT_S = 30  # for what happens at once unless the machine is busy
@@ -113,6 +116,7 @@ class FloodSuite:
         self.leader = None
         self.elections = 0
         self.logged = {}
+        self.audited = {}
         self.stall_monitor = StallMonitor(context.directory("stall-monitor"))
         self.checked_at = time.monotonic()
 
@@ -143,22 +147,37 @@ class FloodSuite:
         check(max(slowest, took) < RESPONSE_MAX_S + HOPS * delay, result)
         check(self.seen_elections() == self.elections, "there was an election")
         rss, grown = self.rss(), {}
+        seconds, self.checked_at = time.monotonic() - self.checked_at, time.monotonic()
         check(max(rss.values()) <= rss_max, f"RSS {rss} MiB")
         for server in self.servers():
             check(server.alive(), f"{server.name} has exited")
             log = server.text()
             for word in FORBIDDEN_IN_LOG:
                 check(word not in log, f"{word!r} in the log of {server.name}")
-            own_lines = sum(len(line) + 1 for line in log.splitlines() if "topic background-" in line)
-            grown[server.name] = len(log) - own_lines - self.logged.get(server.name, 0)
-            self.logged[server.name] = len(log) - own_lines
-        seconds, self.checked_at = time.monotonic() - self.checked_at, time.monotonic()
+            lines = log.splitlines()
+            self.check_audit_lines(server.name, [line for line in lines if " audit: " in line], seconds)
+            size = sum(len(line) + 1 for line in lines if " audit: " not in line and "topic background-" not in line)
+            grown[server.name] = size - self.logged.get(server.name, 0)
+            self.logged[server.name] = size
         most = max(LOG_BYTES, LOG_BYTES_PER_S * seconds)
         check(max(grown.values()) <= most, f"logs have grown by {grown} bytes in {seconds:.0f} s")
         return (
             f"{topics} topics created, slowest response {1000 * max(slowest, took):.0f} ms, "
             f"RSS at most {max(rss.values())} MiB, logs grew by at most {max(grown.values())} bytes"
         )
+
+    def check_audit_lines(self, name, lines, seconds):
+        """Every change has an audit line, so only the lines of rejections have a limit for their number."""
+        new_lines = lines[self.audited.get(name, 0) :]
+        self.audited[name] = len(lines)
+        longest = max(new_lines, key=len, default="")
+        check(len(longest) <= AUDIT_LINE_BYTES, f"an audit line of {len(longest)} bytes: {longest[:300]}")
+
+        rejections = (re.search(r"audit: result=(failed|denied) .*?request=(\w+)", line) for line in new_lines)
+        counts = Counter(found.groups() for found in rejections if found)
+        # A step overlaps one interval of the rate limit at each end.
+        most = AUDITED_REJECTIONS * (seconds // 10 + 2)
+        check(max(counts.values(), default=0) <= most, f"{name} has logged {counts} in {seconds:.0f} s")
 
     def response_time(self, address, seconds=TIMEOUT_S):
         """The response time of a valid request on a new connection."""

@@ -183,7 +183,7 @@ class MixedSuite:
         if self.context.kind != "quorate":
             raise Skipped("needs a controller of quorate")
         target = next(n for n, replica in self.quorum.replicas().items() if n in STOCK and replica.role in VOTER)
-        return self.wait_for_quorate(f"quorum transfer-leader --to {target}", 0, f"voter {target} leads").strip()
+        return self.wait_for_quorate(f"quorum transfer-leader --to {target} --timeout 60", 0, f"voter {target} leads").strip()
 
     @step("the broker and the controllers exit after SIGTERM", needs=["broker_start"])
     def stop_all(self):

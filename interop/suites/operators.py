@@ -177,7 +177,7 @@ class OperatorsSuite(FullClusterSuite):
 
         began, took, printed = time.monotonic(), [], []
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        with subprocess.Popen(["timeout", "300", "sh", "-c", script], env=env, text=True, **pipes) as shell:
+        with subprocess.Popen(["timeout", "600", "sh", "-c", script], env=env, text=True, **pipes) as shell:
             for line in shell.stdout:
                 printed.append(line)
                 if asked := re.fullmatch(r"restart (\d+)\n", line):

@@ -157,6 +157,8 @@ fn a_removed_voter_joins_neither_after_a_restart_nor_with_an_empty_disk() {
     let [_first, _second, mut third] = [1, 2, 3].map(|id| cluster.start(id));
     cluster.wait_for_voters(&[1, 2, 3]);
 
+    // A removal is rejected until the remaining voters follow the leader.
+    assert!(wait_until(|| cluster.quorum(1, &["status"]).status.success()));
     let old = cluster.directory_id(3).unwrap();
     assert_success(&cluster.quorum(1, &["remove", "--id", "3", "--directory-id", &old]));
     assert_logs(&third, STAYS_OBSERVER);

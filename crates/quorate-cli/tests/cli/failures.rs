@@ -126,7 +126,8 @@ fn a_full_disk_stops_only_its_controller() {
     let until = Instant::now() + TIMEOUT;
     let mut acknowledged = String::new();
     for number in 0.. {
-        let value = format!("{number:0>512}");
+        // The limit applies to stderr too. With long values the segment reaches it first.
+        let value = format!("{number:0>2048}");
         if try_change_config(&cluster, full, &value) {
             acknowledged = value;
         } else if !others.iter().any(|id| try_change_config(&cluster, *id, &value)) {

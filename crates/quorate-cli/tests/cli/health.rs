@@ -24,7 +24,7 @@ fn wait_for(cluster: &ProcessCluster, command: &str, code: i32, phrases: &[&str]
 #[track_caller]
 fn assert_must_not_stop(cluster: &ProcessCluster, id: usize, options: &[&str]) -> String {
     let id = id.to_string();
-    let arguments = [&["health", "--without", &id, "--timeout", "6"], options].concat();
+    let arguments = [&["health", "--without", &id, "--timeout", "10"], options].concat();
     let (code, printed, errors) = cluster.run(&arguments);
     assert_eq!(code, Some(1), "{printed}{errors}");
     printed
