@@ -38,10 +38,22 @@ PARTITIONS = 1_000_000
 PARTITIONS_PER_TOPIC = 5000
 STATUS_BYTES_MAX = 200_000
 DELAY_MAX_MS = 25
-# The listener repeats all its work within a second, so a delay that it causes is in every window. A stall of the
-# machine is not.
-WINDOW_S = 4
-WINDOWS_MAX = 8
+# The listener repeats all its work within a second, so a delay that it causes is in most windows with the flood. Stalls
+# of the machine are as frequent in the windows between them, for which the flood is paused.
+WINDOW_S = 1.5
+WINDOWS = 7
+# The flood may replace a connection before its request has arrived, if this process stalls in between.
+ATTEMPTS_MAX = 3
+
+
+def get_with_retries(address, path, errors):
+    """Like `http_get`, but it repeats a request whose connection fails, and adds the path to `errors`."""
+    for _ in range(ATTEMPTS_MAX - 1):
+        try:
+            return http_get(address, path)
+        except OSError:
+            errors.append(path)
+    return http_get(address, path)
 
 
 class StatusPageSuite:
@@ -236,34 +248,40 @@ class StatusPageSuite:
             time.sleep(0.002)
         return times
 
-    @step(f"a flood of the leader's listener and its open page delay no heartbeat by {DELAY_MAX_MS} ms, and probes pass", needs=["million"])
+    @step(f"a flood of the leader's listener and of its page delays no heartbeat by {DELAY_MAX_MS} ms, and probes and scrapes pass", needs=["million"])
     def http_flood(self):
         leader = self.leader()
-        self.open_page(leader, "below the minimum ISR")
+        # The flood also requests the page's data. An open page would cause its scans in the windows without the flood.
+        self.browser.open("about:blank")
         argv = [sys.executable, FLOOD, self.http[leader]]
         flood = self.context.server(Server("flood", argv, self.context.log("flood"))).start()
         responses = lambda: int((flood.text().split() or [0])[-1])
         wait_until(responses, TIMEOUT_S, "responses to the flood")
 
-        slowest = []
+        slowest, slowest_without, times, before = [], [], [], responses()
         with Connection(self.quorum.nodes[leader].address) as connection:
-            while not slowest or slowest[-1] > DELAY_MAX_MS:
-                check(len(slowest) < WINDOWS_MAX, f"the slowest heartbeats of the windows took {slowest} ms")
-                before = responses()
-                times = self.heartbeat_times_ms(connection)
-                served = responses() - before
-                slowest.append(round(max(times), 1))
-        check(served > 100 * WINDOW_S, f"the flood had only {served} responses")
+            for _ in range(WINDOWS):
+                flood.pause()
+                try:
+                    slowest_without.append(round(max(self.heartbeat_times_ms(connection)), 1))
+                finally:
+                    flood.resume()
+                window = self.heartbeat_times_ms(connection)
+                slowest.append(round(max(window), 1))
+                times += window
+        rate = int((responses() - before) / (WINDOWS * WINDOW_S))
+        check(rate > 100, f"the flood had only {rate} responses/s")
 
-        began = time.monotonic()
-        probes = [http_get(self.http[leader], path) for path in ("/livez", "/readyz") * 5]
-        probe_ms = (time.monotonic() - began) * 1000 / len(probes)
-        check(flood.alive() and all(code == 200 for code, _ in probes), probes)
+        windows = f"slowest of each window {slowest} ms, without the flood {slowest_without} ms"
+        check(statistics.median(slowest) - statistics.median(slowest_without) <= DELAY_MAX_MS, windows)
+
+        errors = []
+        for path in ("/livez", "/readyz", "/metrics") * 5:
+            code, body = get_with_retries(self.http[leader], path, errors)
+            check(code == 200 and (path != "/metrics" or "quorate_" in body), f"{path}: {code} {body[:200]}")
+        check(flood.alive(), "the flood has ended")
         flood.kill()
-        return (
-            f"{len(times)} heartbeats, median {statistics.median(times):.1f} ms, slowest of each window {slowest} ms; "
-            f"{served // WINDOW_S} responses/s; a probe takes {probe_ms:.0f} ms"
-        )
+        return f"{len(times)} heartbeats, median {statistics.median(times):.1f} ms, {windows}; {rate} responses/s; retries {errors}"
 
     @step("a controller that loads these partitions is live all the time, and ready only with all of them", needs=["million"])
     def restart(self):

@@ -46,6 +46,11 @@ pub enum NodeEvent {
         /// How long it was silent.
         silent_for: Duration,
     },
+    /// This voter has replaced its state with a snapshot, its own at the start or one of the leader.
+    SnapshotLoaded {
+        /// The id of the snapshot: its end offset and epoch.
+        id: OffsetAndEpoch,
+    },
     /// This node wrote a snapshot of its state.
     SnapshotWritten {
         /// The id of the snapshot: its end offset and epoch.
@@ -110,6 +115,7 @@ impl fmt::Display for NodeEvent {
             NodeEvent::PeerBack { id, silent_for } => {
                 write!(f, "voter {id} is back after {} s", silent_for.as_secs())
             }
+            NodeEvent::SnapshotLoaded { id } => write!(f, "snapshot {id} loaded"),
             NodeEvent::SnapshotWritten { id } => write!(f, "snapshot {id} written"),
             NodeEvent::Connection { listener, from, what, .. } => {
                 write!(f, "connection from {from} on {listener} {what}")

@@ -142,6 +142,8 @@ pub enum ReplicaEvent<C: CommandHandler> {
         /// The state must contain all records before this offset.
         end: Offset,
     },
+    /// A snapshot has replaced the state. It is published next.
+    SnapshotLoaded(OffsetAndEpoch),
     /// This node wrote a snapshot.
     SnapshotWritten(OffsetAndEpoch),
     /// A voter is lost or back; see [`QuorumEvent::Peer`].
@@ -358,6 +360,7 @@ impl<C: Codec> Replica<C> {
             self.events.push_back(ReplicaEvent::Warning(warning));
         }
         self.engine.install_snapshot(loaded.state, id, loaded.last_append_time);
+        self.events.push_back(ReplicaEvent::SnapshotLoaded(id));
         Ok(())
     }
 

@@ -362,6 +362,9 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::HighWatermark(_) => {}
                 ReplicaEvent::Active { epoch } => self.report_event(NodeEvent::Active { epoch }),
                 ReplicaEvent::Inactive => self.report_event(NodeEvent::Inactive),
+                ReplicaEvent::SnapshotLoaded(id) => {
+                    self.report_event(NodeEvent::SnapshotLoaded { id })
+                }
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.report_event(NodeEvent::SnapshotWritten { id })
                 }

@@ -3,7 +3,8 @@
 //! 1. Lines of changes have no rate limit. They are lost only if the thread is far behind, and then they are counted.
 //! 2. Any client can cause denials and failures, so their lines are limited for each principal. The others are counted,
 //!    and the number is logged at the end of the interval.
-//! 3. Requests that have changed nothing can fill only a small part of the queue, so a flood of them displaces no change.
+//! 3. Rejections have their own memory in the queue, also those of a request with changes, so they displace no change.
+//! 4. The levels at the end of a request decide whether it is logged, so a later change of a level erases no line.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use quorate::kafka_node::audit::{AuditEntry, AuditEvent, AuditResult, is_adminis
 use quorate::protocol::messages::ApiKey;
 use quorate::runtime::Clock;
 use quorate::types::MonoTime;
-use tracing::{info, warn};
+use tracing::{Level, enabled, info, warn};
 
 use super::log_rate_limit::RATE_LIMIT_INTERVAL;
-use super::loggers::{ALWAYS_LOGGED, AUDIT, AUTHORIZER, MANAGER};
+use super::loggers::{AUDIT, AUTHORIZER, CHANGES, MANAGER, REJECTIONS};
 
-/// The memory for events that wait for the thread.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// The memory for changes that wait for the thread.
+const QUEUED_BYTES_FOR_CHANGES: usize = 64 << 20;
 
-/// An event without changes is queued only while less memory than this is in use.
+/// The same for denials and failures.
 const QUEUED_BYTES_FOR_REJECTIONS: usize = 8 << 20;
 
 /// How many denials of a principal and an API are logged in an interval, and how many failures.
@@ -46,29 +47,42 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The queue of the thread. The thread ends when this is dropped and all events are logged.
 pub struct AuditLog {
-    events: Sender<Box<AuditEvent>>,
+    events: Sender<QueuedEvent>,
     counts: Arc<QueueCounts>,
+}
+
+/// An event with the levels at the end of its request.
+struct QueuedEvent {
+    event: Box<AuditEvent>,
+    is_authorizer_enabled: bool,
+    /// Whether the logger for the other results is enabled.
+    is_audit_enabled: bool,
 }
 
 #[derive(Debug, Default)]
 struct QueueCounts {
-    bytes: AtomicUsize,
+    change_bytes: AtomicUsize,
+    rejection_bytes: AtomicUsize,
     dropped_changes: AtomicU64,
     dropped_rejections: AtomicU64,
 }
 
 impl QueueCounts {
+    fn bytes(&self, has_changes: bool) -> &AtomicUsize {
+        if has_changes { &self.change_bytes } else { &self.rejection_bytes }
+    }
+
     /// Returns whether an event may be queued, and counts it either way.
     fn admit(&self, bytes: usize, has_changes: bool) -> bool {
         let (bytes_max, dropped) = match has_changes {
-            true => (QUEUED_BYTES_MAX, &self.dropped_changes),
+            true => (QUEUED_BYTES_FOR_CHANGES, &self.dropped_changes),
             false => (QUEUED_BYTES_FOR_REJECTIONS, &self.dropped_rejections),
         };
-        if self.bytes.load(Ordering::Relaxed) >= bytes_max {
+        if self.bytes(has_changes).load(Ordering::Relaxed) >= bytes_max {
             dropped.fetch_add(1, Ordering::Relaxed);
             return false;
         }
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.bytes(has_changes).fetch_add(bytes, Ordering::Relaxed);
         true
     }
 
@@ -77,7 +91,7 @@ impl QueueCounts {
         let rejections = self.dropped_rejections.swap(0, Ordering::Relaxed);
         if changes + rejections > 0 {
             warn!(
-                target: ALWAYS_LOGGED, event = "audit_dropped",
+                target: CHANGES, event = "audit_dropped",
                 changes, rejections,
                 "audit: {changes} requests with changes and {rejections} rejected ones are not logged, because \
                  they arrived too fast"
@@ -101,16 +115,29 @@ impl AuditLog {
     }
 
     /// Queues an event. It does not wait.
-    pub fn push_event(&self, event: Box<AuditEvent>) {
-        if self.counts.admit(event.size_bytes(), event.has_changes()) {
-            // The thread does not end before this is dropped.
-            let _ = self.events.send(event);
+    pub fn push_event(&self, mut event: Box<AuditEvent>) {
+        let is_authorizer_enabled = enabled!(target: AUTHORIZER, Level::INFO);
+        let is_audit_enabled = match event.api {
+            ApiKey::CallManager => enabled!(target: MANAGER, Level::INFO),
+            _ => enabled!(target: AUDIT, Level::INFO),
+        };
+
+        let rejections = event.split_off_rejections().map(Box::new);
+        for event in [event].into_iter().chain(rejections) {
+            if self.counts.admit(event.size_bytes(), event.has_changes()) {
+                // The thread does not end before this is dropped.
+                let _ = self.events.send(QueuedEvent {
+                    event,
+                    is_authorizer_enabled,
+                    is_audit_enabled,
+                });
+            }
         }
     }
 }
 
 #[allow(clippy::disallowed_methods)] // It pauses to collect events.
-fn log_events(events: &Receiver<Box<AuditEvent>>, counts: &QueueCounts, clock: Clock) {
+fn log_events(events: &Receiver<QueuedEvent>, counts: &QueueCounts, clock: Clock) {
     let mut limiter = RejectionLimiter::default();
     let mut last_check = clock.mono();
     loop {
@@ -133,13 +160,10 @@ fn log_events(events: &Receiver<Box<AuditEvent>>, counts: &QueueCounts, clock: C
             continue;
         };
         // The number is fixed, so that the checks above also run during a flood.
-        for event in [first].into_iter().chain(events.try_iter().take(events.len())) {
-            for entry in event.entries() {
-                if limiter.allows_line(now, &event.client.principal, event.api, entry.result) {
-                    log_entry(&entry);
-                }
-            }
-            counts.bytes.fetch_sub(event.size_bytes(), Ordering::Relaxed);
+        for queued in [first].into_iter().chain(events.try_iter().take(events.len())) {
+            log_event(&queued, &mut limiter, now);
+            let event = queued.event;
+            counts.bytes(event.has_changes()).fetch_sub(event.size_bytes(), Ordering::Relaxed);
         }
         thread::sleep(COLLECT_TIME);
     }
@@ -148,41 +172,61 @@ fn log_events(events: &Receiver<Box<AuditEvent>>, counts: &QueueCounts, clock: C
     counts.log_dropped_events();
 }
 
+fn log_event(queued: &QueuedEvent, limiter: &mut RejectionLimiter, now: MonoTime) {
+    let &QueuedEvent { ref event, is_authorizer_enabled, is_audit_enabled } = queued;
+    let (principal, entries) = (&event.client.principal, event.entries());
+
+    // The request may have disabled the logger of its own changes.
+    let has_changed_levels = entries
+        .iter()
+        .any(|it| it.result == AuditResult::Succeeded && it.resource.starts_with("BrokerLogger:"));
+    for entry in &entries {
+        let is_enabled = match entry.result {
+            AuditResult::Denied(_) => is_authorizer_enabled,
+            _ => is_audit_enabled || has_changed_levels,
+        };
+        if is_enabled && limiter.allows_line(now, principal, event.api, entry.result) {
+            log_entry(entry);
+        }
+    }
+
+    if is_authorizer_enabled {
+        limiter.add_omitted_lines(principal, event.api, true, event.omitted_denials());
+    }
+    if is_audit_enabled {
+        limiter.add_omitted_lines(principal, event.api, false, event.omitted_failures());
+    }
+}
+
 fn log_entry(entry: &AuditEntry<'_>) {
+    let fields = entry.fields();
+    let field = |key| fields.iter().find(|it| it.0 == key).map(|it| &*it.1);
+
     // The target of a line must be a constant.
     macro_rules! log_to {
-        ($logger:expr) => {
-            if tracing::enabled!(target: $logger, tracing::Level::INFO) {
-                let fields = entry.fields();
-                let field = |key| fields.iter().find(|it| it.0 == key).map(|it| &*it.1);
-                info!(
-                    target: $logger, event = "audit",
-                    result = field("result"),
-                    error = field("error"),
-                    request = field("request"),
-                    resource = field("resource"),
-                    principal = field("principal"),
-                    host = field("host"),
-                    client_id = field("client_id"),
-                    broker_principal = field("broker_principal"),
-                    broker_host = field("broker_host"),
-                    details = field("details"),
-                    validate_only = field("validate_only"),
-                    reason = field("reason"),
-                    "audit: {entry}"
-                );
-            }
+        ($target:expr) => {
+            info!(
+                target: $target, event = "audit",
+                result = field("result"),
+                error = field("error"),
+                request = field("request"),
+                resource = field("resource"),
+                principal = field("principal"),
+                host = field("host"),
+                client_id = field("client_id"),
+                broker_principal = field("broker_principal"),
+                broker_host = field("broker_host"),
+                details = field("details"),
+                validate_only = field("validate_only"),
+                reason = field("reason"),
+                "audit: {entry}"
+            )
         };
     }
 
-    match entry.result {
-        AuditResult::Denied(_) => log_to!(AUTHORIZER),
-        // The change may have disabled the audit's logger.
-        AuditResult::Succeeded if entry.resource.starts_with("BrokerLogger:") => {
-            log_to!(ALWAYS_LOGGED)
-        }
-        _ if entry.event.api == ApiKey::CallManager => log_to!(MANAGER),
-        _ => log_to!(AUDIT),
+    match entry.result.error() {
+        None => log_to!(CHANGES),
+        Some(_) => log_to!(REJECTIONS),
     }
 }
 
@@ -199,13 +243,13 @@ fn log_suppressed_lines(limiter: &mut RejectionLimiter) {
 
         if is_denial {
             info!(
-                target: AUTHORIZER, event = "audit_suppressed",
+                target: REJECTIONS, event = "audit_suppressed",
                 result = "denied", request, principal, count,
                 "audit: {count} more denials for {of_what}"
             );
         } else {
             info!(
-                target: AUDIT, event = "audit_suppressed",
+                target: REJECTIONS, event = "audit_suppressed",
                 result = "failed", request, principal, count,
                 "audit: {count} more failures for {of_what}"
             );
@@ -253,15 +297,34 @@ impl RejectionLimiter {
         self.started_at.get_or_insert(now);
 
         let is_denial = matches!(result, AuditResult::Denied(_));
+        let (lines, lines_max) = self.lines_of(principal, api, is_denial);
+        *lines = lines.saturating_add(1);
+        *lines <= lines_max
+    }
+
+    /// Counts rejections without entries. The lines of the same event come before.
+    fn add_omitted_lines(
+        &mut self,
+        principal: &Principal,
+        api: ApiKey,
+        is_denial: bool,
+        count: usize,
+    ) {
+        if count > 0 {
+            let (lines, lines_max) = self.lines_of(principal, api, is_denial);
+            *lines = lines_max.max(*lines).saturating_add(count.try_into().unwrap_or(u32::MAX));
+        }
+    }
+
+    /// The number of lines so far, and their limit.
+    fn lines_of(&mut self, principal: &Principal, api: ApiKey, is_denial: bool) -> (&mut u32, u32) {
         let mut key = LimitKey { is_denial, source: Some((principal.clone(), api)) };
         if self.lines.len() >= LIMITS_MAX && !self.lines.contains_key(&key) {
             key.source = None;
         }
 
         let lines_max = key.lines_max();
-        let lines = self.lines.entry(key).or_default();
-        *lines = lines.saturating_add(1);
-        *lines <= lines_max
+        (self.lines.entry(key).or_default(), lines_max)
     }
 
     fn has_interval_ended(&self, now: MonoTime) -> bool {
@@ -326,12 +389,24 @@ mod tests {
     }
 
     #[test]
+    fn rejections_that_an_event_has_omitted_are_counted() {
+        let mut limiter = RejectionLimiter::default();
+        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100);
+        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, true, 5000);
+        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, false, 0);
+        assert_eq!(take_counts(&mut limiter), [5900]);
+    }
+
+    #[test]
     fn rejected_requests_leave_room_in_the_queue_for_changes() {
         let counts = QueueCounts::default();
         let admitted =
             |has_changes| (0..100).filter(|_| counts.admit(1 << 20, has_changes)).count();
-        assert_eq!((admitted(false), admitted(true)), (8, 56));
+        assert_eq!((admitted(false), admitted(true)), (8, 64));
         assert_eq!(counts.dropped_rejections.load(Ordering::Relaxed), 92);
-        assert_eq!(counts.dropped_changes.load(Ordering::Relaxed), 44);
+        assert_eq!(counts.dropped_changes.load(Ordering::Relaxed), 36);
+
+        let counts = QueueCounts::default();
+        assert!(counts.admit(2 * QUEUED_BYTES_FOR_CHANGES, false) && counts.admit(1, true));
     }
 }

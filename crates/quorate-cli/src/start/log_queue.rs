@@ -4,7 +4,7 @@
 //! handle requests and signals then, so only one thread writes, and no other waits for it:
 //!
 //! 1. A full queue drops its oldest lines. The newest line is the one that says why a process ends.
-//! 2. Audit lines have a queue of their own, so that other lines cannot displace them. The order of all lines is kept.
+//! 2. The audit lines of changes have a queue of their own, so that others cannot displace them. The order is kept.
 //! 3. Dropped lines, and lines whose write fails, are counted. Their number is written in their place.
 //! 4. The end of the process waits for the writer only for a limited time.
 

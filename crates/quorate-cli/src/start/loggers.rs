@@ -25,15 +25,19 @@ pub const MANAGER: &str = "quorate.manager";
 /// Denied requests. Kafka's logger for them has this name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-/// The target of audit lines that no level disables. It is not a logger, so clients cannot name it.
-pub const ALWAYS_LOGGED: &str = "always";
+/// The target of the audit lines of changes. The level of their logger is checked when the request ends, so no level
+/// disables the target. It is not a logger, so clients cannot name it.
+pub const CHANGES: &str = "changes";
+
+/// The same for the lines of denials and failures. Any client can cause them, so they are not queued with the changes.
+pub const REJECTIONS: &str = "rejections";
 
 const LOGGER_NAMES: [&str; 8] =
     [AUDIT, AUTHORIZER, BROKERS, CONNECTIONS, MANAGER, METADATA, QUORUM, TOPICS];
 
 /// Whether the lines of a target belong to the audit trail of changes.
 pub fn is_audit_target(target: &str) -> bool {
-    [AUDIT, ALWAYS_LOGGED].contains(&target)
+    target == CHANGES
 }
 
 /// The levels of the loggers. A change applies from the next message on.
@@ -95,7 +99,8 @@ fn targets_from_levels(levels: &BTreeMap<String, LogLevel>) -> Targets {
     Targets::new()
         .with_default(default)
         .with_targets(named)
-        .with_target(ALWAYS_LOGGED, LevelFilter::INFO)
+        .with_target(CHANGES, LevelFilter::INFO)
+        .with_target(REJECTIONS, LevelFilter::INFO)
 }
 
 /// FATAL disables a logger, since there are no messages of that level.

@@ -126,7 +126,7 @@ impl io::Write for QueueWriter<'_> {
 fn dropped_lines_event(DroppedLines { all, audit }: DroppedLines) -> EventFields {
     EventFields {
         message: format!(
-            "{all} log lines were dropped here, because stderr did not take them; {audit} of them were audit lines"
+            "{all} log lines were dropped here, because stderr did not take them; {audit} of them were audit lines of changes"
         ),
         name: Some("log_lines_dropped".to_owned()),
         others: vec![("count", all.into()), ("audit_count", audit.into())],

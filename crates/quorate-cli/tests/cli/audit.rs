@@ -110,25 +110,34 @@ fn every_denial_of_a_flood_is_logged_or_counted() {
     assert!(counts().1 > 0);
 }
 
-#[test]
-fn disabling_the_audit_logger_is_logged() {
-    let mut cluster = ProcessCluster::new(false);
-    cluster.start(1);
-    let level = AlterableConfig {
-        name: "quorate.audit".into(),
-        value: Some("FATAL".into()),
-        ..Default::default()
-    };
+fn set_level(logger: &str, level: &str) -> IncrementalAlterConfigsRequest {
+    let level =
+        AlterableConfig { name: logger.into(), value: Some(level.into()), ..Default::default() };
     let loggers = AlterConfigsResource {
         resource_type: 8,
         resource_name: "1".into(),
         configs: vec![level],
         ..Default::default()
     };
-    let request = IncrementalAlterConfigsRequest { resources: vec![loggers], ..Default::default() };
-    connect(&cluster, 1).send(&request).unwrap();
+    IncrementalAlterConfigsRequest { resources: vec![loggers], ..Default::default() }
+}
+
+#[test]
+fn disabling_the_audit_logger_is_logged_and_hides_only_later_requests() {
+    let mut cluster = ProcessCluster::new(false);
+    cluster.start(1);
+    let connection = connect(&cluster, 1);
+
+    // A controller without a quorum changes nothing but levels, so these requests fail.
+    for _ in 0..10 {
+        connection.send(&set_level("quorate.audit", "INFO")).unwrap();
+        connection.send(&set_level("earlier", "INFO")).unwrap();
+        connection.send(&set_level("quorate.audit", "FATAL")).unwrap();
+        connection.send(&set_level("later", "INFO")).unwrap();
+    }
 
     cluster.stop(1);
     let lines = events(&cluster, "audit");
-    assert!(matches!(&lines[..], [it] if it["details"] == "set quorate.audit"), "{lines:?}");
+    let details: Vec<_> = lines.iter().map(|line| line["details"].as_str().unwrap()).collect();
+    assert_eq!(details, ["set quorate.audit", "set earlier", "set quorate.audit"].repeat(10));
 }

@@ -3,6 +3,7 @@
 //! The items come from the response, because only that says what has happened if a request names a resource twice.
 //! The request adds their details.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,10 +16,15 @@ use quorate_protocol::messages::*;
 use quorate_protocol::records::EntityData;
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
-use super::results::for_each_error_code;
-use super::{AuditEvent, AuditResult, quote};
+use super::details::{DetailLines, LINE_BYTES_MAX, quote_name};
+use super::results::{ResultCounts, for_each_error_code};
+use super::{AuditEvent, AuditResult, cut};
+
+/// The number of elected partitions that always fit in a line.
+const PARTITIONS_PER_LINE: usize = 300;
 
 /// A resource of a request, with its error code in the response.
+#[derive(Clone, PartialEq)]
 pub(super) struct Item {
     pub(super) resource: String,
     pub(super) details: Arc<str>,
@@ -28,6 +34,44 @@ pub(super) struct Item {
 impl Item {
     fn new(resource: impl Into<String>, details: impl Into<Arc<str>>, code: ErrorCode) -> Item {
         Item { resource: resource.into(), details: details.into(), code }
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        size_of::<Item>() + self.resource.len() + self.details.len()
+    }
+}
+
+/// Selects the items of an event before they are formatted: all changes, and the first denials and failures.
+pub(super) struct ItemFilter<'a> {
+    event: &'a AuditEvent,
+    rejections_max: usize,
+    seen: Cell<ResultCounts>,
+}
+
+impl<'a> ItemFilter<'a> {
+    pub(super) fn new(event: &'a AuditEvent, rejections_max: usize) -> ItemFilter<'a> {
+        ItemFilter { event, rejections_max, seen: Cell::default() }
+    }
+
+    /// Counts an item. Returns whether to list it.
+    fn accepts(&self, code: ErrorCode) -> bool {
+        let (result, mut seen) = (self.event.result_of(code), self.seen.get());
+        seen.add_result(result);
+        self.seen.set(seen);
+
+        match result {
+            Some(AuditResult::Succeeded | AuditResult::Unknown) => true,
+            Some(AuditResult::Denied(_)) => seen.denied <= self.rejections_max,
+            Some(AuditResult::Failed(_)) => seen.failed <= self.rejections_max,
+            None => false,
+        }
+    }
+
+    /// The numbers of the rejections that it has not accepted.
+    pub(super) fn omitted(&self) -> ResultCounts {
+        let ResultCounts { denied, failed, .. } = self.seen.get();
+        let [denied, failed] = [denied, failed].map(|it| it.saturating_sub(self.rejections_max));
+        ResultCounts { denied, failed, ..Default::default() }
     }
 }
 
@@ -42,7 +86,7 @@ pub(super) fn cluster_item(response: Option<&Response>) -> Item {
 
 /// The items of a request; none if it names no resources. The request of a read is not kept.
 pub(super) fn list_items(
-    event: &AuditEvent,
+    filter: &ItemFilter<'_>,
     request: Option<&Request>,
     response: &Response,
 ) -> Vec<Item> {
@@ -50,7 +94,12 @@ pub(super) fn list_items(
         let item = |it: &describe_configs::DescribeConfigsResult| {
             Item::new(config_resource(it.resource_type, &it.resource_name), "", it.error_code)
         };
-        return response.results.iter().map(item).collect();
+        return response
+            .results
+            .iter()
+            .filter(|it| filter.accepts(it.error_code))
+            .map(item)
+            .collect();
     }
     let Some(request) = request else {
         return Vec::new();
@@ -58,51 +107,57 @@ pub(super) fn list_items(
 
     match (request, response) {
         (Request::CreateTopics(request), Response::CreateTopics(response)) => {
-            created_topics(request, response)
+            created_topics(filter, request, response)
         }
-        (_, Response::DeleteTopics(response)) => deleted_topics(event, response),
+        (_, Response::DeleteTopics(response)) => deleted_topics(filter, response),
         (Request::CreatePartitions(request), Response::CreatePartitions(response)) => with_details(
-            response.results.iter().map(|it| (topic(&it.name), it.error_code)),
-            request.topics.iter().map(|it| (topic(&it.name), format!("grow to {}", it.count))),
+            filter,
+            response.results.iter().map(|it| (|| topic(&it.name), it.error_code)),
+            request.topics.iter().map(|it| (topic(&it.name), [format!("grow to {}", it.count)])),
         ),
         (Request::ElectLeaders(request), Response::ElectLeaders(response)) => {
-            elections(request, response)
+            elections(filter, request, response)
         }
         (
             Request::AlterPartitionReassignments(request),
             Response::AlterPartitionReassignments(response),
-        ) => reassignments(request, response),
+        ) => reassignments(filter, request, response),
 
         (Request::AlterConfigs(request), Response::AlterConfigs(response)) => {
-            replaced_configs(request, response)
+            replaced_configs(filter, request, response)
         }
         (
             Request::IncrementalAlterConfigs(request),
             Response::IncrementalAlterConfigs(response),
-        ) => altered_configs(request, response),
+        ) => altered_configs(filter, request, response),
         (Request::UpdateFeatures(request), Response::UpdateFeatures(response)) => {
             // All features are updated, or none.
             let item = |it: &update_features::FeatureUpdateKey| {
                 let details = format!("level {}", it.max_version_level);
                 Item::new(format!("Feature:{}", it.feature), details, response.error_code)
             };
-            request.feature_updates.iter().map(item).collect()
+            request
+                .feature_updates
+                .iter()
+                .filter(|_| filter.accepts(response.error_code))
+                .map(item)
+                .collect()
         }
 
         (Request::AlterClientQuotas(request), Response::AlterClientQuotas(response)) => {
-            quotas(request, response)
+            quotas(filter, request, response)
         }
         (
             Request::AlterUserScramCredentials(request),
             Response::AlterUserScramCredentials(response),
-        ) => scram_credentials(request, response),
+        ) => scram_credentials(filter, request, response),
         (Request::CreateAcls(request), Response::CreateAcls(response)) => {
-            created_acls(request, response)
+            created_acls(filter, request, response)
         }
         (Request::DeleteAcls(request), Response::DeleteAcls(response)) => {
-            deleted_acls(request, response)
+            deleted_acls(filter, request, response)
         }
-        _ => single_item(event, request, response).into_iter().collect(),
+        _ => single_item(filter.event, request, response).into_iter().collect(),
     }
 }
 
@@ -114,7 +169,7 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
         (Request::UnregisterController(it), _) => (controller(it.controller_id), String::new()),
         (Request::AddRaftVoter(it), _) => {
             let endpoints =
-                it.listeners.iter().map(|it| format!("{}:{}", quote(&it.host), it.port));
+                it.listeners.iter().map(|it| format!("{}:{}", quote_name(&it.host), it.port));
             let details = format!("directory {} at {}", it.voter_directory_id, join(endpoints));
             (controller(it.voter_id), details)
         }
@@ -133,7 +188,7 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
                 (Some(kind), Some(name)) if !name.is_empty() => format!("{kind}:{name}"),
                 _ => event.client.principal.to_string(),
             };
-            (token(Some(&response.token_id)), format!("owner {}", quote(&owner)))
+            (token(Some(&response.token_id)), format!("owner {}", quote_name(&owner)))
         }
         (Request::RenewDelegationToken(it), _) => {
             (token(find_token_id(event, &it.hmac, code)), format!("by {} ms", it.renew_period_ms))
@@ -147,37 +202,60 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
         (Request::CallManager(it), _) => ("Manager".into(), format!("{} bytes", it.payload.len())),
         _ => return None,
     };
-    Some(Item::new(resource, details, code))
+    Some(Item::new(resource, cut(&details, LINE_BYTES_MAX), code))
 }
 
-/// The items of `results`, each with all `changes` of its resource.
+/// The items of `results`, each with the parts of all `changes` of its resource.
 fn with_details(
-    results: impl Iterator<Item = (String, ErrorCode)>,
-    changes: impl Iterator<Item = (String, String)>,
+    filter: &ItemFilter<'_>,
+    results: impl Iterator<Item = (impl FnOnce() -> String, ErrorCode)>,
+    changes: impl Iterator<Item = (String, impl IntoIterator<Item = String>)>,
 ) -> Vec<Item> {
-    let mut by_resource: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (resource, change) in changes {
-        by_resource.entry(resource).or_default().push(change);
+    let results = results.filter(|(_, code)| filter.accepts(*code));
+    let results: Vec<_> = results.map(|(resource, code)| (resource(), code)).collect();
+
+    let mut by_resource: BTreeMap<&str, DetailLines> = BTreeMap::new();
+    for (resource, code) in &results {
+        let lines = by_resource.entry(resource).or_default();
+        if filter.event.is_change(*code) {
+            lines.keep_all_lines();
+        }
+    }
+    for (resource, parts) in changes {
+        if let Some(lines) = by_resource.get_mut(resource.as_str()) {
+            parts.into_iter().for_each(|part| lines.add_part(&part));
+        }
     }
 
-    // Items share their details, because a request can repeat a resource many times.
-    let details: BTreeMap<String, Arc<str>> =
-        by_resource.into_iter().map(|(resource, all)| (resource, all.join("; ").into())).collect();
-    let item = |(resource, code): (String, ErrorCode)| {
-        let details = details.get(&resource).cloned().unwrap_or_default();
-        Item { resource, details, code }
-    };
-    results.map(item).collect()
+    // A request can repeat a resource many times. So only its first change has all lines, and the others share one.
+    let mut details: BTreeMap<_, _> = by_resource
+        .into_iter()
+        .map(|(resource, it)| (resource, (it.summary(), it.into_lines())))
+        .collect();
+    let mut items = Vec::new();
+    for (resource, code) in &results {
+        let (summary, lines) = details.entry(resource).or_default();
+        if filter.event.is_change(*code) && !lines.is_empty() {
+            items.extend(lines.drain(..).map(|line| Item::new(resource, line, *code)));
+        } else {
+            items.push(Item::new(resource, summary.clone(), *code));
+        }
+    }
+    items
 }
 
-fn created_topics(request: &CreateTopicsRequest, response: &CreateTopicsResponse) -> Vec<Item> {
+fn created_topics(
+    filter: &ItemFilter<'_>,
+    request: &CreateTopicsRequest,
+    response: &CreateTopicsResponse,
+) -> Vec<Item> {
     let created: BTreeMap<&str, Uuid> = response
         .topics
         .iter()
         .filter_map(|it| Some((it.name.as_str(), it.topic_id.non_zero()?)))
         .collect();
 
-    let describe = |it: &create_topics::CreatableTopic| {
+    let changes = request.topics.iter().map(|it| {
         let mut parts = Vec::new();
         parts.extend(created.get(it.name.as_str()).map(|id| format!("id {id}")));
         if !it.assignments.is_empty() {
@@ -189,17 +267,19 @@ fn created_topics(request: &CreateTopicsRequest, response: &CreateTopicsResponse
         if it.replication_factor >= 0 {
             parts.push(format!("replication factor {}", it.replication_factor));
         }
-        parts.extend(it.configs.iter().map(|config| format!("set {}", quote(&config.name))));
-        (topic(&it.name), join(parts))
-    };
+        let keys = it.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
+        (topic(&it.name), parts.into_iter().chain(keys))
+    });
     with_details(
-        response.topics.iter().map(|it| (topic(&it.name), it.error_code)),
-        request.topics.iter().map(describe),
+        filter,
+        response.topics.iter().map(|it| (|| topic(&it.name), it.error_code)),
+        changes,
     )
 }
 
 /// The response has no name for an id if the client may not describe the topic, or if the outcome is unknown.
-fn deleted_topics(event: &AuditEvent, response: &DeleteTopicsResponse) -> Vec<Item> {
+fn deleted_topics(filter: &ItemFilter<'_>, response: &DeleteTopicsResponse) -> Vec<Item> {
+    let event = filter.event;
     let item = |it: &delete_topics::DeletableTopicResult| {
         let known =
             event.metadata.as_ref().and_then(|all| all.topics().by_id(TopicId(it.topic_id)));
@@ -211,11 +291,15 @@ fn deleted_topics(event: &AuditEvent, response: &DeleteTopicsResponse) -> Vec<It
         let details = it.topic_id.non_zero().map(|id| format!("id {id}")).unwrap_or_default();
         Item::new(resource, details, it.error_code)
     };
-    response.responses.iter().map(item).collect()
+    response.responses.iter().filter(|it| filter.accepts(it.error_code)).map(item).collect()
 }
 
 /// One item for the partitions of a topic that have the same result.
-fn elections(request: &ElectLeadersRequest, response: &ElectLeadersResponse) -> Vec<Item> {
+fn elections(
+    filter: &ItemFilter<'_>,
+    request: &ElectLeadersRequest,
+    response: &ElectLeadersResponse,
+) -> Vec<Item> {
     let kind = name_of(request.election_type, &["preferred", "unclean"]);
 
     let mut items = Vec::new();
@@ -225,67 +309,91 @@ fn elections(request: &ElectLeadersRequest, response: &ElectLeadersResponse) -> 
             by_code.entry(partition.error_code).or_default().push(partition.partition_id);
         }
         for (code, partitions) in by_code {
-            let details = format!("{kind} election of partitions {}", join(partitions));
-            items.push(Item::new(topic(&elected.topic), details, code));
+            for line in partitions.chunks(PARTITIONS_PER_LINE).filter(|_| filter.accepts(code)) {
+                let details = format!("{kind} election of partitions {}", join(line));
+                items.push(Item::new(
+                    topic(&cut(&elected.topic, super::NAME_BYTES_MAX)),
+                    details,
+                    code,
+                ));
+            }
         }
     }
     items
 }
 
 fn reassignments(
+    filter: &ItemFilter<'_>,
     request: &AlterPartitionReassignmentsRequest,
     response: &AlterPartitionReassignmentsResponse,
 ) -> Vec<Item> {
     // The name of a topic is repeated for each partition, and a request can contain a long one.
     let partition = |topic: &str, index: i32| {
-        format!("Partition:{}-{index}", super::cut(topic, super::NAME_BYTES_MAX / 2))
+        format!("Partition:{}-{index}", cut(topic, super::NAME_BYTES_MAX / 2))
     };
 
     let results = response.responses.iter().flat_map(|topic| {
         let partitions = topic.partitions.iter();
-        partitions.map(move |it| (partition(&topic.name, it.partition_index), it.error_code))
+        partitions
+            .map(move |it| (move || partition(&topic.name, it.partition_index), it.error_code))
     });
     let changes = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |it| {
             let target = it.replicas.as_ref().map(|replicas| format!("to {}", join(replicas)));
-            (partition(&topic.name, it.partition_index), target.unwrap_or_else(|| "cancel".into()))
+            (
+                partition(&topic.name, it.partition_index),
+                [target.unwrap_or_else(|| "cancel".into())],
+            )
         })
     });
-    with_details(results, changes)
+    with_details(filter, results, changes)
 }
 
-fn replaced_configs(request: &AlterConfigsRequest, response: &AlterConfigsResponse) -> Vec<Item> {
+fn replaced_configs(
+    filter: &ItemFilter<'_>,
+    request: &AlterConfigsRequest,
+    response: &AlterConfigsResponse,
+) -> Vec<Item> {
     let changes = request.resources.iter().map(|it| {
-        let keys = it.configs.iter().map(|config| format!("set {}", quote(&config.name)));
-        let details = join(["delete all".to_owned()].into_iter().chain(keys));
+        let keys = it.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
+        let details = ["delete all".to_owned()].into_iter().chain(keys);
         (config_resource(it.resource_type, &it.resource_name), details)
     });
-    with_details(response.responses.iter().map(config_result), changes)
+    with_details(filter, response.responses.iter().map(config_result), changes)
 }
 
 fn altered_configs(
+    filter: &ItemFilter<'_>,
     request: &IncrementalAlterConfigsRequest,
     response: &IncrementalAlterConfigsResponse,
 ) -> Vec<Item> {
     let changes = request.resources.iter().map(|it| {
         let keys = it.configs.iter().map(|config| {
             let operations = ["set", "delete", "append to", "subtract from"];
-            format!("{} {}", name_of(config.config_operation, &operations), quote(&config.name))
+            format!(
+                "{} {}",
+                name_of(config.config_operation, &operations),
+                quote_name(&config.name)
+            )
         });
-        (config_resource(it.resource_type, &it.resource_name), join(keys))
+        (config_resource(it.resource_type, &it.resource_name), keys)
     });
-    with_details(response.responses.iter().map(config_result), changes)
+    with_details(filter, response.responses.iter().map(config_result), changes)
 }
 
-fn config_result(result: &AlterConfigsResourceResponse) -> (String, ErrorCode) {
-    (config_resource(result.resource_type, &result.resource_name), result.error_code)
+fn config_result(result: &AlterConfigsResourceResponse) -> (impl FnOnce() -> String, ErrorCode) {
+    (|| config_resource(result.resource_type, &result.resource_name), result.error_code)
 }
 
-fn quotas(request: &AlterClientQuotasRequest, response: &AlterClientQuotasResponse) -> Vec<Item> {
+fn quotas(
+    filter: &ItemFilter<'_>,
+    request: &AlterClientQuotasRequest,
+    response: &AlterClientQuotasResponse,
+) -> Vec<Item> {
     let resource = |entity: &[EntityData]| {
         let part = |it: &EntityData| {
-            let name = it.entity_name.as_deref().map_or("<default>".into(), quote);
-            format!("{}:{name}", quote(&it.entity_type))
+            let name = it.entity_name.as_deref().map_or("<default>".into(), quote_name);
+            format!("{}:{name}", quote_name(&it.entity_type))
         };
         let mut parts: Vec<String> = entity.iter().map(part).collect();
         parts.sort();
@@ -294,27 +402,32 @@ fn quotas(request: &AlterClientQuotasRequest, response: &AlterClientQuotasRespon
 
     let changes = request.entries.iter().map(|entry| {
         let ops = entry.ops.iter().map(|op| match op.remove {
-            true => format!("delete {}", quote(&op.key)),
-            false => format!("set {} to {:?}", quote(&op.key), op.value),
+            true => format!("delete {}", quote_name(&op.key)),
+            false => format!("set {} to {:?}", quote_name(&op.key), op.value),
         });
-        (resource(&entry.entity), join(ops))
+        (resource(&entry.entity), ops)
     });
-    with_details(response.entries.iter().map(|it| (resource(&it.entity), it.error_code)), changes)
+    with_details(
+        filter,
+        response.entries.iter().map(|it| (|| resource(&it.entity), it.error_code)),
+        changes,
+    )
 }
 
 fn scram_credentials(
+    filter: &ItemFilter<'_>,
     request: &AlterUserScramCredentialsRequest,
     response: &AlterUserScramCredentialsResponse,
 ) -> Vec<Item> {
     let change = |user: &str, verb: &str, mechanism| {
         let mechanism = name_of(mechanism, &["UNKNOWN", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
-        (format!("User:{user}"), format!("{verb} {mechanism}"))
+        (format!("User:{user}"), [format!("{verb} {mechanism}")])
     };
     let deleted = request.deletions.iter().map(|it| change(&it.name, "delete", it.mechanism));
     let set = request.upsertions.iter().map(|it| change(&it.name, "set", it.mechanism));
 
-    let results = response.results.iter().map(|it| (format!("User:{}", it.user), it.error_code));
-    with_details(results, deleted.chain(set))
+    let results = response.results.iter().map(|it| (|| format!("User:{}", it.user), it.error_code));
+    with_details(filter, results, deleted.chain(set))
 }
 
 /// An ACL or a filter, in which `None` matches everything.
@@ -342,7 +455,7 @@ impl<'a> AclFields<'a> {
         let (kind, name) = self.resource;
         let resource = format!("{}:{}", name_of(kind, &RESOURCE_TYPES), name.unwrap_or("<any>"));
 
-        let or_any = |text: Option<&'a str>| text.map_or("<any>".into(), quote);
+        let or_any = |text: Option<&'a str>| text.map_or("<any>".into(), quote_name);
         let details = format!(
             "{} {} to {} from {}, pattern {}",
             name_of(self.permission, &["UNKNOWN", "ANY", "DENY", "ALLOW"]),
@@ -355,8 +468,13 @@ impl<'a> AclFields<'a> {
     }
 }
 
-fn created_acls(request: &CreateAclsRequest, response: &CreateAclsResponse) -> Vec<Item> {
-    let created = request.creations.iter().zip(&response.results).map(|(acl, result)| {
+fn created_acls(
+    filter: &ItemFilter<'_>,
+    request: &CreateAclsRequest,
+    response: &CreateAclsResponse,
+) -> Vec<Item> {
+    let results = request.creations.iter().zip(&response.results);
+    let created = results.filter(|(_, it)| filter.accepts(it.error_code)).map(|(acl, result)| {
         let fields = AclFields {
             resource: (acl.resource_type, Some(&acl.resource_name)),
             pattern_type: acl.resource_pattern_type,
@@ -371,10 +489,14 @@ fn created_acls(request: &CreateAclsRequest, response: &CreateAclsResponse) -> V
 }
 
 /// One item for each deleted ACL, and one for each filter that has failed.
-fn deleted_acls(request: &DeleteAclsRequest, response: &DeleteAclsResponse) -> Vec<Item> {
+fn deleted_acls(
+    item_filter: &ItemFilter<'_>,
+    request: &DeleteAclsRequest,
+    response: &DeleteAclsResponse,
+) -> Vec<Item> {
     let mut items = Vec::new();
     for (filter, result) in request.filters.iter().zip(&response.filter_results) {
-        if !result.error_code.is_none() {
+        if !result.error_code.is_none() && item_filter.accepts(result.error_code) {
             let fields = AclFields {
                 resource: (filter.resource_type_filter, filter.resource_name_filter.as_deref()),
                 pattern_type: filter.pattern_type_filter,
@@ -386,7 +508,7 @@ fn deleted_acls(request: &DeleteAclsRequest, response: &DeleteAclsResponse) -> V
             items.push(fields.to_item(result.error_code));
         }
 
-        for acl in &result.matching_acls {
+        for acl in result.matching_acls.iter().filter(|it| item_filter.accepts(it.error_code)) {
             let fields = AclFields {
                 resource: (acl.resource_type, Some(&acl.resource_name)),
                 pattern_type: acl.pattern_type,

@@ -4,12 +4,17 @@
 //! known, and one for each other request that it denies. The event keeps the encoded request and the response, so it
 //! costs the event loop almost nothing. [`AuditEvent::entries`] decodes them; call it on another thread.
 //!
+//! Any client can send a huge request that is rejected, and its event must not displace others in a queue. So such a
+//! request, and one that is partly rejected, is decoded at once, in linear time. Its event keeps only the entries: those
+//! of all changes, and of the first [`REJECTIONS_KEPT_MAX`] denials and failures.
+//!
 //! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
 //! rejects because it is not the active one. The client repeats that at the active controller.
 //!
 //! Entries contain no secrets: no values of configurations, no credentials, no payloads of a manager, and no error
 //! messages, because those can quote a value.
 
+mod details;
 mod items;
 mod results;
 
@@ -24,6 +29,7 @@ use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
 
+use self::items::{Item, ItemFilter};
 pub use self::results::AuditResult;
 use self::results::ResultCounts;
 use crate::controller::authorization::error_response;
@@ -31,8 +37,12 @@ use crate::controller::authorization::error_response;
 /// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those of its request.
 const NAME_BYTES_MAX: usize = 512;
 
-/// The same for the details of an entry.
-const DETAILS_BYTES_MAX: usize = 4096;
+/// How many denied resources of a large request have an entry, and how many failed ones. The others are
+/// [counted](AuditEvent::omitted_denials).
+pub const REJECTIONS_KEPT_MAX: usize = 100;
+
+/// A larger request is kept only if it can have many changes.
+const BODY_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether a controller audits all requests of this API. That includes every API that is not listed here as a read or
 /// as traffic between nodes, so a new one cannot be forgotten.
@@ -89,6 +99,8 @@ impl From<&RequestContext> for Caller {
 pub(crate) enum RequestOutcome {
     /// The response has the result of each item.
     Responded(Response),
+    /// The event has listed the items of the response, and has dropped it.
+    Listed,
     /// The client lacks a permission for the whole request.
     Denied { error: ErrorCode, reason: String },
     /// The request has changed nothing.
@@ -119,6 +131,10 @@ pub struct AuditEvent {
     token_key: Option<Secret>,
     outcome: RequestOutcome,
     counts: ResultCounts,
+    /// The items, if they have replaced the request and the response.
+    items: Option<Vec<Item>>,
+    /// The rejections that are not among them.
+    omitted: ResultCounts,
 }
 
 /// The audited responses contain no floating-point numbers.
@@ -140,6 +156,8 @@ impl AuditEvent {
             token_key: None,
             outcome: RequestOutcome::Unknown,
             counts: ResultCounts::default(),
+            items: None,
+            omitted: ResultCounts::default(),
         }
     }
 
@@ -205,20 +223,75 @@ impl AuditEvent {
                 response.topics.iter_mut().for_each(|topic| topic.configs = None);
             }
             RequestOutcome::Responded(Response::DescribeConfigs(response)) => {
-                response.results.retain(|result| !result.error_code.is_none());
+                response.results.retain(|it| {
+                    matches!(
+                        AuditResult::from_error_code(it.error_code),
+                        Some(AuditResult::Denied(_))
+                    )
+                });
             }
             RequestOutcome::Responded(Response::CallManager(response)) => {
                 response.payload = Bytes::new();
             }
             _ => {}
         }
-        counts.total() > 0
+
+        if counts.total() == 0 {
+            return false;
+        }
+        if self.must_list_items_now() {
+            self.keep_only_items();
+        }
+        true
+    }
+
+    /// Whether the event would hold much memory for other things than changes, or has both changes and rejections.
+    fn must_list_items_now(&self) -> bool {
+        let (changes, rejections) = (self.counts.changes(), self.counts.rejections());
+        let is_padded = self.body.len() > BODY_BYTES_MAX
+            && changes <= REJECTIONS_KEPT_MAX
+            && self.outcome != RequestOutcome::Unknown;
+        is_padded || rejections > REJECTIONS_KEPT_MAX || (changes > 0 && rejections > 0)
+    }
+
+    fn keep_only_items(&mut self) {
+        let (items, omitted) = self.list_items(REJECTIONS_KEPT_MAX);
+        (self.items, self.omitted) = (Some(items), omitted);
+
+        (self.body, self.metadata, self.token_key) = (Bytes::new(), None, None);
+        if matches!(self.outcome, RequestOutcome::Responded(_)) {
+            self.outcome = RequestOutcome::Listed;
+        }
+    }
+
+    /// If the request has both changes and rejections, moves the rejections to an event of their own. A queue can then
+    /// limit them apart from the changes.
+    pub fn split_off_rejections(&mut self) -> Option<AuditEvent> {
+        if self.counts.changes() == 0 || self.counts.rejections() == 0 {
+            return None;
+        }
+
+        let items = self.items.take()?.into_iter();
+        let (changed, rejected) = items.partition(|item| self.is_change(item.code));
+        let counts = ResultCounts { succeeded: 0, unknown: 0, ..self.counts };
+        let rejections = AuditEvent { items: Some(rejected), counts, ..self.clone() };
+
+        (self.items, self.omitted) = (Some(changed), ResultCounts::default());
+        (self.counts.denied, self.counts.failed) = (0, 0);
+        Some(rejections)
+    }
+
+    /// Whether an item with this error code was changed, or may have been.
+    fn is_change(&self, code: ErrorCode) -> bool {
+        self.result_of(code).is_some_and(|result| result.error().is_none())
     }
 
     /// The result of an item with this error code in the response; `None` if it is not reported.
     fn result_of(&self, code: ErrorCode) -> Option<AuditResult> {
         let result = match self.outcome {
-            RequestOutcome::Responded(_) => AuditResult::from_error_code(code)?,
+            RequestOutcome::Responded(_) | RequestOutcome::Listed => {
+                AuditResult::from_error_code(code)?
+            }
             RequestOutcome::Denied { error, .. } => AuditResult::Denied(error),
             RequestOutcome::Failed(error) => AuditResult::Failed(error),
             RequestOutcome::Unknown => AuditResult::Unknown,
@@ -229,7 +302,7 @@ impl AuditEvent {
 
     /// Whether the request has changed something, or may have.
     pub fn has_changes(&self) -> bool {
-        self.counts.succeeded + self.counts.unknown > 0
+        self.counts.changes() > 0
     }
 
     /// Whether the request or a part of it was denied.
@@ -237,16 +310,40 @@ impl AuditEvent {
         self.counts.denied > 0
     }
 
+    /// The number of denied resources that have no [entry](Self::entries).
+    pub fn omitted_denials(&self) -> usize {
+        self.omitted.denied
+    }
+
+    /// The number of failed resources that have no [entry](Self::entries).
+    pub fn omitted_failures(&self) -> usize {
+        self.omitted.failed
+    }
+
     /// An estimate of the memory that the event holds.
     pub fn size_bytes(&self) -> usize {
         let Principal { kind, name } = &self.client.principal;
         let names = kind.len() + name.len() + self.client_id.as_ref().map_or(0, String::len);
-        size_of::<AuditEvent>() + names + self.body.len() + 128 * self.counts.total()
+        let content = match &self.items {
+            Some(items) => items.iter().map(Item::size_bytes).sum(),
+            None => self.body.len() + 128 * self.counts.total(),
+        };
+        size_of::<AuditEvent>() + names + content
     }
 
-    /// One entry for each resource that the request has changed or failed to change. This decodes the request, so do
-    /// not call it on the node's event loop.
+    /// One entry for each resource that the request has changed or failed to change; several if the details of a change
+    /// are too long for one. This decodes the request, so do not call it on the node's event loop.
     pub fn entries(&self) -> Vec<AuditEntry<'_>> {
+        let items = self.items.clone().unwrap_or_else(|| self.list_items(usize::MAX).0);
+        let entry = |item: Item| {
+            let result = self.result_of(item.code)?;
+            Some(AuditEntry { event: self, resource: item.resource, details: item.details, result })
+        };
+        items.into_iter().filter_map(entry).collect()
+    }
+
+    /// The items with at most `rejections_max` denials and as many failures, and the numbers of the others.
+    fn list_items(&self, rejections_max: usize) -> (Vec<Item>, ResultCounts) {
         let mut reader = Reader::from_shared(&self.body);
         let request = Request::decode(self.api, self.version, &mut reader).ok();
 
@@ -258,19 +355,24 @@ impl AuditEvent {
                 .and_then(|request| error_response(request, &ErrorCode::RequestTimedOut.into()))
                 .map(Cow::Owned),
         };
+        let filter = ItemFilter::new(self, rejections_max);
         let mut items = match &response {
-            Some(response) => items::list_items(self, request.as_ref(), response),
+            Some(response) => items::list_items(&filter, request.as_ref(), response),
             None => Vec::new(),
         };
         if items.is_empty() {
             items.push(items::cluster_item(response.as_deref()));
         }
 
-        let entry = |item: items::Item| {
-            let result = self.result_of(item.code)?;
-            Some(AuditEntry { event: self, resource: item.resource, details: item.details, result })
+        // The parts of a quota's entity are cut already, and the first must not displace the second.
+        let bytes_max = match self.api {
+            ApiKey::AlterClientQuotas => details::LINE_BYTES_MAX,
+            _ => NAME_BYTES_MAX,
         };
-        items.into_iter().filter_map(entry).collect()
+        for item in items.iter_mut().filter(|item| item.resource.len() > bytes_max) {
+            item.resource = cut(&item.resource, bytes_max).into_owned();
+        }
+        (items, filter.omitted())
     }
 }
 
@@ -296,7 +398,7 @@ impl fmt::Display for AuditEvent {
 /// The result of a request for one resource.
 ///
 /// It is displayed as one line of `key=value`. A value with other characters than those of plain names is quoted and
-/// escaped, so a client can forge neither a field nor a line. Long values are cut.
+/// escaped, so a client can forge neither a field nor a line. Long names are cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditEntry<'a> {
     /// The request.
@@ -321,7 +423,7 @@ impl AuditEntry<'_> {
         fields.push(("result", self.result.name().into()));
         fields.extend(self.result.error().map(|error| ("error", error.to_string().into())));
         fields.push(("request", event.api.name().into()));
-        fields.push(("resource", cut(&self.resource, NAME_BYTES_MAX)));
+        fields.push(("resource", self.resource.as_str().into()));
 
         fields.push(("principal", principal(&event.client)));
         fields.push(("host", event.client.host.as_str().into()));
@@ -331,7 +433,7 @@ impl AuditEntry<'_> {
             fields.push(("broker_host", broker.host.as_str().into()));
         }
 
-        fields.push(("details", cut(&self.details, DETAILS_BYTES_MAX)));
+        fields.push(("details", Cow::from(&*self.details)));
         if event.is_validation {
             fields.push(("validate_only", "true".into()));
         }

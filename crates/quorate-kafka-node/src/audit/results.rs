@@ -63,7 +63,7 @@ pub(super) struct ResultCounts {
     pub(super) succeeded: usize,
     pub(super) unknown: usize,
     pub(super) denied: usize,
-    failed: usize,
+    pub(super) failed: usize,
 }
 
 impl ResultCounts {
@@ -77,8 +77,16 @@ impl ResultCounts {
         }
     }
 
+    pub(super) fn changes(self) -> usize {
+        self.succeeded + self.unknown
+    }
+
+    pub(super) fn rejections(self) -> usize {
+        self.denied + self.failed
+    }
+
     pub(super) fn total(self) -> usize {
-        self.succeeded + self.unknown + self.denied + self.failed
+        self.changes() + self.rejections()
     }
 }
 

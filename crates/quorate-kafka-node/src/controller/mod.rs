@@ -248,6 +248,9 @@ impl ControllerNode {
                 ReplicaEvent::ReadConfirmed { upto, .. } => {
                     self.health_checks.on_read_confirmed(upto)
                 }
+                ReplicaEvent::SnapshotLoaded(id) => {
+                    self.push_event(NodeEvent::SnapshotLoaded { id })
+                }
                 ReplicaEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }

@@ -419,6 +419,71 @@ fn a_client_can_forge_neither_a_field_nor_a_line() {
 }
 
 #[test]
+fn padding_hides_no_part_of_a_change() {
+    let (mut cluster, active) = audited_cluster();
+    let padding = (0..50).map(|index| format!("{index}{}", "a".repeat(4100)));
+    let keys = padding.chain(["my.key".to_owned()]);
+    let mut request = set_config(4, "", "first.key");
+    let configs = keys.flat_map(|key| set_config(4, "", &key).resources.remove(0).configs);
+    request.resources[0].configs.extend(configs);
+
+    cluster.call(active, &request.clone().into()).unwrap();
+    let lines = take_lines(&mut cluster, active);
+    assert!(lines.iter().all(|it| it.starts_with("result=succeeded") && it.len() < 5000));
+    assert_eq!(lines.concat().matches("set ").count(), 52);
+    assert!(lines.concat().contains("set my.key"));
+
+    forward(&mut cluster, active, "eve", HOST, &request.into());
+    let lines = take_lines(&mut cluster, active);
+    assert!(matches!(&lines[..], [it] if it.contains(", and 36 more")), "{lines:?}");
+
+    let principal = format!("User:{}", "a".repeat(4100));
+    create_acls(&mut cluster, active, vec![acl(&principal, "10.0.0.9", 8, 2)]);
+    let lines = take_lines(&mut cluster, active);
+    assert!(lines[0].contains("from 10.0.0.9, pattern LITERAL"), "{lines:?}");
+}
+
+#[test]
+fn an_event_keeps_all_changes_and_only_the_first_rejections() {
+    let (mut cluster, active) = audited_cluster();
+    cluster.call(active, &create_topics_request(&["mine"])).unwrap();
+    let allowed = create_acls::AclCreation {
+        resource_type: 2,
+        resource_name: "mine".into(),
+        ..acl("User:bob", "*", 2, 3)
+    };
+    create_acls(&mut cluster, active, vec![allowed]);
+    cluster.take_events(active);
+
+    let names = (0..20_000).map(|index| format!("{index:020}")).chain(["mine".to_owned()]);
+    let resources = names.map(|resource_name| {
+        new!(incremental_alter_configs::AlterConfigsResource { resource_type: 2, resource_name })
+    });
+    let partly_denied = new!(IncrementalAlterConfigsRequest { resources: resources.collect() });
+    let all_denied =
+        new!(CreateAclsRequest { creations: vec![acl("User:bob", "*", 2, 3); 20_000] });
+
+    for (request, changes) in [(partly_denied.into(), 1), (all_denied.into(), 0)] {
+        forward(&mut cluster, active, "bob", HOST, &request);
+        let event = cluster.take_events(active).into_iter().find_map(|event| match event {
+            KafkaEvent::Audit(event) => Some(event),
+            _ => None,
+        });
+        let mut event = event.unwrap();
+        assert!(event.size_bytes() < 20_000, "{}", event.size_bytes());
+        assert_eq!(event.entries().len(), 100 + changes);
+        assert_eq!((event.omitted_denials(), event.omitted_failures()), (19_900, 0));
+
+        if changes > 0 {
+            let rejections = event.split_off_rejections().unwrap();
+            assert!(matches!(&event.entries()[..], [it] if it.resource == "Topic:mine"));
+            assert!(event.size_bytes() < 1000 && !event.has_denials() && !rejections.has_changes());
+            assert_eq!((event.omitted_denials(), rejections.omitted_denials()), (0, 19_900));
+        }
+    }
+}
+
+#[test]
 fn the_entry_follows_the_commit_although_the_client_has_disconnected() {
     let (mut cluster, active) = audited_cluster();
     let others: Vec<NodeId> = (1..=3).map(controller).filter(|id| *id != active).collect();
@@ -475,10 +540,15 @@ fn a_voter_that_is_acknowledged_early_is_reported_after_the_commit() {
 }
 
 #[test]
-fn our_brokers_refuse_changes_of_their_own_tls_settings() {
+fn our_brokers_refuse_changes_of_their_own_tls_and_sasl_settings() {
     let (mut cluster, _) = TestCluster::running(1, 2);
-    let key = "listener.name.clients.ssl.keystore.location";
-    for (name, expected) in [("11", ErrorCode::InvalidConfig), ("12", ErrorCode::None)] {
+    let tls = "listener.name.clients.ssl.keystore.location";
+    let sasl = "listener.name.clients.plain.sasl.jaas.config";
+    for (name, key, expected) in [
+        ("11", tls, ErrorCode::InvalidConfig),
+        ("11", sasl, ErrorCode::InvalidConfig),
+        ("12", tls, ErrorCode::None),
+    ] {
         let response = cluster.call(broker(1), &set_config(4, name, key).into()).unwrap();
         let response = IncrementalAlterConfigsResponse::try_from(response).unwrap();
         assert_eq!(response.responses[0].error_code, expected, "broker {name}");

@@ -181,6 +181,10 @@ fn nodes_restart_from_a_snapshot_after_the_log_before_it_is_deleted() {
     assert_all_catch_up(&mut cluster);
     let active = cluster.active_controller().unwrap();
     assert!((0..41).all(|number| cluster.has_topic(active, &format!("topic-{number}"))));
+
+    let is_loaded =
+        |it: &KafkaEvent| matches!(it, KafkaEvent::Node(NodeEvent::SnapshotLoaded { .. }));
+    assert!(cluster.events(controller(1)).iter().any(is_loaded));
 }
 
 #[test]

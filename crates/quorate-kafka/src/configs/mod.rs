@@ -21,6 +21,6 @@ pub use describe_node_configs::NodeSetting;
 pub(crate) use effective_config::static_min_insync_replicas;
 pub use effective_config::{ConfigLayer, ConfigSource, TopicConfigResolver};
 pub use loggers::{LogLevel, Loggers, ROOT_LOGGER, alter_broker_loggers};
-pub use static_only_keys::is_tls_key;
+pub use static_only_keys::{is_sasl_key, is_tls_key};
 pub use topic_config_keys::TopicConfigKeys;
 pub(crate) use validate_configs::{ResourceExistence, check_config_changes};

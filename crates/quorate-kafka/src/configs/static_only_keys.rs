@@ -1,6 +1,6 @@
 //! Rejects dynamic values that an operator would rely on for security, but that our nodes do not apply.
 //!
-//! Kafka's brokers apply dynamic TLS settings, and forward each such change to the controller. So those of a registered
+//! Kafka's brokers apply dynamic TLS and SASL settings, and forward each such change to the controller. So those of a registered
 //! broker are accepted.
 
 use quorate_controller::ApiError;
@@ -14,6 +14,13 @@ use crate::ProtectedTopics;
 pub fn is_tls_key(key: &str) -> bool {
     let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     of_listener.map_or(key, |(_, key)| key).starts_with("ssl.")
+}
+
+/// Whether a key is a SASL setting: `sasl.*`, also after `listener.name.<listener>.` and a mechanism.
+pub fn is_sasl_key(key: &str) -> bool {
+    let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+    let is_of_mechanism = of_listener.is_some_and(|(_, key)| key.contains(".sasl."));
+    is_of_mechanism || of_listener.map_or(key, |(_, key)| key).starts_with("sasl.")
 }
 
 /// Rejects new values of such keys for a node that exists, or for all nodes. Old values can be deleted.
@@ -30,10 +37,12 @@ pub(super) fn reject_static_only_keys(
     for key in values.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| key) {
         let reason = if key == ProtectedTopics::KEY {
             "set it in the configuration of each controller, and restart them"
-        } else if !is_tls_key(key) || is_broker {
+        } else if is_broker || !(is_tls_key(key) || is_sasl_key(key)) {
             continue;
         } else if resource.name.is_empty() {
-            "no node applies TLS settings that are set for the whole cluster"
+            "no node applies TLS or SASL settings that are set for the whole cluster"
+        } else if is_sasl_key(key) {
+            "change the configuration file of the controller, and restart it"
         } else {
             "a quorate controller reloads its key and trust stores when their files change; for other TLS \
              settings, change its configuration file and send it SIGHUP"

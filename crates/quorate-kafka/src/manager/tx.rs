@@ -309,13 +309,16 @@ impl Tx<'_> {
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
     /// # Errors
-    /// If it does not exist, or `delete.topic.enable` is off.
+    /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.
     pub fn delete_topic(&mut self, topic: &str) -> Result<(), ApiError> {
         if !self.controller.config().delete_topic_enable {
             return Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled));
         }
 
         let id = self.topic(topic)?.id();
+        if let Some(protected) = &self.controller.config().protected_topics {
+            protected.check_deletion(topic)?;
+        }
         self.controller.replication().delete_topic(&mut self.proposal, id).map_err(to_api_error)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_controller::ApiError;
 use quorate_types::ErrorCode;
 
-/// The topics that no client may delete, not even a super user.
+/// The topics that neither a client nor a manager may delete, not even a super user.
 ///
 /// Only the setting of the active controller counts, so all controllers should have the same.
 #[derive(Clone)]
@@ -19,7 +19,7 @@ impl ProtectedTopics {
     /// The name of the setting.
     pub const KEY: &'static str = "quorate.protected.topics";
 
-    /// Protects the topics whose names `matches` accepts. `pattern` describes them in the error for clients.
+    /// Protects the topics whose names `matches` accepts. `pattern` describes them for comparisons and `Debug`.
     pub fn new(
         pattern: impl Into<String>,
         matches: impl Fn(&str) -> bool + Send + Sync + 'static,
@@ -37,10 +37,11 @@ impl ProtectedTopics {
         if !self.contains(topic) {
             return Ok(());
         }
+
+        // The pattern would name topics that the client may not describe.
         let message = format!(
-            "Topic '{topic}' is protected by {}={}. To delete it, change that setting and restart the controllers.",
-            ProtectedTopics::KEY,
-            self.pattern
+            "Topic '{topic}' is protected by {}. To delete it, change that setting and restart the controllers.",
+            ProtectedTopics::KEY
         );
         Err(ApiError::new(ErrorCode::PolicyViolation, message))
     }

@@ -551,12 +551,18 @@ fn describe_cluster_lists_the_controllers_with_a_listener() {
 }
 
 #[test]
-fn tls_settings_can_be_changed_only_for_brokers() {
+fn tls_and_sasl_settings_can_be_changed_only_for_brokers() {
     const CONTROLLER: &str = "3000";
     let mut cluster = Cluster::with_config(|config| config.node_id = NodeId(3000));
     cluster.start_brokers(1);
 
-    for key in ["listener.name.controller.ssl.keystore.location", "ssl.truststore.location"] {
+    for key in [
+        "listener.name.controller.ssl.keystore.location",
+        "ssl.truststore.location",
+        "listener.name.controller.plain.sasl.jaas.config",
+        "listener.name.controller.sasl.enabled.mechanisms",
+        "sasl.jaas.config",
+    ] {
         let set = [(0, key, Some("/new.pem"))];
         assert_eq!(cluster.alter_configs((BROKER, "1"), &set), NoError);
         for name in [CONTROLLER, ""] {
@@ -565,8 +571,9 @@ fn tls_settings_can_be_changed_only_for_brokers() {
         }
     }
 
-    let limit = [(0, "listener.name.ssl.max.connections", Some("100"))];
-    assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &limit), NoError);
+    for key in ["listener.name.ssl.max.connections", "listener.name.sasl.max.connections"] {
+        assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &[(0, key, Some("100"))]), NoError);
+    }
     let protect = [(0, "quorate.protected.topics", Some("orders"))];
     assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &protect), ErrorCode::InvalidConfig);
 }

@@ -367,6 +367,25 @@ fn the_operators_rules_apply_to_a_manager() {
 }
 
 #[test]
+fn a_manager_cannot_delete_a_protected_topic() {
+    let manager = script(|tx, topic| tx.delete_topic(topic).map(|()| String::new()));
+    let protected = quorate_kafka::ProtectedTopics::new("orders", |name| name == "orders");
+    let mut cluster = Cluster::with_config(|config| {
+        config.protected_topics = Some(protected);
+        config.plugins = Plugins::default().with_manager(manager);
+    });
+    cluster.start_brokers(1);
+
+    cluster.create_assigned_topic("orders", &[&[1]]);
+    cluster.create_assigned_topic("scratch", &[&[1]]);
+
+    assert_eq!(call_raw(&mut cluster, r#""orders""#).error_code, ErrorCode::PolicyViolation);
+    assert_eq!(call_raw(&mut cluster, r#""scratch""#).error_code, ErrorCode::None);
+    let topics = cluster.image().topics();
+    assert!(topics.by_name("orders").is_some() && topics.by_name("scratch").is_none());
+}
+
+#[test]
 fn a_tick_that_reconciles_writes_each_change_once() {
     let mut cluster = harness(|tx, request| {
         if request != "tick" {

@@ -408,7 +408,7 @@ fn duplicate_topics_get_no_new_partitions() {
 
 #[test]
 fn a_protected_topic_is_deleted_neither_by_name_nor_by_id() {
-    let protected = quorate_kafka::ProtectedTopics::new("orders", |name| name == "orders");
+    let protected = quorate_kafka::ProtectedTopics::new("orders|hidden", |name| name == "orders");
     let mut cluster = Cluster::with_config(|config| config.protected_topics = Some(protected));
     cluster.start_brokers(1);
     let id = cluster.create_assigned_topic("orders", &[&[1]]);
@@ -418,7 +418,8 @@ fn a_protected_topic_is_deleted_neither_by_name_nor_by_id() {
         let refusal = &cluster.delete_topics(&[topic]).responses[0];
         assert_eq!(refusal.error_code, ErrorCode::PolicyViolation);
         let message = refusal.error_message.as_deref().unwrap();
-        assert!(message.contains("protected by quorate.protected.topics=orders"), "{message}");
+        assert!(message.contains("protected by quorate.protected.topics"), "{message}");
+        assert!(!message.contains("hidden"), "the client may not know other topics: {message}");
     }
 
     cluster.delete_topics(&[(Some("orders"), Uuid::ZERO), (Some("scratch"), Uuid::ZERO)]);

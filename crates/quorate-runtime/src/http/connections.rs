@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::server::conn::http1;
@@ -19,7 +20,7 @@ use super::{Content, responses};
 pub const CONNECTIONS_MAX: usize = 256;
 
 /// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up the CPU quota of a
-/// container, and every connection has more than 100 ms before newer ones replace it.
+/// container, and every connection has more than 50 ms before newer ones replace it.
 const ACCEPTS_MAX: usize = 10;
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -35,9 +36,15 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a request's header. Browsers send the cookies of all ports of a host.
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 
+struct OpenConnection {
+    task: AbortHandle,
+    /// Whether its request is complete.
+    has_request: Arc<AtomicBool>,
+}
+
 /// Serves connections until the future is dropped.
 pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Content>) {
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    let mut open: VecDeque<OpenConnection> = VecDeque::new();
     loop {
         let interval_end = Instant::now() + ACCEPT_INTERVAL;
         for _ in 0..ACCEPTS_MAX {
@@ -51,21 +58,33 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
             };
 
             // If the new connection had to wait, idle ones could make a probe fail and get the node killed.
-            open.retain(|task| !task.is_finished());
-            if open.len() >= CONNECTIONS_MAX
-                && let Some(oldest) = open.pop_front()
-            {
-                oldest.abort();
+            open.retain(|it| !it.task.is_finished());
+            if open.len() >= CONNECTIONS_MAX {
+                evict_connection(&mut open);
             }
-            open.push_back(tokio::spawn(serve_connection(stream, content.clone())).abort_handle());
+
+            let has_request = Arc::new(AtomicBool::new(false));
+            let task = tokio::spawn(serve_connection(stream, content.clone(), has_request.clone()));
+            open.push_back(OpenConnection { task: task.abort_handle(), has_request });
         }
         sleep_until(interval_end).await;
     }
 }
 
+/// Closes the oldest connection without a complete request, so that a scrape can wait for its response. The newer half
+/// is exempt, because its requests may not have been read yet. If there is no such connection, it closes the oldest.
+fn evict_connection(open: &mut VecDeque<OpenConnection>) {
+    let mut older = open.iter().take(CONNECTIONS_MAX / 2);
+    let idle = older.position(|it| !it.has_request.load(Ordering::Relaxed));
+    if let Some(evicted) = open.remove(idle.unwrap_or(0)) {
+        evicted.task.abort();
+    }
+}
+
 /// Serves the only request of a connection.
-async fn serve_connection(stream: TcpStream, content: Arc<Content>) {
+async fn serve_connection(stream: TcpStream, content: Arc<Content>, has_request: Arc<AtomicBool>) {
     let service = service_fn(|request| {
+        has_request.store(true, Ordering::Relaxed);
         let content = content.clone();
         let (head, _) = request.into_parts();
         async move {

@@ -204,6 +204,23 @@ fn idle_connections_and_a_slow_status_do_not_lock_probes_out() {
 }
 
 #[test]
+fn idle_connections_do_not_replace_a_request_that_waits_for_its_response() {
+    let (server, _node, controls) = start(Some(Readiness::Ready));
+    let slow = controls.status_lock.lock();
+    let mut waiting = send(&server, "GET /status.json HTTP/1.1\r\n\r\n");
+    wait_until(|| controls.status_count.load(Ordering::SeqCst) == 1);
+
+    // The response to the probe shows that all connections before it were accepted.
+    let _idle: Vec<_> = (0..CONNECTIONS_MAX + 20).map(|_| send(&server, "GET /li")).collect();
+    assert_eq!(get(&server, "/livez").0, 200);
+
+    drop(slow);
+    let mut response = String::new();
+    waiting.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 "), "{response}");
+}
+
+#[test]
 fn the_port_is_free_after_the_last_clone_is_dropped() {
     let server = HttpServer::bind(&Address::new("127.0.0.1", 0)).unwrap();
     let (clone, address) = (server.clone(), Address::new("127.0.0.1", server.address().port()));

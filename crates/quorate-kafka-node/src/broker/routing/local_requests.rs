@@ -2,7 +2,7 @@
 
 use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
 use quorate_kafka::authorizer::cluster_authorization_error;
-use quorate_kafka::configs::{DescribeConfigsContext, is_tls_key};
+use quorate_kafka::configs::{DescribeConfigsContext, is_sasl_key, is_tls_key};
 use quorate_kafka::{ApiError, Principal, describe_acls, describe_configs, no_authorizer_error};
 use quorate_metadata::{AclOperation, ConfigKind};
 use quorate_protocol::messages::{
@@ -29,7 +29,8 @@ pub(super) fn route_to_broker(
 
     // A request is decoded before it is forwarded too, so that the controller gets no malformed ones.
     let decoded = request.decode()?;
-    if let Some(error) = find_rejection(&request).or_else(|| reject_tls_change(&request, &decoded))
+    if let Some(error) =
+        find_rejection(&request).or_else(|| reject_security_change(&request, &decoded))
     {
         let response = error_response(decoded, &error).ok_or_else(|| unsupported(&request))?;
         let local = LocalResponse { header: request.header, response, creation: None };
@@ -72,13 +73,15 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
     }
 }
 
-/// The error of a request that sets a TLS setting of this broker, which would have no effect. Only the broker can
-/// reject it, because the controller accepts such changes for Kafka's brokers.
-fn reject_tls_change(request: &ClientRequest, decoded: &Request) -> Option<ApiError> {
+/// The error of a request that sets a TLS or SASL setting of this broker, which would have no effect. Only the broker
+/// can reject it, because the controller accepts such changes for Kafka's brokers.
+fn reject_security_change(request: &ClientRequest, decoded: &Request) -> Option<ApiError> {
     const DELETE: i8 = 1;
     let is_this_broker = |kind: i8, name: &str| {
         ConfigKind(kind) == ConfigKind::BROKER && name.parse() == Ok(request.router.node.0)
     };
+
+    let is_static_only = |key: &str| is_tls_key(key) || is_sasl_key(key);
 
     let key = match decoded {
         Request::IncrementalAlterConfigs(body) => body
@@ -86,19 +89,19 @@ fn reject_tls_change(request: &ClientRequest, decoded: &Request) -> Option<ApiEr
             .iter()
             .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
             .flat_map(|it| &it.configs)
-            .find(|it| it.config_operation != DELETE && is_tls_key(&it.name))
+            .find(|it| it.config_operation != DELETE && is_static_only(&it.name))
             .map(|it| &it.name),
         Request::AlterConfigs(body) => body
             .resources
             .iter()
             .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
             .flat_map(|it| &it.configs)
-            .find(|it| is_tls_key(&it.name))
+            .find(|it| is_static_only(&it.name))
             .map(|it| &it.name),
         _ => None,
     }?;
     let message = format!(
-        "Cannot update {key:.100} dynamically: this broker takes TLS settings only from its own configuration."
+        "Cannot update {key:.100} dynamically: this broker takes TLS and SASL settings only from its own configuration."
     );
     Some(ApiError::new(ErrorCode::InvalidConfig, message))
 }

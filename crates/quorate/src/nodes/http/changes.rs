@@ -61,16 +61,15 @@ pub(super) struct ChangeLog {
     shows_names: bool,
     /// The newest first.
     changes: VecDeque<LoggedChange>,
-    /// The last published image.
-    image: MetadataImage,
+    /// The last published image, unless a snapshot has replaced it.
+    image: Option<MetadataImage>,
     /// Whether the images are still those of old records.
     is_replaying: bool,
 }
 
 impl ChangeLog {
     pub(super) fn new(shows_names: bool) -> ChangeLog {
-        let image = MetadataImage::default();
-        ChangeLog { shows_names, changes: VecDeque::new(), image, is_replaying: true }
+        ChangeLog { shows_names, changes: VecDeque::new(), image: None, is_replaying: true }
     }
 
     /// The node has caught up, so later images have new changes.
@@ -95,6 +94,13 @@ impl ChangeLog {
             }
             KafkaEvent::Node(NodeEvent::PeerBack { id, .. }) => {
                 self.add(now, false, format!("controller {id} is back"));
+            }
+            // The next image shares nothing with the last one, so a comparison would walk all of both.
+            KafkaEvent::Node(NodeEvent::SnapshotLoaded { .. }) => {
+                self.image = None;
+                if !self.is_replaying {
+                    self.add(now, false, "snapshot loaded; some changes are not listed".to_owned());
+                }
             }
 
             KafkaEvent::BrokerRegistered { broker, .. } => {
@@ -137,8 +143,10 @@ impl ChangeLog {
             }
 
             KafkaEvent::Published(published) => {
-                let before = std::mem::replace(&mut self.image, published.image.clone());
-                if !self.is_replaying {
+                let before = self.image.replace(published.image.clone());
+                if let Some(before) = before
+                    && !self.is_replaying
+                {
                     self.record_delta(&Delta::new(before, published.image.clone()), now);
                 }
             }
@@ -241,7 +249,11 @@ fn config_text<'a>(
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeId;
+    use quorate_engine::ReplicatedState;
+    use quorate_kafka_node::events::PublishedMetadata;
+    use quorate_metadata::MetadataStateMachine;
+    use quorate_protocol::records::{ConfigRecord, VersionedRecord};
+    use quorate_types::{NodeId, Offset, OffsetAndEpoch};
 
     use super::*;
 
@@ -266,6 +278,33 @@ mod tests {
             "200000 changes of partition leaders",
             "topic t0 deleted, and 999 more",
             "broker 4 fenced",
+        ];
+        assert_eq!(texts(&log), expected);
+    }
+
+    #[test]
+    fn the_image_of_a_snapshot_is_not_compared_with_the_one_before() {
+        let mut log = ChangeLog::new(true);
+        log.end_replay();
+        let mut image = MetadataImage::default();
+        let mut publish_key = |log: &mut ChangeLog, key: &str| {
+            let (name, value) = (key.into(), Some("1".into()));
+            let record = ConfigRecord { resource_type: 4, name, value, ..Default::default() };
+            let record = VersionedRecord::new(0, record);
+            MetadataStateMachine::apply(&mut image, &record, Offset::ZERO).unwrap();
+            let published = PublishedMetadata { image: image.clone(), end: Offset::ZERO };
+            log.record_event(&KafkaEvent::Published(Box::new(published)), WallTime(0));
+        };
+
+        publish_key(&mut log, "old");
+        let loaded = NodeEvent::SnapshotLoaded { id: OffsetAndEpoch::default() };
+        log.record_event(&loaded.into(), WallTime(0));
+        publish_key(&mut log, "in.snapshot");
+        publish_key(&mut log, "new");
+
+        let expected = [
+            "configuration of all brokers changed: new",
+            "snapshot loaded; some changes are not listed",
         ];
         assert_eq!(texts(&log), expected);
     }

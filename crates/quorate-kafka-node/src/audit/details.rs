@@ -1,0 +1,61 @@
+//! The details of an entry. A client chooses their names and their number, so it could pad a request to push a change
+//! out of a line. Each name is therefore cut by itself, and the parts of a change continue on further lines.
+
+use std::sync::Arc;
+
+use super::{cut, quote};
+
+/// The maximum length of a name in the details, in bytes. Two of them fit in a line, also if all is escaped.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The maximum length of the details in one line, in bytes, without the note that something is left out.
+pub(super) const LINE_BYTES_MAX: usize = 4096;
+
+const SEPARATOR: &str = ", ";
+
+/// A name from a client, cut and quoted.
+pub(super) fn quote_name(name: &str) -> String {
+    quote(&cut(name, NAME_BYTES_MAX)).into_owned()
+}
+
+/// The parts of a resource's change, such as its keys, in lines.
+#[derive(Default)]
+pub(super) struct DetailLines {
+    /// Whether all lines are needed. Otherwise the parts after the first line are only counted.
+    is_complete: bool,
+    lines: Vec<String>,
+    parts_after_first_line: usize,
+}
+
+impl DetailLines {
+    /// Keeps all lines. Call it before the first part.
+    pub(super) fn keep_all_lines(&mut self) {
+        self.is_complete = true;
+    }
+
+    pub(super) fn add_part(&mut self, part: &str) {
+        let part = cut(part, LINE_BYTES_MAX);
+        let is_counting = !self.is_complete && self.parts_after_first_line > 0;
+        let has_room = |line: &String| line.len() + SEPARATOR.len() + part.len() <= LINE_BYTES_MAX;
+
+        match self.lines.last_mut() {
+            Some(line) if has_room(line) && !is_counting => line.extend([SEPARATOR, &part]),
+            Some(_) if !self.is_complete => return self.parts_after_first_line += 1,
+            _ => self.lines.push(part.into_owned()),
+        }
+        self.parts_after_first_line += usize::from(self.lines.len() > 1);
+    }
+
+    /// The first line, with the number of the other parts.
+    pub(super) fn summary(&self) -> Arc<str> {
+        let first = self.lines.first().map_or("", String::as_str);
+        match self.parts_after_first_line {
+            0 => first.into(),
+            count => format!("{first}, and {count} more").into(),
+        }
+    }
+
+    pub(super) fn into_lines(self) -> Vec<String> {
+        self.lines
+    }
+}
