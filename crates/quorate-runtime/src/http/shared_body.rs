@@ -13,6 +13,10 @@ use super::sampler::{Sampler, Unavailable};
 /// How long a request waits for a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Further requests get the last body. Otherwise a flood would fill all connections with waiting requests, and each new
+/// one would reset an older one.
+pub(super) const WAITING_REQUESTS_MAX: usize = 32;
+
 /// `None` if the node has no such body.
 type BodyResult = Result<Option<Bytes>, Unavailable>;
 
@@ -26,12 +30,18 @@ pub(super) struct SharedBody {
 }
 
 impl SharedBody {
-    /// Waits for a body that is new enough.
+    /// Waits for a body that is new enough, unless too many requests do.
     pub(super) async fn get(&self) -> BodyResult {
         let now = Instant::now();
         let mut bodies = self.last.subscribe();
         *self.requested_at.lock() = Some(now);
         self.has_request.notify_one();
+
+        if self.last.receiver_count() > WAITING_REQUESTS_MAX
+            && let Some((body, _)) = &*bodies.borrow()
+        {
+            return body.clone();
+        }
 
         let new_enough = bodies.wait_for(|last| last.as_ref().is_some_and(|(_, end)| now <= *end));
         let last = timeout(BODY_TIMEOUT, new_enough).await.ok().and_then(|last| last.ok()?.clone());

@@ -16,6 +16,7 @@ use quorate_storage::{LogConfig, MetadataLog};
 use quorate_types::MonoTime;
 
 use super::sampler::{INTERVAL_MIN, LIVE_SILENCE_MAX, Unavailable};
+use super::shared_body::WAITING_REQUESTS_MAX;
 use super::*;
 use crate::{Clock, Limits, NodeHandle, RuntimeConfig, Sockets};
 
@@ -218,6 +219,22 @@ fn idle_connections_do_not_replace_a_request_that_waits_for_its_response() {
     let mut response = String::new();
     waiting.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 "), "{response}");
+}
+
+#[test]
+fn a_request_gets_the_last_body_while_too_many_wait() {
+    let (server, _node, controls) = start(Some(Readiness::Ready));
+    assert_eq!(get(&server, "/status.json").0, 200);
+    let _slow = controls.status_lock.lock();
+
+    // The first status is new enough for a second.
+    let request = "GET /status.json HTTP/1.1\r\n\r\n";
+    wait_until(|| {
+        drop(send(&server, request));
+        controls.status_count.load(Ordering::SeqCst) == 2
+    });
+    let _waiting: Vec<_> = (0..2 * WAITING_REQUESTS_MAX).map(|_| send(&server, request)).collect();
+    assert_eq!(get(&server, "/status.json"), (200, "{}".to_owned()));
 }
 
 #[test]
