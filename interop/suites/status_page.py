@@ -87,8 +87,9 @@ class StatusPageSuite:
     def add_broker(self, broker, rack, host):
         request = registration(self.quorum.cluster_id, broker, rack, self.features)
         request["listeners"][0]["host"] = host
-        response = self.client.call("BrokerRegistration", 4, request)
-        check(not response["errorCode"], response)
+        # A new quorum rejects registrations until it has loaded its metadata.
+        register = lambda: self.client.call("BrokerRegistration", 4, request)
+        response = wait_for_value(register, lambda it: not it["errorCode"], TIMEOUT_S, f"registration of broker {broker}")
         self.epochs[broker] = response["brokerEpoch"]
         self.set_fenced(broker, False)
 
