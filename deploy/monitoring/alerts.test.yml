@@ -27,6 +27,8 @@ tests:
       # 15 days, and an authority that has expired.
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="b", store="key"}', values: 1296000x124}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="b", store="trust"}', values: 0x124}
+      # A key that is replaced ten seconds before its certificate.
+      - {series: 'quorate_certificates_rejected{job="quorate", instance="b"}', values: 0x11 1 1 0x110}
       - {series: 'up{job="other", instance="c"}', values: 0x124}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[11m])', eval_time: 10m, exp_samples: []}
@@ -177,3 +179,15 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations: {summary: "A certificate of the controller at a expires within 14 days, or has expired."}
       - {eval_time: 60s, alertname: QuorateCertificateExpiring, exp_alerts: []}
+
+  - name: a key store is rejected after 60 s, and corrected after 180 s
+    interval: 5s
+    input_series:
+      - {series: 'quorate_certificates_rejected{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+    alert_rule_test:
+      - eval_time: 120s
+        alertname: QuorateCertificatesRejected
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: The controller at a rejects its changed key or trust stores. Do not restart it.}
+      - {eval_time: 180s, alertname: QuorateCertificatesRejected, exp_alerts: []}

@@ -121,6 +121,15 @@ groups:
         annotations:
           summary: A certificate of the controller at {{ $labels.instance }} expires within 14 days, or has expired.
 
+      # The parts of a store may be replaced one after the other.
+      - alert: QuorateCertificatesRejected
+        expr: quorate_certificates_rejected{job="quorate"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The controller at {{ $labels.instance }} rejects its changed key or trust stores. Do not restart it.
+
       - alert: QuorateMetadataErrors
         expr: increase(kafka_controller_kafkacontroller_metadataerrorcount{job="quorate"}[10m]) > 0
         labels:

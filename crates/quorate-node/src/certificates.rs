@@ -30,10 +30,23 @@ pub struct LoadedCertificate {
     pub store: CertificateStore,
     /// Its subject, such as `CN=one,O=example`. It may be empty.
     pub subject: String,
+    /// Its subject alternative names, such as `DNS:one.example.com` and `IP:10.0.0.1`.
+    pub alternative_names: Vec<String>,
+    /// Whether it is the certificate of the private key, and not that of an authority.
+    pub is_leaf: bool,
     /// Its serial number in hexadecimal digits.
     pub serial: String,
     /// The start of its validity.
     pub valid_from: WallTime,
     /// The end of its validity.
     pub expires: WallTime,
+}
+
+/// The certificates of a node, and the state of their files.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CertificateStatus {
+    /// The certificates that new connections use; empty without TLS.
+    pub loaded: Vec<LoadedCertificate>,
+    /// Why the node rejects the current contents of its stores. It could not start again with the same identity.
+    pub reload_error: Option<String>,
 }

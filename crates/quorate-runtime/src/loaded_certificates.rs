@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_node::certificates::LoadedCertificate;
+use quorate_node::certificates::{CertificateStatus, LoadedCertificate};
 use quorate_node::metrics::{CERTIFICATE_METRICS, PrometheusText, write_metrics};
 
 use crate::tls::{ClientTls, ServerTls};
@@ -42,10 +42,26 @@ impl LoadedCertificates {
         all
     }
 
-    /// The expiry of the [current](Self::current) certificates in Prometheus' text format. It is empty without TLS.
+    /// The [current](Self::current) certificates, and the [error of their files](Self::set_reload_error).
+    pub fn status(&self) -> CertificateStatus {
+        let loaded = self.current();
+        let listeners = self.listeners.lock();
+        let reload_error = listeners.iter().find_map(|(_, tls)| tls.reload_error().lock().clone());
+        CertificateStatus { loaded, reload_error }
+    }
+
+    /// Sets or clears the reason why changed stores are rejected. Every node that uses one of these listeners'
+    /// configurations reports it in its health and its metrics, so it must not contain a secret.
+    pub fn set_reload_error(&self, error: Option<&str>) {
+        for (_, tls) in self.listeners.lock().iter() {
+            *tls.reload_error().lock() = error.map(str::to_owned);
+        }
+    }
+
+    /// The [status](Self::status) in Prometheus' text format. It is empty without TLS.
     pub fn prometheus_text(&self) -> String {
         let mut text = PrometheusText::default();
-        write_metrics(&mut text, CERTIFICATE_METRICS, &self.current());
+        write_metrics(&mut text, CERTIFICATE_METRICS, &self.status());
         text.into()
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_node::certificates::LoadedCertificate;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,10 @@ impl Handshakes {
 
 impl ServerTls {
     pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
+        match *self {}
+    }
+
+    pub(crate) fn reload_error(&self) -> &Mutex<Option<String>> {
         match *self {}
     }
 

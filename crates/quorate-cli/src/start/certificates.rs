@@ -6,6 +6,7 @@
 //!    certificates.
 //! 3. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
 //!    load is repeated, because a certificate can become valid later.
+//! 4. While the stores are rejected, the node's health and metrics say so, because a restart would read them.
 //!
 //! Open connections are not affected.
 
@@ -126,7 +127,7 @@ impl StoreWatcher {
         let current = settings.as_ref().map_or(0, Settings::tls_fingerprint);
         let is_settled = std::mem::replace(&mut self.seen, current) == current;
         if current == self.loaded {
-            self.rejected = None;
+            self.clear_rejection();
         }
         if current == self.loaded || !is_settled {
             return Ok(None);
@@ -134,17 +135,28 @@ impl StoreWatcher {
 
         match settings.map_err(anyhow::Error::from).and_then(|it| self.reload(it, now)) {
             Ok(()) => Ok(Some(describe_own_certificates(&self.in_use.certificates()))),
-            Err(_) if self.rejected.replace(current) == Some(current) => Ok(None),
-            Err(error) => Err(error),
+            Err(error) => {
+                self.in_use.loaded().set_reload_error(Some(&error_with_causes(&error)));
+                let is_reported = self.rejected.replace(current) == Some(current);
+                if is_reported { Ok(None) } else { Err(error) }
+            }
         }
+    }
+
+    fn clear_rejection(&mut self) {
+        self.rejected = None;
+        self.in_use.loaded().set_reload_error(None);
     }
 
     fn reload(&mut self, settings: Settings, now: WallTime) -> anyhow::Result<()> {
         let (_, new) = StoreWatcher::load(&settings, &ControllerSettings::new(&settings)?)?;
-        check_validity(&new.in_use.certificates(), &self.in_use.certificates(), now)?;
+        let (certificates, in_use) = (new.in_use.certificates(), self.in_use.certificates());
+        check_validity(&certificates, &in_use, now)?;
+        check_names(&certificates, &in_use, &settings)?;
         self.in_use.replace_with(&new.in_use)?;
 
-        (self.settings, self.loaded, self.rejected) = (settings, new.loaded, None);
+        (self.settings, self.loaded) = (settings, new.loaded);
+        self.clear_rejection();
         Ok(())
     }
 }
@@ -169,8 +181,12 @@ impl TlsConfigs {
         }
     }
 
+    fn loaded(&self) -> LoadedCertificates {
+        LoadedCertificates::new(self.listeners.clone(), self.client.clone())
+    }
+
     fn certificates(&self) -> Vec<LoadedCertificate> {
-        LoadedCertificates::new(self.listeners.clone(), self.client.clone()).current()
+        self.loaded().current()
     }
 
     fn replace_with(&self, new: &TlsConfigs) -> anyhow::Result<()> {
@@ -218,6 +234,20 @@ fn check_validity(
                 it.subject,
                 it.serial
             );
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a change of a listener's identity. Connections to other nodes use the key store of the first listener.
+fn check_names(
+    new: &[LoadedCertificate],
+    in_use: &[LoadedCertificate],
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    for old in in_use.iter().filter(|it| it.is_leaf && it.listener.is_some()) {
+        if let Some(new) = new.iter().find(|it| it.is_leaf && it.listener == old.listener) {
+            settings.check_certificate_change(old, new)?;
         }
     }
     Ok(())

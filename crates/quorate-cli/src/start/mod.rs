@@ -157,6 +157,12 @@ impl Start {
         for listener in &spec.listeners[1..] {
             info!("additional listener: {}", listener.endpoint);
         }
+        if let Some(topics) = &spec.settings.protected_topics {
+            info!(
+                "topics whose whole name matches the regular expression {} cannot be deleted",
+                topics.pattern()
+            );
+        }
 
         let runtime_config = RuntimeConfig { tokio: runtime.handle(), clock: Clock::new(), limits };
         if self.config.is_none()

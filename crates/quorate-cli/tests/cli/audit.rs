@@ -45,6 +45,7 @@ fn deletions_through_a_broker_are_logged_and_protected_topics_stay() {
     let mut cluster = ProcessCluster::new(false);
     add_settings(&cluster, "quorate.protected.topics=orders|prod-.*\n");
     (1..=3).for_each(|id| cluster.start(id));
+    assert!(cluster.process(1).wait_for_log("expression orders|prod-.* cannot be deleted"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let broker = start_broker(&cluster, 5, &runtime);
     let address = broker.address().to_string();
@@ -75,9 +76,13 @@ fn deletions_through_a_broker_are_logged_and_protected_topics_stay() {
 #[test]
 fn an_invalid_pattern_of_protected_topics_fails_the_start() {
     let cluster = ProcessCluster::new(false);
-    for (pattern, expected) in
-        [("prod-(", "is invalid"), ("a)|(b", "is invalid"), ("a,b", "separate names with |")]
-    {
+    for (pattern, expected) in [
+        ("prod-(", "is invalid"),
+        ("a)|(b", "is invalid"),
+        ("a,b", "separate names with |"),
+        ("payments*", "write payments.*"),
+        (r"a\d*|b.*|prod-*|c", r"write a\d*|b.*|prod-.*|c"),
+    ] {
         let setting = format!("quorate.protected.topics={pattern}");
         let output =
             run_quorate(cluster.path(), &["start", "c1.properties", "--override", &setting]);

@@ -332,9 +332,29 @@ fn tools_authenticate_over_tls_and_certificates_are_reloaded() {
     // A changed file needs no signal. This certificate is not valid for the host name.
     let elsewhere = format!("{TLS_DIR}/../../../../quorate-runtime/tests/data/tls/elsewhere.pem");
     fs::copy(elsewhere, cluster.path().join("server.pem")).unwrap();
+    let rejections = || health("14").1.matches("which needs ssl.allow.dn.changes=true").count();
+    assert!(wait_until(|| rejections() == 3), "{:?}\n{}", health("14"), cluster.logs());
+    let without_first =
+        || cluster.run(&["health", "--command-config", "admin.properties", "--without", "1"]);
+    let (code, printed, _) = without_first();
+    assert_eq!((code, printed.matches(" rejects its ").count()), (Some(1), 1), "{printed}");
+
+    // The previous file ends the problem.
+    let rejected = fs::read(cluster.path().join("server.pem")).unwrap();
+    fs::copy(Path::new(TLS_DIR).join("server.pem"), cluster.path().join("server.pem")).unwrap();
+    assert!(wait_until(|| without_first().0 == Some(0)), "{:?}", without_first());
+
+    // The settings that allow other names need no restart.
+    fs::write(cluster.path().join("server.pem"), rejected).unwrap();
     for id in 1..=3 {
-        let is_logged = cluster.process(id).wait_for_log("new connections use CN=elsewhere");
-        assert!(is_logged, "{}", cluster.logs());
+        let file = cluster.path().join(format!("c{id}.properties"));
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(file, text + "ssl.allow.dn.changes=true\nssl.allow.san.changes=true\n").unwrap();
+
+        let reloads = || cluster.process(id).log().matches("SIGHUP: reloaded").count();
+        let before = reloads();
+        cluster.process(id).signal("HUP");
+        assert!(wait_until(|| reloads() > before), "{}", cluster.logs());
     }
     let config = ["--command-config", "admin.properties", "--timeout", "1"];
     let (code, _, errors) = cluster.run(&[&["quorum", "status"], &config[..]].concat());

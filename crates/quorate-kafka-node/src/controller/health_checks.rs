@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_kafka::RequestContext;
 use quorate_metadata::{AclOperation, MetadataImage};
-use quorate_node::certificates::LoadedCertificate;
+use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::metrics::{EventLoopMetrics, Readiness};
 use quorate_node::responder::Responder;
@@ -34,7 +34,7 @@ const PARTITIONS_PER_ROUND: usize = 2_000;
 /// Each check holds an image, and with it the memory of replaced partitions.
 const CHECKS_MAX: usize = 16;
 
-type CertificateSource = Box<dyn Fn() -> Vec<LoadedCertificate> + Send>;
+type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 
 /// The requests that check the metadata.
 #[derive(Default)]
@@ -86,12 +86,9 @@ impl HealthChecks {
 }
 
 impl ControllerNode {
-    /// Sets the function that returns the certificates in use, whose expiry `quorate health` reports. It is called on
+    /// Sets the function that returns the status of the certificates, which `quorate health` reports. It is called on
     /// the event loop and must not block.
-    pub fn set_certificates(
-        &mut self,
-        source: impl Fn() -> Vec<LoadedCertificate> + Send + 'static,
-    ) {
+    pub fn set_certificates(&mut self, source: impl Fn() -> CertificateStatus + Send + 'static) {
         self.health_checks.certificates = Some(Box::new(source));
     }
 

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | [`quorum_problems`] | no leader, silent and lagging voters | the voters |
 //! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
-//! | [`certificate_problems`] | certificates that expire | the certificates |
+//! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
 //! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR | the partitions |
 
 mod messages;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_metadata::MetadataImage;
-use quorate_node::certificates::{CertificateStore, LoadedCertificate};
+use quorate_node::certificates::{CertificateStatus, CertificateStore};
 use quorate_node::metrics::VoterMetrics;
 use quorate_types::{NodeId, WallTime};
 
@@ -89,17 +89,17 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     problems
 }
 
-/// The node's own certificates that have expired, or expire within `warning_period`.
+/// The node's own certificates that have expired, or expire within `warning_period`, and stores that it rejects.
 ///
 /// Authorities are left out: an old one stays in the trust store during a rotation, and peers do not check its expiry.
 pub fn certificate_problems(
     node: NodeId,
-    certificates: &[LoadedCertificate],
+    certificates: &CertificateStatus,
     now: WallTime,
     warning_period: Duration,
 ) -> Vec<Problem> {
     // Several listeners and the outbound connections often share one certificate.
-    let own = certificates.iter().filter(|it| it.store == CertificateStore::Key);
+    let own = certificates.loaded.iter().filter(|it| it.store == CertificateStore::Key);
     let distinct: BTreeSet<_> = own.map(|it| (it.expires, &it.subject, &it.serial)).collect();
 
     let mut problems = Vec::new();
@@ -115,6 +115,17 @@ pub fn certificate_problems(
         problems.push(Problem {
             detail: Some(format!("subject \"{subject}\", serial number {serial}")),
             ..Problem::new(kind, Some(node), format!("A certificate of controller {node} {when}"))
+        });
+    }
+
+    if let Some(error) = &certificates.reload_error {
+        let summary = format!(
+            "Controller {node} rejects its changed key or trust stores, so a restart would fail or change its \
+             certificate"
+        );
+        problems.push(Problem {
+            detail: Some(error.clone()),
+            ..Problem::new(ProblemKind::RejectedCertificates, Some(node), summary)
         });
     }
     problems

@@ -60,6 +60,8 @@ problem_kinds! {
     ExpiredCertificate = "expiredCertificate",
     /// A certificate expires soon.
     ExpiringCertificate = "expiringCertificate",
+    /// A controller rejects its changed key or trust stores.
+    RejectedCertificates = "rejectedCertificates",
     /// Something could not be checked.
     Unknown = "unknown",
 }

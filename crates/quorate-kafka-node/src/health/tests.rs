@@ -2,6 +2,7 @@
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{ConfigKind, MetadataStateMachine, MetadataVersion};
+use quorate_node::certificates::LoadedCertificate;
 use quorate_protocol::records::{
     ConfigRecord, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
@@ -153,15 +154,18 @@ fn an_own_certificate_is_reported_once_when_it_is_about_to_expire() {
         listener: listener.map(str::to_owned),
         store,
         subject: format!("CN={}", store.name()),
+        alternative_names: Vec::new(),
+        is_leaf: true,
         serial: "1f".into(),
         valid_from: WallTime(0),
         expires: WallTime(100 * DAY_MS),
     };
-    let certificates = [
+    let loaded = vec![
         certificate(Some("CONTROLLER"), CertificateStore::Key),
         certificate(None, CertificateStore::Key),
         certificate(None, CertificateStore::Trust),
     ];
+    let certificates = CertificateStatus { loaded, reload_error: None };
     let sentences = |day: i64| -> Vec<String> {
         let (now, period) = (WallTime(day * DAY_MS), CERTIFICATE_WARNING_PERIOD);
         let problems = certificate_problems(NodeId(1), &certificates, now, period);

@@ -27,6 +27,11 @@ impl ProtectedTopics {
         ProtectedTopics { pattern: pattern.into(), matches: Arc::new(matches) }
     }
 
+    /// The pattern that describes the topics.
+    pub fn pattern(&self) -> &str {
+        &self.pattern
+    }
+
     /// Whether a topic is protected.
     pub fn contains(&self, topic: &str) -> bool {
         (self.matches)(topic)

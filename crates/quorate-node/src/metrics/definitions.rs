@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_types::{NodeId, Offset, Uuid};
 
 use super::{Latency, MetricKind, NodeMetrics, PrometheusText, Readiness};
-use crate::certificates::LoadedCertificate;
+use crate::certificates::{CertificateStatus, LoadedCertificate};
 
 /// One metric, whose value is a part of `M`.
 pub struct MetricDefinition<M> {
@@ -117,8 +117,9 @@ pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
 
 /// The metrics of the certificates that a node has loaded. Only its runtime knows them.
 #[rustfmt::skip]
-pub const CERTIFICATE_METRICS: &[MetricDefinition<Vec<LoadedCertificate>>] = &[
-    MetricDefinition::new("–", "quorate_certificate_expiry_timestamp_seconds", Gauge, "When the first certificate of a store expires, in seconds since 1970. The label store is key or trust; the label listener is missing for the connections to other nodes.", Samples(|all, text| write_certificate_expiries(all, text))),
+pub const CERTIFICATE_METRICS: &[MetricDefinition<CertificateStatus>] = &[
+    MetricDefinition::new("–", "quorate_certificate_expiry_timestamp_seconds", Gauge, "When the first certificate of a store expires, in seconds since 1970. The label store is key or trust; the label listener is missing for the connections to other nodes.", Samples(|status, text| write_certificate_expiries(&status.loaded, text))),
+    MetricDefinition::new("–", "quorate_certificates_rejected", Gauge, "1 if the key or trust stores have changed and the node rejects them, 0 otherwise. Missing without TLS.", OptionalNumber(|status| (!status.loaded.is_empty()).then(|| f64::from(status.reload_error.is_some())))),
 ];
 
 /// A number of things as the value of a metric.
@@ -225,11 +226,13 @@ mod tests {
             listener: listener.map(str::to_owned),
             store,
             subject: "CN=one".to_owned(),
+            alternative_names: Vec::new(),
+            is_leaf: false,
             serial: "01".to_owned(),
             valid_from: WallTime(0),
             expires: WallTime(expires),
         };
-        let certificates = vec![
+        let loaded = vec![
             certificate(Some("SSL"), Key, 9000),
             certificate(Some("SSL"), Key, 2000),
             certificate(Some("SSL"), Key, 5000),
@@ -237,12 +240,17 @@ mod tests {
         ];
 
         let mut text = PrometheusText::default();
-        write_metrics(&mut text, CERTIFICATE_METRICS, &certificates);
+        write_metrics(
+            &mut text,
+            CERTIFICATE_METRICS,
+            &CertificateStatus { loaded, reload_error: None },
+        );
         let text = String::from(text);
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         let expected = [
             r#"quorate_certificate_expiry_timestamp_seconds{store="trust"} 1"#,
             r#"quorate_certificate_expiry_timestamp_seconds{listener="SSL",store="key"} 2"#,
+            "quorate_certificates_rejected 0",
         ];
         assert_eq!(samples, expected);
     }

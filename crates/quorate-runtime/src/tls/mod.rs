@@ -20,6 +20,7 @@ mod verify;
 use std::fmt;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -74,8 +75,9 @@ impl TrustStore {
         for certificate in certificates {
             roots.add(certificate.clone()).map_err(TlsError::Trust)?;
         }
-        let described =
-            certificates.iter().filter_map(|it| describe_certificate(it, CertificateStore::Trust));
+        let described = certificates
+            .iter()
+            .filter_map(|it| describe_certificate(it, CertificateStore::Trust, false));
         Ok(TrustStore { roots, certificates: described.collect() })
     }
 }
@@ -219,6 +221,10 @@ impl ServerTls {
         self.0.certificates()
     }
 
+    pub(crate) fn reload_error(&self) -> &Mutex<Option<String>> {
+        &self.0.reload_error
+    }
+
     /// Replaces the configuration, for example by one with a newer certificate. Open connections are not
     /// affected.
     pub fn reload(&self, new: &ServerTls) {
@@ -276,8 +282,9 @@ fn required_roots(trust: Option<&TrustStore>) -> Result<RootCertStore, TlsError>
 
 /// The certificates in the stores of a configuration.
 fn describe_stores(key: Option<&KeyStore>, trust: Option<&TrustStore>) -> Vec<LoadedCertificate> {
-    let chain = key.iter().flat_map(|key| &key.chain);
-    let own = chain.filter_map(|it| describe_certificate(it, CertificateStore::Key));
+    let chain = key.iter().flat_map(|key| &key.chain).enumerate();
+    let own =
+        chain.filter_map(|(index, it)| describe_certificate(it, CertificateStore::Key, index == 0));
     own.chain(trust.iter().flat_map(|trust| trust.certificates.clone())).collect()
 }
 

@@ -2,36 +2,41 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorate_node::certificates::LoadedCertificate;
 
 /// Clones share the configuration.
 #[derive(Debug)]
-pub(super) struct ReloadableConfig<T>(Arc<RwLock<(Arc<T>, Vec<LoadedCertificate>)>>);
+pub(super) struct ReloadableConfig<T> {
+    current: Arc<RwLock<(Arc<T>, Vec<LoadedCertificate>)>>,
+    /// Why the files of the configuration cannot replace it.
+    pub(super) reload_error: Arc<Mutex<Option<String>>>,
+}
 
 impl<T> ReloadableConfig<T> {
     /// `certificates` describes the certificates in `config`.
     pub(super) fn new(config: T, certificates: Vec<LoadedCertificate>) -> ReloadableConfig<T> {
-        ReloadableConfig(Arc::new(RwLock::new((Arc::new(config), certificates))))
+        let current = Arc::new(RwLock::new((Arc::new(config), certificates)));
+        ReloadableConfig { current, reload_error: Arc::default() }
     }
 
     /// The configuration for a new connection.
     pub(super) fn current(&self) -> Arc<T> {
-        self.0.read().0.clone()
+        self.current.read().0.clone()
     }
 
     pub(super) fn certificates(&self) -> Vec<LoadedCertificate> {
-        self.0.read().1.clone()
+        self.current.read().1.clone()
     }
 
     pub(super) fn replace_config(&self, new: &ReloadableConfig<T>) {
-        let new = new.0.read().clone();
-        *self.0.write() = new;
+        let new = new.current.read().clone();
+        *self.current.write() = new;
     }
 }
 
 impl<T> Clone for ReloadableConfig<T> {
     fn clone(&self) -> ReloadableConfig<T> {
-        ReloadableConfig(Arc::clone(&self.0))
+        ReloadableConfig { current: self.current.clone(), reload_error: self.reload_error.clone() }
     }
 }

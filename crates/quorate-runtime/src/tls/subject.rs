@@ -4,6 +4,7 @@
 //! as numbers and hexadecimal values.
 
 use std::fmt::Write;
+use std::net::IpAddr;
 
 use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use quorate_types::WallTime;
@@ -11,6 +12,8 @@ use rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::{BmpString, TeletexStringRef};
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::time::Time;
 
 /// The attributes that have a keyword.
@@ -47,11 +50,15 @@ pub fn certificate_subject(certificate: &CertificateDer<'_>) -> Option<String> {
 pub(super) fn describe_certificate(
     certificate: &CertificateDer<'_>,
     store: CertificateStore,
+    is_leaf: bool,
 ) -> Option<LoadedCertificate> {
     let fields = x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate;
     let wall_time = |time: Time| {
         WallTime(i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX))
     };
+
+    let extension = fields.get::<SubjectAltName>().ok().flatten();
+    let names = extension.iter().flat_map(|(_, names)| &names.0);
 
     // As OpenSSL prints it: without the zero byte that keeps the encoded number positive.
     let serial = match fields.serial_number.as_bytes() {
@@ -62,10 +69,31 @@ pub(super) fn describe_certificate(
         listener: None,
         store,
         subject: certificate_subject(certificate).unwrap_or_default(),
-        serial: serial.iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat(),
+        alternative_names: names.map(format_alternative_name).collect(),
+        is_leaf,
+        serial: format_hex(serial),
         valid_from: wall_time(fields.validity.not_before),
         expires: wall_time(fields.validity.not_after),
     })
+}
+
+fn format_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat()
+}
+
+fn format_alternative_name(name: &GeneralName) -> String {
+    let text = match name {
+        GeneralName::DnsName(host) => Some(format!("DNS:{host}")),
+        GeneralName::UniformResourceIdentifier(uri) => Some(format!("URI:{uri}")),
+        GeneralName::Rfc822Name(address) => Some(format!("email:{address}")),
+        GeneralName::IpAddress(octets) => {
+            let v4 = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from));
+            address.ok().map(|address| format!("IP:{address}"))
+        }
+        _ => None,
+    };
+    text.unwrap_or_else(|| format!("#{}", format_hex(&name.to_der().unwrap_or_default())))
 }
 
 fn format_attribute(pair: &AttributeTypeAndValue) -> String {

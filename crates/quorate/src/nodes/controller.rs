@@ -272,7 +272,7 @@ impl ControllerSpec {
             node.set_status(status, &first.endpoint.name);
         }
         let certificates = sockets.certificates();
-        node.set_certificates(move || certificates.current());
+        node.set_certificates(move || certificates.status());
 
         let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);

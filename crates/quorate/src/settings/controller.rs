@@ -214,8 +214,24 @@ fn read_protected_topics(settings: &Settings) -> Result<Option<ProtectedTopics>,
         return Err(invalid("it is a regular expression, not a list; separate names with |"));
     }
 
+    // As a regular expression, the glob `payments*` does not match `payments.eu`.
+    if let Some(star) = find_glob_star(pattern) {
+        let (before, after) = pattern.split_at(star);
+        return Err(invalid(&format!(
+            "it is a regular expression, in which * only repeats the character before it; write {before}.{after}"
+        )));
+    }
+
     let names = compile_name_pattern(pattern).map_err(|problem| invalid(&problem))?;
     Ok(Some(ProtectedTopics::new(pattern, move |topic| names.is_match(topic))))
+}
+
+/// The position of the first `*` after a plain character of a name. A class such as `\d` is not plain.
+fn find_glob_star(pattern: &str) -> Option<usize> {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
+    pattern.match_indices('*').map(|(star, _)| star).find(|star| {
+        pattern[..*star].strip_suffix(is_plain).is_some_and(|rest| !rest.ends_with('\\'))
+    })
 }
 
 /// A voter that listens at an address.

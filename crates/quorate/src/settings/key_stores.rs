@@ -64,7 +64,7 @@ pub fn parse_pem_key_store(
         let key = PrivateKeyDer::from_pem_slice(split_pem_lines(key).as_bytes());
         key.map_err(|error| match error {
             pem::Error::NoItemsFound => SettingsError::new(NO_KEY),
-            error => invalid(error.to_string()),
+            error => invalid(describe_pem_error(&error)),
         })?
     };
 
@@ -123,11 +123,20 @@ fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, Settin
     let text = split_pem_lines(text);
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(invalid_certificate)?;
+        .map_err(|error| invalid_certificate(describe_pem_error(&error)))?;
     if certificates.is_empty() {
         return Err(SettingsError::new(NO_CERTIFICATE));
     }
     Ok(certificates)
+}
+
+/// The parser's own messages quote the input, which may be a private key.
+fn describe_pem_error(error: &pem::Error) -> String {
+    match error {
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
+        pem::Error::MissingSectionEnd { .. } => "an END line is missing".to_owned(),
+        error => error.to_string(),
+    }
 }
 
 /// Gives BEGIN and END lines of their own: a properties file may have a whole certificate in one line.

@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use quorate_kafka::configs::is_tls_key;
+use quorate_node::certificates::LoadedCertificate;
 use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
 
 use super::config_providers::ConfigProviders;
@@ -17,8 +18,39 @@ const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
 const CLIENT_AUTH: &str = "ssl.client.auth";
 const ENDPOINT_IDENTIFICATION_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 const PRINCIPAL_MAPPING_RULES: &str = "ssl.principal.mapping.rules";
+const ALLOW_DN_CHANGES: &str = "ssl.allow.dn.changes";
+const ALLOW_SAN_CHANGES: &str = "ssl.allow.san.changes";
 
 impl Settings {
+    /// Checks that a listener's certificate `new` may replace `old` without a restart (KIP-978).
+    ///
+    /// # Errors
+    /// If the subject changes or an alternative name is removed, unless these settings allow that. Peers would reject
+    /// the node only at their next connection, which is often the next election.
+    pub fn check_certificate_change(
+        &self,
+        old: &LoadedCertificate,
+        new: &LoadedCertificate,
+    ) -> Result<(), SettingsError> {
+        let settings =
+            new.listener.as_ref().map_or_else(|| self.clone(), |it| self.for_listener(it));
+
+        if new.subject != old.subject && !settings.boolean_value(ALLOW_DN_CHANGES) {
+            return Err(SettingsError::new(format!(
+                "the new certificate has the subject \"{}\" instead of \"{}\", which needs {ALLOW_DN_CHANGES}=true",
+                new.subject, old.subject
+            )));
+        }
+
+        let removed = old.alternative_names.iter().find(|it| !new.alternative_names.contains(it));
+        if let Some(name) = removed.filter(|_| !settings.boolean_value(ALLOW_SAN_CHANGES)) {
+            return Err(SettingsError::new(format!(
+                "the new certificate lacks the alternative name {name}, which needs {ALLOW_SAN_CHANGES}=true"
+            )));
+        }
+        Ok(())
+    }
+
     /// These settings with the values that config providers have for the TLS settings now.
     ///
     /// # Errors

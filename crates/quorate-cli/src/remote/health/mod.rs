@@ -21,7 +21,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 ///
 /// It asks every controller, so it also works without a leader. It reports voters that are silent or have lost their
 /// directory, addresses that cannot be reached, fenced brokers, partitions that are offline or below their minimum ISR,
-/// and certificates that expire. The exit code is 0 only if there is no problem. It needs Describe on the cluster.
+/// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. It needs Describe on
+/// the cluster.
 #[derive(Debug, Args)]
 pub struct Health {
     #[command(flatten)]

@@ -27,6 +27,7 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     };
 
     findings.check_majority(survey, leader, node).await;
+    findings.check_restart(survey, node);
     let Some(report) = findings.check_metadata(survey, request).await else {
         return findings;
     };
@@ -65,6 +66,17 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
 }
 
 impl Findings {
+    /// Adds a problem if `node` works only as long as it keeps the certificates that it has in memory.
+    fn check_restart(&mut self, survey: &Survey, node: NodeId) {
+        // A controller may have responded at several addresses.
+        let mut reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let report = reports.find(|report| report.node_id == node.0);
+
+        let problems =
+            report.into_iter().flat_map(|it| &it.certificate_problems).map(Problem::from);
+        self.problems.extend(problems.filter(|it| it.kind == ProblemKind::RejectedCertificates));
+    }
+
     /// Adds a problem unless a majority of the voters is live without `node`.
     async fn check_majority(&mut self, survey: &Survey, leader: &Controller, node: NodeId) {
         let voters = &leader.voters;

@@ -16,6 +16,7 @@ const YEAR_2100: WallTime = WallTime(4_102_444_800_000);
 const YEAR_2200: WallTime = WallTime(7_258_118_400_000);
 
 const FILES: &str = "ssl.keystore.location=DIR/key.pem\nssl.truststore.location=DIR/ca.pem\n";
+const ANY_NAMES: &str = "ssl.allow.dn.changes=true\nssl.allow.san.changes=true\n";
 
 fn pem(name: &str) -> String {
     fs::read_to_string(Path::new(DATA).join(name)).unwrap()
@@ -31,12 +32,16 @@ impl Fixture {
         Fixture { directory: tempfile::tempdir().unwrap(), watcher: None }
     }
 
-    /// A controller with the certificate for `localhost` in plain files.
+    /// A controller with the certificate for `localhost` in plain files. It accepts any other name.
     fn with_files() -> Fixture {
+        Fixture::with_key_store("server.pem", ANY_NAMES)
+    }
+
+    fn with_key_store(file: &str, settings: &str) -> Fixture {
         let mut fixture = Fixture::new();
-        fixture.write("key.pem", &pem("server.pem"));
+        fixture.write("key.pem", &pem(file));
         fixture.write("ca.pem", &pem("ca.pem"));
-        fixture.load(FILES);
+        fixture.load(&format!("{FILES}{settings}"));
         fixture
     }
 
@@ -74,6 +79,10 @@ impl Fixture {
         all.into_iter().filter(|it| it.store == store).map(|it| it.subject).collect()
     }
 
+    fn reload_error(&self) -> Option<String> {
+        self.watcher.as_ref().unwrap().in_use.loaded().status().reload_error
+    }
+
     /// Points `..data` at a new directory with these files, as the kubelet does.
     fn update_secret(&self, version: &str, files: &[(&str, &str)]) {
         for (name, text) in files {
@@ -102,7 +111,7 @@ fn every_update_of_a_kubernetes_secret_is_loaded() {
         let mut fixture = Fixture::new();
         let ca = pem("ca.pem");
         fixture.update_secret("..0", &[("key.pem", &pem("server.pem")), ("ca.pem", &ca)]);
-        fixture.load(stores);
+        fixture.load(&format!("{stores}{ANY_NAMES}"));
 
         for (version, file, subject) in
             [("..1", "elsewhere.pem", ELSEWHERE), ("..2", "server.pem", LOCALHOST)]
@@ -151,11 +160,13 @@ fn unusable_stores_cause_one_warning_and_the_previous_ones_stay() {
         let reports = fixture.poll(5, now);
         assert!(matches!(&reports[..], [only] if only.contains(expected)), "{reports:?}");
         assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST; 2]);
+        assert!(fixture.reload_error().unwrap().contains(expected));
 
         // In the last case only the time changes.
         fixture.write("key.pem", &new);
         assert_eq!(fixture.poll(5, YEAR_2100).len(), 1, "{expected}");
         assert_eq!(fixture.subjects(CertificateStore::Key), [ELSEWHERE; 2]);
+        assert_eq!(fixture.reload_error(), None);
     }
 }
 
@@ -165,4 +176,70 @@ fn an_expired_certificate_in_use_does_not_prevent_a_new_trust_store() {
     fixture.write("ca.pem", &(pem("ca.pem") + &pem("other-ca.pem")));
     fixture.poll(2, YEAR_2200);
     assert_eq!(fixture.subjects(CertificateStore::Trust).len(), 4);
+}
+
+#[test]
+fn another_subject_or_a_removed_alternative_name_needs_its_setting() {
+    const DN: &str = "ssl.allow.dn.changes=true";
+    const SAN: &str = "ssl.allow.san.changes=true";
+    // `rsa-4096.pem` has the alternative names of `server.pem`, and `alice.pem` has none.
+    for (old, new, settings, missing) in [
+        ("server.pem", "rsa-4096.pem", "", Some(DN)),
+        ("server.pem", "rsa-4096.pem", SAN, Some(DN)),
+        ("server.pem", "rsa-4096.pem", DN, None),
+        ("server.pem", "rsa-4096.pem", "listener.name.a.ssl.allow.dn.changes=true", None),
+        ("server.pem", "elsewhere.pem", DN, Some(SAN)),
+        ("alice.pem", "server.pem", DN, None),
+    ] {
+        let mut fixture = Fixture::with_key_store(old, settings);
+        let before = fixture.subjects(CertificateStore::Key);
+        fixture.write("key.pem", &pem(new));
+        let reports = fixture.poll(5, YEAR_2100);
+
+        let is_kept = fixture.subjects(CertificateStore::Key) == before;
+        assert_eq!(is_kept, missing.is_some(), "{new} with {settings}: {reports:?}");
+        assert!(
+            matches!(&reports[..], [only] if only.ends_with(missing.unwrap_or(")"))),
+            "{reports:?}"
+        );
+    }
+}
+
+#[test]
+fn the_names_of_authorities_in_a_key_store_may_change() {
+    let mut fixture = Fixture::with_key_store("server.pem", "");
+    for authority in ["ca.pem", "other-ca.pem"] {
+        fixture.write("key.pem", &(pem("server.pem") + &pem(authority)));
+        assert_eq!(fixture.poll(5, YEAR_2100).len(), 1);
+        assert_eq!(fixture.reload_error(), None);
+    }
+}
+
+#[test]
+fn a_rejected_private_key_is_not_part_of_the_error() {
+    let mut fixture = Fixture::new();
+    fixture.write("tls.key", &pem("server.key"));
+    fixture.write("tls.crt", &pem("server.crt"));
+    fixture.write("ca.pem", &pem("ca.pem"));
+    fixture.load(
+        "config.providers=dir\n\
+         config.providers.dir.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider\n\
+         ssl.keystore.key=${dir:DIR:tls.key}\nssl.keystore.certificate.chain=${dir:DIR:tls.crt}\n\
+         ssl.truststore.location=DIR/ca.pem\n",
+    );
+
+    // The error of a PEM parser may quote a line, and a key without line breaks is one line.
+    let key = pem("server.key");
+    let secret = key.lines().nth(1).unwrap();
+    let one_line = key.replace('\n', " ").replacen("KEY-----", "KEY----", 1);
+    for broken in [one_line.replace("-----END", "END"), one_line] {
+        fixture.write("tls.key", &broken);
+        fixture.poll(2, YEAR_2100);
+        let error = fixture.reload_error().unwrap();
+        let as_numbers = format!("{:?}", secret.as_bytes());
+        assert!(
+            !error.contains(secret) && !error.contains(as_numbers.trim_matches(['[', ']'])),
+            "{error}"
+        );
+    }
 }

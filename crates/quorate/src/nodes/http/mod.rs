@@ -163,7 +163,7 @@ impl NodeReport for ControllerReport {
             now: self.metrics.node.timestamp,
             quorum,
             leader_view,
-            certificates: self.certificates.current(),
+            certificates: self.certificates.status(),
             partitions: &page.partitions.get(&image),
             image: &image,
             changes,

@@ -6,7 +6,7 @@ use quorate_kafka_node::health::{
     ProblemKind, broker_problems, certificate_problems, quorum_problems,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
-use quorate_node::certificates::LoadedCertificate;
+use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::Address;
 use quorate_node::metrics::{QuorumMetrics, Readiness, VoterMetrics};
 use quorate_types::{NodeId, WallTime};
@@ -30,7 +30,7 @@ pub(super) struct Status<'a> {
     pub(super) quorum: &'a QuorumMetrics,
     /// `None` on the leader itself.
     pub(super) leader_view: Option<LeaderView>,
-    pub(super) certificates: Vec<LoadedCertificate>,
+    pub(super) certificates: CertificateStatus,
     pub(super) image: &'a MetadataImage,
     pub(super) partitions: &'a PartitionHealth,
     pub(super) changes: Vec<LoggedChange>,
