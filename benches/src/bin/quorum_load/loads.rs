@@ -177,9 +177,13 @@ pub fn measure_fencing(quorum: &mut Quorum, measurements: &mut Measurements) -> 
             let mut longest = Duration::ZERO;
             while !done.load(Ordering::Relaxed) {
                 let start = Instant::now();
-                other.send(HEARTBEAT_VERSION, &heartbeat)?;
-                receive_heartbeat(&mut other)?;
+                let response: BrokerHeartbeatResponse =
+                    other.call(HEARTBEAT_VERSION, &heartbeat)?;
                 longest = longest.max(start.elapsed());
+
+                // Kafka rejects a heartbeat that has waited too long, which is the one to measure.
+                let error = response.error_code;
+                ensure!(matches!(error, ErrorCode::None | ErrorCode::RequestTimedOut), "{error:?}");
                 thread::sleep(Duration::from_millis(2));
             }
             Ok(longest)
@@ -194,7 +198,7 @@ pub fn measure_fencing(quorum: &mut Quorum, measurements: &mut Measurements) -> 
         let response: anyhow::Result<BrokerHeartbeatResponse> =
             connection.call(HEARTBEAT_VERSION, &request);
         match response {
-            Ok(response) if response.error_code == ErrorCode::None => break,
+            Ok(response) if response.error_code == ErrorCode::None && response.is_fenced => break,
             Ok(response) if response.error_code != ErrorCode::NotController => {
                 bail!("the broker is not fenced: {response:?}")
             }
