@@ -70,13 +70,13 @@ class MonitoringSuite:
         check(status == 200, f"/status.json of controller {node_id}: {status} {body}")
         return [problem["text"] for problem in json.loads(body)["problems"]]
 
-    def wait_until_named(self, alerts, phrases):
+    def wait_until_named(self, alerts, phrases, page_phrases=None):
         """After a fault: waits for alerts with these summaries, and for the phrases in `quorate health` and on the page
-        of every running controller. Returns how long each took."""
+        of every running controller, unless the page has phrases of its own. Returns how long each took."""
         began = time.monotonic()
         has_all = lambda texts, wanted: all(any(part in text for text in texts) for part in wanted)
         sources = {
-            "the page": (lambda: list(map(self.page_problems, self.running())), lambda pages: all(has_all(it, phrases) for it in pages)),
+            "the page": (lambda: list(map(self.page_problems, self.running())), lambda pages: all(has_all(it, page_phrases or phrases) for it in pages)),
             "quorate health": (self.health, lambda result: result[0] == 1 and has_all([result[1]], phrases)),
             "the alert": (self.prometheus.firing_alerts, lambda firing: has_all(firing, alerts)),
         }
@@ -195,7 +195,8 @@ class MonitoringSuite:
         (dead,) = (n for n in self.running() if n != leader)
         self.quorum.nodes[dead].server.kill()
         alerts = ["The quorum has no leader", f"The controller at {self.http[dead]} cannot be scraped."]
-        return self.wait_until_named(alerts, ["The quorum has no leader", f"Voter {dead} has been silent for"])
+        silent = f"Voter {dead} has been silent for"
+        return self.wait_until_named(alerts, ["The quorum has no leader", silent], ["This controller reaches no leader", silent])
 
     @step("an alert fires within 30 s when all controllers are dead", needs=["two_controllers_dead"])
     def all_controllers_dead(self):

@@ -32,6 +32,9 @@ use crate::output::escape_invisible;
 /// The time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The error of a command that needs the leader.
+const NO_LEADER: &str = "no leader was found; `quorate health` says why";
+
 /// The servers to connect to, and how.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
@@ -141,6 +144,11 @@ impl ClientArgs {
                 Err(RemoteError::Retriable(error)) => error,
             };
             if Instant::now() + RETRY_INTERVAL > until {
+                // A controller has responded, so the address that happened to fail last is not the cause.
+                let has_no_leader = self.uses_controllers()
+                    && self.connected.get().is_some()
+                    && error.downcast_ref().is_some_and(ClientError::is_retriable);
+                let error = if has_no_leader { anyhow!(NO_LEADER) } else { error };
                 return Err(error.context(format!("no response within {} s", self.timeout)));
             }
             std::thread::sleep(RETRY_INTERVAL);

@@ -11,6 +11,7 @@ use anyhow::Context;
 use clap::Args;
 use quorate::client::{ClientError, Connection, ConnectionConfig};
 use quorate::kafka_node::health::{HealthReport, HealthRequest};
+use quorate::node::founding::{Answer, StatusRequest};
 use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
 use quorate::settings;
 use quorate::types::{Address, ErrorCode, NodeId, Uuid};
@@ -109,6 +110,10 @@ pub enum SurveyError {
     Closed,
     #[error("it refused the request: {0}")]
     Refused(String),
+    #[error("it denied the request; the principal needs Describe on the cluster")]
+    Denied,
+    #[error("its directory is empty, and it waits for the other founders; its log says for which")]
+    Founding,
     #[error("it is a broker")]
     Broker,
     #[error("it belongs to the cluster {0}")]
@@ -157,7 +162,12 @@ impl Controller {
                 return Err(SurveyError::Broker);
             }
 
-            let (quorum, report) = describe(&connection, request).await?;
+            let (quorum, report) = match describe(&connection, request).await {
+                Err(SurveyError::Closed) if is_founding(&address, config).await => {
+                    return Err(SurveyError::Founding);
+                }
+                result => result?,
+            };
             let mut controller = Controller {
                 connection,
                 quorum,
@@ -226,6 +236,19 @@ impl Controller {
     }
 }
 
+/// Whether the controller at an address has no cluster yet. It closes the connection after any request but ApiVersions.
+async fn is_founding(address: &str, config: &ConnectionConfig) -> bool {
+    let Ok(connection) = Connection::open(address, config).await else {
+        return false;
+    };
+    let Ok(response) =
+        connection.send(&StatusRequest { is_confirmation: false }.to_request()).await
+    else {
+        return false;
+    };
+    matches!(Answer::from_response(&response), Answer::Status(status) if status.founding().is_none())
+}
+
 /// Sends DescribeQuorum with a health request. The response of a controller that does not lead is no error.
 pub async fn describe(
     connection: &Connection,
@@ -235,6 +258,9 @@ pub async fn describe(
     health.add_to_request(&mut request);
     let response = connection.send(&request).await?;
 
+    if response.error_code == ErrorCode::ClusterAuthorizationFailed {
+        return Err(SurveyError::Denied);
+    }
     if response.error_code != ErrorCode::None {
         return Err(SurveyError::Refused(error_text(response.error_code, &response.error_message)));
     }
@@ -276,9 +302,11 @@ impl Survey {
     }
 
     /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know that it is replaced.
+    /// One that knows that no majority follows it does not count either.
     pub fn leader(&self) -> Option<&Controller> {
         let epoch = self.controllers().map(|it| it.quorum.partition.leader_epoch).max()?;
         self.controllers()
+            .filter(|it| it.report.as_ref().is_none_or(|report| report.has_leader))
             .find(|it| it.quorum.is_from_leader() && it.quorum.partition.leader_epoch == epoch)
     }
 

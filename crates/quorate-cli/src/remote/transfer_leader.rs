@@ -100,7 +100,7 @@ impl TransferLeader {
                 return Err(anyhow!("no controller responds: {address}: {error}"));
             }
             if Instant::now() >= deadline {
-                bail!("no leader was found; `quorate health` says why");
+                bail!(super::NO_LEADER);
             }
             sleep(RETRY_INTERVAL).await;
         }

@@ -64,6 +64,20 @@ impl Containers {
         self.command(id, &["quorum"]).args(arguments).args(options).output().unwrap()
     }
 
+    /// Waits until `quorate health`, sent to one controller, exits with that code and prints all the phrases.
+    #[track_caller]
+    fn wait_for_health(&self, id: usize, code: i32, phrases: &[&str]) {
+        let address = format!("localhost:{}", self.ports[id - 1]);
+        let mut health = self.command(id, &["health", "--bootstrap-controller", &address]);
+        let mut printed = String::new();
+        let has_printed = wait_until(|| {
+            let output = health.output().unwrap();
+            printed = String::from_utf8_lossy(&output.stdout).into_owned();
+            output.status.code() == Some(code) && phrases.iter().all(|it| printed.contains(it))
+        });
+        assert!(has_printed, "{phrases:?} are not in\n{printed}");
+    }
+
     /// The id in the directory of a controller, once it is formatted.
     fn directory_id(&self, id: usize) -> Option<String> {
         Some(MetaProperties::read(&OsVfs, &self.data(id)).ok()?.directory?.to_string())
@@ -151,6 +165,27 @@ fn the_cluster_is_not_healthy_until_a_new_disk_is_a_voter() {
 }
 
 #[test]
+fn health_advises_a_recovery_when_two_of_three_disks_are_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let [mut first, mut second, _third] = [1, 2, 3].map(|id| cluster.start(id));
+    cluster.wait_for_voters(&[1, 2, 3]);
+    cluster.wait_for_health(3, 0, &[]);
+
+    cluster.lose_disk(1, &mut first);
+    cluster.lose_disk(2, &mut second);
+    let _empty = [1, 2].map(|id| cluster.start(id));
+    let phrases = [
+        "3 problems:",
+        "a majority of the voters has lost its directories",
+        "`quorate recover`",
+        "Voter 1 has lost its directory",
+        "Voter 2 has lost its directory",
+    ];
+    cluster.wait_for_health(3, 1, &phrases);
+}
+
+#[test]
 fn a_removed_voter_joins_neither_after_a_restart_nor_with_an_empty_disk() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);
@@ -171,6 +206,7 @@ fn a_removed_voter_joins_neither_after_a_restart_nor_with_an_empty_disk() {
     third = cluster.start(3);
     assert_logs(&third, STAYS_OBSERVER);
     assert_eq!(cluster.voters().len(), 2);
+    cluster.wait_for_health(1, 0, &["With two voters no failure is tolerated"]);
 
     // The leader adds it only after a fetch that has found it caught up.
     assert!(wait_until(|| cluster.quorum(3, &["add"]).status.success()), "{}", third.log());
@@ -190,6 +226,7 @@ fn two_empty_disks_found_no_cluster_and_a_recovery_from_the_third_is_joined() {
     cluster.lose_disk(2, &mut second);
     let waiting = [1, 2].map(|id| cluster.start(id));
     waiting.iter().for_each(|process| assert_logs(process, "node 3 at localhost"));
+    cluster.wait_for_health(1, 1, &["waits for the other founders"]);
     for mut process in waiting {
         assert!(process.terminate().success(), "{}", process.log());
     }

@@ -57,9 +57,8 @@ fn one_dead_controller_is_named_then_two_then_all() {
     wait_for(&cluster, &format!("health --without {first}"), 0, &[]);
 
     let first_silent = format!("Voter {first} has been silent for ");
-    let unreachable =
-        format!("Voter {first} cannot be reached: localhost:{}", cluster.ports[first - 1]);
-    wait_for(&cluster, "health", 1, &[&first_silent, &unreachable]);
+    let unreachable = format!(", and cannot be reached: localhost:{}", cluster.ports[first - 1]);
+    wait_for(&cluster, "health", 1, &["1 problem:", &first_silent, &unreachable]);
     wait_for(&cluster, "quorum status", 1, &["SILENT", &first_silent]);
     wait_for(&cluster, "quorum replication", 0, &["Follower (silent)"]);
 
@@ -77,8 +76,12 @@ fn one_dead_controller_is_named_then_two_then_all() {
 
     cluster.process_mut(leader).kill();
     assert_must_not_stop(&cluster, first, &[]);
+    wait_for(&cluster, "health", 1, &["3 problems:", &first_silent, &leader_silent]);
+    let (_, _, errors) = cluster.run(&["quorum", "status", "--timeout", "2"]);
+    assert!(errors.contains("no leader was found; `quorate health` says why"), "{errors}");
+
     cluster.process_mut(second).kill();
-    wait_for(&cluster, "health", 1, &["No controller responds"]);
+    wait_for(&cluster, "health --json", 1, &["No controller responds", r#""critical": true"#]);
     assert_must_not_stop(&cluster, first, &[]);
 }
 

@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::process::free_port;
-use crate::process_cluster::ProcessCluster;
+use crate::process::{free_port, run_quorate, wait_until};
+use crate::process_cluster::{CLUSTER_ID, ProcessCluster};
 
 /// Starts three controllers that serve metrics, and returns the ports.
 fn start_with_metrics() -> (ProcessCluster, Vec<u16>) {
@@ -123,9 +123,41 @@ fn a_standby_names_a_lost_voter_and_stays_live_without_a_leader() {
     assert!(status.contains(r#""hasNames":true"#), "there is no authorizer: {status}");
 
     cluster.stop(leader);
-    wait_for_response(port, "/status.json", |it| it.contains("The quorum has no leader"));
+    wait_for_response(port, "/status.json", |it| it.contains("This controller reaches no leader"));
     wait_for_response(port, "/readyz", |it| {
         it.starts_with("HTTP/1.1 503 ") && it.contains("leader")
     });
     assert!(request(port, "GET", "/livez").starts_with("HTTP/1.1 200 "));
+}
+
+#[test]
+fn missing_permissions_are_named_on_the_page_and_by_health() {
+    let mut cluster = ProcessCluster::new(false);
+    let port = free_port();
+    let authorizer =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    for (id, setting) in
+        [(1, authorizer.to_owned()), (2, format!("quorate.metrics.listener=localhost:{port}"))]
+    {
+        let file = cluster.path().join(format!("c{id}.properties"));
+        fs::write(&file, fs::read_to_string(&file).unwrap() + &setting).unwrap();
+    }
+
+    // Controller 1 leads alone, and has no ACL that allows anything.
+    fs::remove_dir_all(cluster.path().join("data-1")).unwrap();
+    let format = ["format", "-c", "c1.properties", "-t", CLUSTER_ID, "--standalone"];
+    assert!(run_quorate(cluster.path(), &format).status.success());
+    cluster.start(1);
+
+    let denied = "The request was denied: the principal needs Describe on the cluster";
+    assert!(wait_until(|| cluster.run(&["health"]).1.contains(denied)), "{}", cluster.logs());
+
+    cluster.start(2);
+    assert!(wait_until(|| connect(port).is_ok()), "{}", cluster.logs());
+    let rejected = "reaches no leader: its peers reject its principal";
+    wait_for_response(port, "/status.json", |it| {
+        it.contains(&format!("This controller {rejected}"))
+    });
+    let (code, printed, _) = cluster.run(&["health"]);
+    assert!(code == Some(1) && printed.contains(rejected), "{printed}");
 }

@@ -317,6 +317,7 @@ impl ControllerNode {
             has_leader,
             is_ready: quorum.readiness.is_ready(),
             is_joining: raft.is_joining(),
+            is_unauthorized: quorum.is_unauthorized,
             voters: voters.collect(),
             observers: self.observer_addresses(now.mono, &context.listener),
             quorum_problems: problems_to_wire(quorum_problems(has_leader, &quorum.voters)),

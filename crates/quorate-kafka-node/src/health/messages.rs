@@ -47,6 +47,8 @@ pub struct HealthReport {
     pub is_ready: bool,
     /// Whether it joins the voters, and its addition is not committed yet.
     pub is_joining: bool,
+    /// Whether it has no leader, and a peer rejects its principal.
+    pub is_unauthorized: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
     /// If it leads: the `host:port` of each other controller that fetches from it as an observer.

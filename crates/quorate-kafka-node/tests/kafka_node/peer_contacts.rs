@@ -144,7 +144,33 @@ fn without_a_majority_the_survivor_and_a_broker_report_the_leader_and_warn_once(
         let warnings: Vec<String> = events.filter(|it| it.contains("reaches no leader")).collect();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains(&address(dead).to_string()), "{warnings:?}");
+        assert!(warnings[0].contains("`quorate recover`"), "{warnings:?}");
     }
+}
+
+#[test]
+fn a_recovery_is_advised_only_when_a_majority_does_not_respond() {
+    let (mut cluster, leader, [replaced, survivor]) = settled_cluster();
+    let warnings = |cluster: &TestCluster| -> Vec<String> {
+        let events = cluster.events(survivor).iter().map(ToString::to_string);
+        events.filter(|it| it.contains("reaches no leader")).collect()
+    };
+
+    // It responds, but cannot vote.
+    let disk = MemVfs::new();
+    format_disk(&disk, replaced, DirectoryId(Uuid::from_bytes([100; 16])), None);
+    cluster.kill(leader);
+    cluster.kill(replaced);
+    cluster.replace_disk(replaced, disk);
+    cluster.start(replaced);
+    cluster.run_for(seconds(30));
+    let found = warnings(&cluster);
+    assert!(found.len() == 1 && !found[0].contains("recover"), "{found:?}");
+
+    cluster.kill(replaced);
+    cluster.run_for(seconds(30));
+    let found = warnings(&cluster);
+    assert!(found.len() == 2 && found[1].contains("`quorate recover`"), "{found:?}");
 }
 
 #[test]

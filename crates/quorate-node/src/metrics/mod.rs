@@ -104,6 +104,8 @@ pub struct QuorumMetrics {
     pub voters: Vec<VoterMetrics>,
     /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
     pub readiness: Readiness,
+    /// Whether it has no live leader, and a peer rejects its principal with `CLUSTER_AUTHORIZATION_FAILED`.
+    pub is_unauthorized: bool,
     /// The requests that this node sends to voters.
     pub channel: ChannelMetrics,
     /// The number of observers, if it leads.

@@ -35,7 +35,7 @@ impl Quorum {
         if exists {
             let id = self.config.raft.local.id;
             let text = format!(
-                "this directory is new, and takes the place of the previous one as voter {id}"
+                "this directory is new, and takes the place of the previous one as voter {id} once there is a leader"
             );
             self.events.push_back(QuorumEvent::Warning(text));
         }

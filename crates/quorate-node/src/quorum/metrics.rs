@@ -49,6 +49,7 @@ impl Quorum {
             log_end: raft.end_offset_and_epoch(),
             voters: self.voter_metrics(now),
             readiness: self.readiness(now),
+            is_unauthorized: self.is_unauthorized(now),
             channel: self.pool.metrics(),
             observer_count: raft.observer_count(),
             is_changing_voters: raft.is_changing_voters(),

@@ -35,6 +35,7 @@ pub(super) struct PeerContacts {
     leads_since: Option<MonoTime>,
     leaderless_since: Option<MonoTime>,
     has_warned_of_no_leader: bool,
+    has_advised_recovery: bool,
 }
 
 /// The contact with one voter.
@@ -179,7 +180,8 @@ impl Quorum {
         }
     }
 
-    /// Warns once if there is no leader for long and addresses do not respond.
+    /// Warns once if there is no leader for long and addresses do not respond, and again if they become so many that
+    /// a recovery may be needed.
     ///
     /// Voters reach each other at the addresses in their logs, and only a leader can change those. So a
     /// quorum whose addresses have all changed stays without a leader, and only an operator can help.
@@ -188,24 +190,48 @@ impl Quorum {
         if has_live_leader {
             contacts.leaderless_since = None;
             contacts.has_warned_of_no_leader = false;
+            contacts.has_advised_recovery = false;
             return;
         }
 
         let since = *contacts.leaderless_since.get_or_insert(now);
         let is_due = now.since(since) >= NO_LEADER_WARNING_DELAY;
-        if !is_due || contacts.has_warned_of_no_leader || contacts.failed_addresses.is_empty() {
+        if !is_due || contacts.failed_addresses.is_empty() {
+            return;
+        }
+
+        // A recovery can lose records, so it is not advised while a majority responds. A node with a new disk does not
+        // count for the voter with its id.
+        let voters = self.raft.voters();
+        let has_new_disk = voters.contains_id(self.config.raft.local.id) && !self.raft.is_voter();
+        let missing = contacts.failed_addresses.len() + usize::from(has_new_disk);
+        let may_need_recovery = missing * 2 >= voters.ids().count();
+        if contacts.has_advised_recovery || (contacts.has_warned_of_no_leader && !may_need_recovery)
+        {
             return;
         }
         contacts.has_warned_of_no_leader = true;
+        contacts.has_advised_recovery = may_need_recovery;
 
         let addresses: Vec<String> =
             contacts.failed_addresses.keys().map(Address::to_string).collect();
-        self.events.push_back(QuorumEvent::Warning(format!(
-            "this node reaches no leader, and nothing responds at {}. If a majority of the voters is lost or \
-             has new addresses, recover the quorum from the directories that are left: with `quorate recover`, \
-             or for a service with backup_from_directory and restore",
+        let mut text = format!(
+            "this node reaches no leader, and nothing responds at {}",
             addresses.join(", ")
-        )));
+        );
+        if may_need_recovery {
+            text += ". If a majority of the voters is lost or has new addresses, recover the quorum from the \
+                     directories that are left: with `quorate recover`, or for a service with \
+                     backup_from_directory and restore";
+        }
+        self.events.push_back(QuorumEvent::Warning(text));
+    }
+
+    /// Whether this node has no live leader, and a peer that still responds rejects its principal.
+    pub(super) fn is_unauthorized(&self, now: MonoTime) -> bool {
+        let failed = &self.peer_contacts.failed_addresses;
+        self.live_high_watermark(now).is_none()
+            && self.peer_errors.denying_peers().any(|peer| !failed.contains_key(peer))
     }
 
     /// The address of a voter on the controllers' listener, if known.

@@ -34,6 +34,14 @@ impl PeerErrors {
         }
         Some(format!("{peer} rejects this node ({error}): {reason}"))
     }
+
+    /// The peers whose last response has rejected the principal of this node.
+    pub(super) fn denying_peers(&self) -> impl Iterator<Item = &Address> {
+        let errors = self.errors.iter();
+        errors
+            .filter(|(_, error)| **error == ErrorCode::ClusterAuthorizationFailed)
+            .map(|(peer, _)| peer)
+    }
 }
 
 fn rejection_reason(error: ErrorCode, cluster_id: &str) -> Option<String> {

@@ -1,8 +1,11 @@
 //! What is wrong now.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::kafka_node::health::{HealthRequest, Problem, ProblemKind, quorum_problems};
+use quorate::kafka_node::health::{
+    HealthRequest, Problem, ProblemKind, UNAUTHORIZED_HINT, quorum_problems,
+};
 use quorate::types::NodeId;
 
 use super::Findings;
@@ -16,7 +19,13 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings 
         return findings;
     }
     findings.check_controllers(survey);
-    findings.check_observers(survey);
+    if survey.leader().is_some() {
+        findings.check_observers(survey);
+    }
+    if survey.voters().len() == 2 {
+        let note = "With two voters no failure is tolerated: a majority needs both.";
+        findings.notes.push(note.into());
+    }
 
     let Some(report) = findings.check_metadata(survey, request).await else {
         return findings;
@@ -43,15 +52,16 @@ impl Findings {
             });
         }
         if survey.controllers().next().is_none() {
-            let summary = "No controller responds";
-            return self.problems.push(Problem::new(ProblemKind::Unknown, None, summary));
+            return self.problems.push(no_controller_problem(survey));
         }
 
         // This machine may be cut off from a leader that works.
         let has_leader = |it: &&Controller| it.report.as_ref().is_some_and(|it| it.has_leader);
         let follower =
             survey.controllers().filter(has_leader).find(|it| !it.quorum.is_from_leader());
-        if let Some(leader) = follower.and_then(|it| it.quorum.leader_id()) {
+        if let Some(leader) = follower.and_then(|it| it.quorum.leader_id())
+            && survey.controllers().all(|it| it.id() != Some(leader))
+        {
             let summary =
                 format!("The voters were not checked, because leader {leader} was not reached");
             return self.problems.push(Problem::new(ProblemKind::Unknown, Some(leader), summary));
@@ -60,37 +70,67 @@ impl Findings {
         let reports = survey.controllers().filter_map(|it| it.report.as_ref());
         let seen = reports.flat_map(|report| &report.quorum_problems).map(Problem::from);
         let mut known = BTreeSet::new();
-        let all = quorum_problems(false, &[]).into_iter().chain(seen);
+        let no_leader = quorum_problems(false, &[]).into_iter();
+        let all = no_leader.map(|it| Problem { detail: recovery_advice(survey), ..it }).chain(seen);
         self.problems.extend(all.filter(|problem| known.insert((problem.kind, problem.node))));
     }
 
     /// Adds the voters and the named addresses at which the expected controller does not respond.
     pub(super) fn check_addresses(&mut self, survey: &Survey) {
-        let kind = ProblemKind::UnreachableAddress;
         let voters = survey.voters();
-        for (id, address) in &voters {
-            if let Err(error) = survey.voter(*id, address.as_ref()) {
-                let detail =
-                    address.as_ref().map_or(error.to_string(), |at| format!("{at}: {error}"));
-                if matches!(error, SurveyError::OtherDirectory { .. }) {
-                    let summary = format!(
-                        "Voter {id} has lost its directory, and the controller at its address is only an observer"
-                    );
-                    self.add(ProblemKind::NotVoting, Some(*id), summary, detail);
-                } else {
-                    self.add(kind, Some(*id), format!("Voter {id} cannot be reached"), detail);
-                }
+        for (&id, address) in &voters {
+            let Err(error) = survey.voter(id, address.as_ref()) else {
+                continue;
+            };
+            let detail = address.as_ref().map_or(error.to_string(), |at| format!("{at}: {error}"));
+
+            if matches!(error, SurveyError::OtherDirectory { .. }) {
+                // That explains its silence.
+                self.problems
+                    .retain(|it| (it.kind, it.node) != (ProblemKind::SilentVoter, Some(id)));
+                let summary = format!("Voter {id} has lost its directory");
+                self.add(ProblemKind::NotVoting, Some(id), summary, detail);
+            } else {
+                let (kind, fact) = describe_failure(&error);
+                self.add_fact(kind, "Voter", id, fact, Some(detail));
             }
         }
 
+        let has_response = survey.controllers().next().is_some();
         for (address, error) in survey.named_failures() {
-            if !voters.values().flatten().any(|known| known == address) {
-                self.add(
-                    kind,
-                    None,
-                    "An address cannot be reached".into(),
-                    format!("{address}: {error}"),
-                );
+            let is_reported = voters.values().flatten().any(|known| known == address)
+                || (!has_response && matches!(error, SurveyError::Denied));
+            if !is_reported {
+                let (kind, fact) = describe_failure(error);
+                let summary = format!("A controller {fact}");
+                self.add(kind, None, summary, format!("{address}: {error}"));
+            }
+        }
+    }
+
+    /// Adds a fact about a controller, such as "cannot be reached". If its part in the quorum is a problem already,
+    /// that problem gets the fact: one failure is one problem.
+    fn add_fact(
+        &mut self,
+        kind: ProblemKind,
+        role: &str,
+        id: NodeId,
+        fact: &str,
+        detail: Option<String>,
+    ) {
+        use ProblemKind::{LaggingController, NotVoting, SilentVoter};
+        let is_same = |it: &&mut Problem| {
+            it.node == Some(id) && matches!(it.kind, SilentVoter | LaggingController | NotVoting)
+        };
+
+        match self.problems.iter_mut().find(is_same) {
+            Some(problem) => {
+                problem.summary += &format!(", and {fact}");
+                problem.detail = detail.or(problem.detail.take());
+            }
+            None => {
+                let problem = Problem::new(kind, Some(id), format!("{role} {id} {fact}"));
+                self.problems.push(Problem { detail, ..problem });
             }
         }
     }
@@ -104,25 +144,27 @@ impl Findings {
         for (&id, report) in &reports {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
 
-            if report.is_joining {
-                let summary =
-                    format!("Controller {id} is joining the voters and does not vote yet");
-                self.problems.push(Problem::new(ProblemKind::NotVoting, Some(id), summary));
+            let (kind, fact) = if report.is_unauthorized {
+                (ProblemKind::LaggingController, "reaches no leader")
+            } else if report.is_joining && leader.is_some() {
+                (ProblemKind::NotVoting, "is joining the voters and does not vote yet")
+            } else if report.is_joining {
+                (ProblemKind::NotVoting, "cannot join the voters without a leader")
+            } else if leader.is_none() || report.is_ready {
+                // Without a leader no controller is ready, and that is reported already.
                 continue;
-            }
-
-            // Without a leader no controller is ready, and that is reported already.
-            if leader.is_none() || report.is_ready {
-                continue;
-            }
-            let summary = if leader == Some(id) {
-                format!("Leader {id} has not loaded the committed metadata yet")
+            } else if leader == Some(id) {
+                (
+                    ProblemKind::LaggingController,
+                    "leads, but has not loaded the committed metadata yet",
+                )
             } else if report.has_leader {
-                format!("Controller {id} has not caught up with the leader")
+                (ProblemKind::LaggingController, "has not caught up with the leader")
             } else {
-                format!("Controller {id} does not hear from the leader")
+                (ProblemKind::LaggingController, "does not hear from the leader")
             };
-            self.problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
+            let detail = report.is_unauthorized.then(|| UNAUTHORIZED_HINT.to_owned());
+            self.add_fact(kind, "Controller", id, fact, detail);
         }
 
         for (id, address) in survey.voters() {
@@ -150,4 +192,49 @@ impl Findings {
             false => format!("Controller {id} is only an observer; `quorate quorum add` makes it a voter."),
         }));
     }
+}
+
+/// Why no controller has described the quorum.
+fn no_controller_problem(survey: &Survey) -> Problem {
+    let has_error =
+        |fits: fn(&SurveyError) -> bool| survey.named_failures().any(|(_, error)| fits(error));
+    let (kind, summary) = if has_error(|it| matches!(it, SurveyError::Denied)) {
+        (
+            ProblemKind::Unknown,
+            "The request was denied: the principal needs Describe on the cluster",
+        )
+    } else if has_error(|it| matches!(it, SurveyError::Refused(_))) {
+        (ProblemKind::Unknown, "No controller accepts the request")
+    } else if has_error(|it| matches!(it, SurveyError::Founding)) {
+        (ProblemKind::NoLeader, "No controller that responds has a cluster yet")
+    } else {
+        (ProblemKind::NoLeader, "No controller responds")
+    };
+    Problem::new(kind, None, summary)
+}
+
+/// The kind of problem for an address without a report, and the predicate of its sentence.
+fn describe_failure(error: &SurveyError) -> (ProblemKind, &'static str) {
+    match error {
+        SurveyError::Denied | SurveyError::Refused(_) => (ProblemKind::Unknown, "was not checked"),
+        SurveyError::Founding => (ProblemKind::NotVoting, "has no cluster yet"),
+        _ => (ProblemKind::UnreachableAddress, "cannot be reached"),
+    }
+}
+
+/// What to do if the voters that still have their directories are no majority.
+fn recovery_advice(survey: &Survey) -> Option<String> {
+    let voters = survey.voters();
+    let results = voters.iter().map(|(id, address)| survey.voter(*id, address.as_ref()));
+    let lost = results.filter(|it| matches!(it, Err(SurveyError::OtherDirectory { .. }))).count();
+
+    let share = match (lost * 2).cmp(&voters.len()) {
+        Ordering::Greater => "a majority",
+        Ordering::Equal if lost > 0 => "half",
+        _ => return None,
+    };
+    Some(format!(
+        "{share} of the voters has lost its directories, so waiting does not help; recover the quorum with \
+         `quorate recover`"
+    ))
 }

@@ -145,6 +145,9 @@ impl Findings {
     ) -> Option<HealthReport> {
         let request = HealthRequest { checks_metadata: true, ..request.clone() };
         let reason = match metadata_source(survey) {
+            None if survey.controllers().all(|it| it.report.is_some()) => {
+                "no controller that responds has loaded the metadata".to_owned()
+            }
             None => "no controller of quorate that has loaded the metadata responds, and Kafka's controllers do \
                      not report them"
                 .to_owned(),

@@ -31,6 +31,27 @@ pub(super) struct LeaderView {
     pub(super) lags: BTreeMap<NodeId, u64>,
 }
 
+impl LeaderView {
+    /// The view in a response. `None` if the leader denies the request, or is one of Kafka's own controllers.
+    pub(super) fn from_response(
+        response: &DescribeQuorumResponse,
+        cluster_id: &str,
+    ) -> Option<LeaderView> {
+        // Another cluster may have the address by now, and the leader may have resigned.
+        let report = HealthReport::from_response(response)?;
+        let partition = response.topics.first()?.partitions.first()?;
+        if report.cluster_id != cluster_id || !partition.error_code.is_none() {
+            return None;
+        }
+
+        let voters = partition.current_voters.iter().filter(|voter| voter.log_end_offset >= 0);
+        let end = voters.clone().map(|voter| voter.log_end_offset).max()?;
+        let lags = voters.map(|it| (NodeId(it.replica_id), end.abs_diff(it.log_end_offset)));
+        let problems = report.quorum_problems.iter().chain(&report.certificate_problems);
+        Some(LeaderView { problems: problems.map(Problem::from).collect(), lags: lags.collect() })
+    }
+}
+
 /// Connects to the leader with the credentials of this controller.
 pub(super) struct LeaderClient {
     security: ClientSecurity,
@@ -42,32 +63,18 @@ impl LeaderClient {
         LeaderClient { security, connection: Mutex::default() }
     }
 
-    /// The view of another node that leads. `None` if there is none, or if it does not respond, denies the request, or
-    /// is one of Kafka's own controllers. Call it on a thread for blocking work of a tokio runtime.
-    pub(super) fn request_view(
+    /// The response of another node that leads. `None` if there is none, or if it does not respond. Call it on a
+    /// thread for blocking work of a tokio runtime.
+    pub(super) fn ask(
         &self,
         node: NodeId,
-        cluster_id: &str,
         quorum: &QuorumMetrics,
-    ) -> Option<LeaderView> {
+    ) -> Option<DescribeQuorumResponse> {
         let leader = live_leader(quorum).filter(|leader| *leader != node)?;
         let address = quorum.voters.iter().find(|voter| voter.id == leader)?.address.as_ref()?;
 
         let request = async { tokio::time::timeout(TIMEOUT, self.describe_quorum(address)).await };
-        let response = Handle::current().block_on(request).ok()??;
-
-        // Another cluster may have the address by now, and the leader may have resigned.
-        let report = HealthReport::from_response(&response)?;
-        let partition = response.topics.first()?.partitions.first()?;
-        if report.cluster_id != cluster_id || !partition.error_code.is_none() {
-            return None;
-        }
-
-        let voters = partition.current_voters.iter().filter(|voter| voter.log_end_offset >= 0);
-        let end = voters.clone().map(|voter| voter.log_end_offset).max()?;
-        let lags = voters.map(|it| (NodeId(it.replica_id), end.abs_diff(it.log_end_offset)));
-        let problems = report.quorum_problems.iter().chain(&report.certificate_problems);
-        Some(LeaderView { problems: problems.map(Problem::from).collect(), lags: lags.collect() })
+        Handle::current().block_on(request).ok()?
     }
 
     async fn describe_quorum(&self, address: &Address) -> Option<DescribeQuorumResponse> {

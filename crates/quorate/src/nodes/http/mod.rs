@@ -18,10 +18,10 @@ use quorate_node::metrics::NodeMetrics;
 use quorate_node::metrics::Readiness;
 use quorate_runtime::http::{HttpServer, NodeReport, StaticFile};
 use quorate_runtime::{Clock, LoadedCertificates};
-use quorate_types::NodeId;
+use quorate_types::{ErrorCode, NodeId};
 
 use self::changes::ChangeLog;
-use self::leader_view::LeaderClient;
+use self::leader_view::{LeaderClient, LeaderView};
 use self::partition_cache::PartitionCache;
 use self::status::Status;
 use super::{ControllerSpec, LatestMetadata, OnEvent, RunningNode};
@@ -151,7 +151,11 @@ impl NodeReport for ControllerReport {
 
     fn status_json(&self) -> Option<String> {
         let (page, quorum) = (&*self.page, &self.metrics.node.quorum);
-        let leader_view = page.leader.request_view(page.node, &page.cluster_id, quorum);
+        let response = page.leader.ask(page.node, quorum);
+        let leader_view =
+            response.as_ref().and_then(|it| LeaderView::from_response(it, &page.cluster_id));
+        let is_view_denied =
+            response.is_some_and(|it| it.error_code == ErrorCode::ClusterAuthorizationFailed);
         let image = self.image().unwrap_or_default();
         // The event loop takes this lock too.
         let changes = page.changes.lock().newest_first();
@@ -163,6 +167,7 @@ impl NodeReport for ControllerReport {
             now: self.metrics.node.timestamp,
             quorum,
             leader_view,
+            is_view_denied,
             certificates: self.certificates.status(),
             partitions: &page.partitions.get(&image),
             image: &image,

@@ -3,7 +3,7 @@
 
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
-    ProblemKind, broker_problems, certificate_problems, quorum_problems,
+    ProblemKind, UNAUTHORIZED_HINT, broker_problems, certificate_problems, quorum_problems,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
@@ -30,6 +30,8 @@ pub(super) struct Status<'a> {
     pub(super) quorum: &'a QuorumMetrics,
     /// `None` on the leader itself.
     pub(super) leader_view: Option<LeaderView>,
+    /// Whether the leader has denied the request for its view.
+    pub(super) is_view_denied: bool,
     pub(super) certificates: CertificateStatus,
     pub(super) image: &'a MetadataImage,
     pub(super) partitions: &'a PartitionHealth,
@@ -71,8 +73,18 @@ impl Status<'_> {
     fn problems(&self) -> Vec<Problem> {
         let mut problems = match &self.leader_view {
             Some(view) => view.problems.clone(),
-            None => quorum_problems(live_leader(self.quorum).is_some(), &self.quorum.voters),
+            None => quorum_problems(true, &self.quorum.voters),
         };
+
+        // The others may have a leader. Only `quorate health` asks them.
+        if live_leader(self.quorum).is_none() {
+            let mut summary = "This controller reaches no leader".to_owned();
+            if self.quorum.is_unauthorized {
+                summary += &format!(": {UNAUTHORIZED_HINT}");
+            }
+            problems.push(Problem::new(ProblemKind::NoLeader, Some(self.node), summary));
+        }
+
         problems.extend(broker_problems(self.image));
         problems.extend(self.partitions.problems());
 
@@ -112,6 +124,7 @@ impl Status<'_> {
             "isReady": self.quorum.readiness.is_ready(),
             "isJoining": self.quorum.readiness == Readiness::Joining,
             "hasLeaderView": leader == Some(self.node) || self.leader_view.is_some(),
+            "isViewDenied": self.is_view_denied,
             "voters": Value::from_iter(self.quorum.voters.iter().map(voter_json)),
         })
     }

@@ -74,15 +74,21 @@ function showVerdict({ node, problems, quorum }) {
   let [overall, headline] = isComplete ? ["good", "Nothing is wrong"] : ["neutral", "This controller sees nothing wrong"];
   if (problems.length > 0) [overall, headline] = [isCritical ? "critical" : "warning", count(problems.length, "problem")];
 
+  const reason = quorum.isViewDenied
+    ? "it denies its view: the principal of this controller needs Describe on the cluster"
+    : "it has not shared its view";
+
   byId("verdict").className = `card verdict ${overall}`;
   show("verdict",
     element("h2", headline),
     element("ul", problems.map((problem) => element(`li.name.${level(problem)}`, problem.text))),
     quorum.isJoining && element("p.note", "This controller is joining the voters and does not vote yet."),
     !quorum.isReady && !quorum.isJoining && element("p.note",
-      `This controller ${quorum.leader === null ? "has no leader" : "is catching up"}, so its brokers and partitions may be out of date.`),
+      quorum.leader === null
+        ? "Its brokers and partitions may be out of date. The command “quorate health” tells whether the others have a leader."
+        : "This controller is catching up, so its brokers and partitions may be out of date."),
     quorum.leader !== null && !quorum.hasLeaderView && element("p.note",
-      `Only the leader watches all voters, and it has not shared its view. Open the page of controller ${quorum.leader}.`));
+      `Only the leader watches all voters, and ${reason}. Open the page of controller ${quorum.leader}.`));
   document.title = `${headline} · controller ${node} · quorate`;
 }
 
@@ -126,7 +132,7 @@ function shareCell(kind, value, { total, max }) {
 // A long name does not push the other brokers off the screen. Its tooltip has all of it.
 const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.clipped.${kind}`, name), { title: name ?? "" });
 
-function showBrokers({ brokers, hasNames }) {
+function showBrokers({ brokers, hasNames, quorum }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
   const row = (broker) => element("tr",
@@ -141,10 +147,11 @@ function showBrokers({ brokers, hasNames }) {
     hasNames && element("th.wide", "Address"), hasRacks && element("th.wide", "Rack"),
     element("th", "Replicas"), element("th", "Leaders"));
 
+  const noBrokers = quorum.isReady ? "No broker has registered." : "This controller knows no broker.";
   const unlisted = brokers.count - brokers.listed.length;
   show("brokers",
     title("Brokers", `${number(brokers.activeCount)} of ${number(brokers.count)} active`),
-    rows.length > 0 ? element("table", head, rows.map(row)) : element("p.quiet", "No broker has registered."),
+    rows.length > 0 ? element("table", head, rows.map(row)) : element("p.quiet", noBrokers),
     button,
     unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`));
 }
