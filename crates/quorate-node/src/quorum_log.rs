@@ -135,10 +135,34 @@ mod tests {
         assert!(!voter.complete_fetch(read));
     }
 
-    /// A controller without a state, whose records are bytes.
-    struct BytesController;
+    #[test]
+    fn the_batches_of_a_round_are_joined_up_to_the_limit_and_never_split() {
+        let mut voter = SingleVoter::new(1 << 20);
+        let (epoch, _) = voter.become_leader();
 
-    impl ReplicatedState for BytesController {
+        // The commands of each round, as their numbers of records. Three of these records fit the limit.
+        let mut appended = Vec::new();
+        for round in [&[1, 2, 1, 1, 2, 5, 1][..], &[1]] {
+            let mut log = QuorumLog::<BytesController<3500>>::new(&mut voter.quorum, voter.now);
+            for count in round {
+                let record = |index| Bytes::from(vec![(appended.len() + index) as u8; 1000]);
+                let records: Vec<Bytes> = (0..*count).map(record).collect();
+                log.append(epoch, log.end(), &[&records]).unwrap();
+                appended.extend(records);
+            }
+            log.flush(epoch).unwrap();
+        }
+
+        let batches = voter.commit().into_iter().map(|batch| batch.records);
+        let batches: Vec<_> = batches.filter(|records| !records.is_empty()).collect();
+        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [3, 2, 2, 5, 1, 1]);
+        assert_eq!(batches.concat(), appended);
+    }
+
+    /// A controller without a state, whose records are bytes.
+    struct BytesController<const JOINED_BYTES: usize = 0>;
+
+    impl<const JOINED_BYTES: usize> ReplicatedState for BytesController<JOINED_BYTES> {
         type State = ();
         type Record = Bytes;
         type Error = std::convert::Infallible;
@@ -148,7 +172,7 @@ mod tests {
         }
     }
 
-    impl CommandHandler for BytesController {
+    impl<const JOINED_BYTES: usize> CommandHandler for BytesController<JOINED_BYTES> {
         type Command = ();
         type Response = ();
         type SoftState = ();
@@ -156,18 +180,16 @@ mod tests {
 
         fn new_soft_state(&self, (): &(), _: MonoTime) {}
 
-        fn handle(
-            &self,
-            _: &mut Proposal<'_, BytesController>,
-            (): &(),
-        ) -> Result<(), EarlyReturn> {
+        fn handle(&self, _: &mut Proposal<'_, Self>, (): &()) -> Result<(), EarlyReturn> {
             Ok(())
         }
     }
 
-    impl Codec for BytesController {
-        type Handler = BytesController;
+    impl<const JOINED_BYTES: usize> Codec for BytesController<JOINED_BYTES> {
+        type Handler = Self;
         type SnapshotLoader = ();
+
+        const JOINED_BATCH_BYTES_MAX: usize = JOINED_BYTES;
 
         fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, CodecError> {
             Ok(records.to_vec())

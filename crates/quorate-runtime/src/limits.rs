@@ -21,6 +21,10 @@ pub struct Limits {
     /// About how many bytes all accepted connections may hold: requests until their responses are written,
     /// and responses until the peers have read them.
     pub max_memory_bytes: usize,
+    /// The expected size of the first responses of a connection, if any request may have a large one. A request in flight
+    /// then counts at least like the recent responses, so a connection with large ones has fewer in flight. With `None`
+    /// only the sizes of the requests count.
+    pub initial_response_bytes: Option<usize>,
     /// How long connecting to another node may take, including TLS.
     pub connect_timeout: Duration,
     /// How long the TLS handshake of an accepted connection may take.
@@ -49,6 +53,7 @@ impl Default for Limits {
             max_in_flight_per_connection: 128,
             max_unanswered_requests: 1024,
             max_memory_bytes: 64 * 1024 * 1024,
+            initial_response_bytes: None,
             connect_timeout: Duration::from_secs(2),
             tls_handshake_timeout: Duration::from_secs(30),
             login_timeout: Duration::from_secs(30),

@@ -218,9 +218,10 @@ impl<S: StateMachine> Client<S> {
         deadline: Instant,
     ) -> Option<Result<Bytes, RequestError>> {
         let replica_count = self.connections.addresses.len();
-        // The last replica gets two shares of the timeout.
+        // The wait for a permit may have used a part of the timeout. The last replica gets two shares of the rest.
+        let time_left = deadline.saturating_duration_since(Instant::now());
         let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
-        let next_replica_delay = (self.timeout / shares).min(ATTEMPT_TIMEOUT);
+        let next_replica_delay = (time_left / shares).min(ATTEMPT_TIMEOUT);
 
         let first = self.connections.first_replica();
         let mut next_replica = first.index;
@@ -297,4 +298,46 @@ async fn remove_first_ended(
 
 fn incompatible_versions(error: EncodingError) -> RequestError {
     RequestError::Incompatible(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::Changes;
+
+    struct Nothing;
+
+    impl StateMachine for Nothing {
+        type State = ();
+        type Record = ();
+        type Request = ();
+        type Response = ();
+
+        fn apply((): &mut (), (): &()) {}
+
+        fn snapshot((): ()) -> impl Iterator<Item = ()> + Send + 'static {
+            std::iter::empty()
+        }
+
+        fn handle(&self, _: &mut Changes<'_, Self>, (): &()) -> Result<(), crate::EarlyReturn> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_that_has_waited_tries_every_replica_in_the_time_that_is_left() {
+        let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let addresses = silent.each_ref().map(|it| it.local_addr().unwrap().to_string());
+        let client = Client::<Nothing>::new(&addresses.join(","));
+
+        let attempts = Mutex::new(RequestAttempts::new(ClientRequest::Read).unwrap());
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT - RETRY_BACKOFF;
+        assert_eq!(client.send_until_response(&attempts, deadline).await, None);
+        for listener in silent {
+            listener.set_nonblocking(true).unwrap();
+            listener.accept().expect("the client has connected");
+        }
+    }
 }

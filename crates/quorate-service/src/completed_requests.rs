@@ -7,14 +7,15 @@
 //! Responses can be large, so some are not kept. The id of their request is, because it must never take effect twice.
 //!
 //! The state is cloned in every round, so a map with random ids would copy several nodes for each request. Instead the
-//! replicated [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Only the leader looks
-//! requests up, in a [`RequestIndex`] that is never cloned.
+//! [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Their index is not copied: all clones
+//! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every replica keeps the
+//! index, so that a new leader need not build it.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use im::OrdMap;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// At least this many requests are remembered, and all of the last [`RETENTION_MS`].
@@ -29,6 +30,9 @@ const TOTAL_RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A chunk is full with this many requests, or this many bytes of responses.
 const CHUNK_REQUESTS: usize = 128;
 const CHUNK_RESPONSE_BYTES: usize = 16 * 1024;
+
+/// A new request lets at most this many chunks be forgotten, so the first one after a quiet time does not free all.
+const FORGOTTEN_CHUNKS_MAX: usize = 64;
 
 /// The requests in one table of the index: as many as fit in 2^19 buckets.
 const TABLE_REQUESTS: u64 = 7 << 16;
@@ -72,7 +76,21 @@ pub(crate) struct CompletedRequests {
     first_with_response: u64,
     /// The size of the responses in the full chunks.
     response_bytes: usize,
+    /// The index, from the oldest table to the latest. One large table would stop the replica for long when it grows.
+    tables: Arc<Vec<Arc<IndexTable>>>,
 }
+
+/// Finds [`TABLE_REQUESTS`] consecutive requests by their ids. It may also have requests that only a dropped clone had.
+#[derive(Debug)]
+struct IndexTable {
+    /// The number of the first request.
+    start: u64,
+    positions: Mutex<Positions>,
+}
+
+/// The position of each request among those of one table.
+#[allow(clippy::disallowed_types, reason = "nothing iterates over it")]
+type Positions = std::collections::HashMap<[u8; 16], u32>;
 
 /// Consecutive requests, which are forgotten together.
 #[derive(Debug, Clone, Default)]
@@ -137,6 +155,9 @@ impl Chunk {
 
 impl CompletedRequests {
     pub(crate) fn add(&mut self, request: ServiceRequestId, completion: &Completion, at_ms: i64) {
+        self.forget_old_requests(at_ms);
+        self.add_to_index(request);
+
         let last = Arc::make_mut(&mut self.last_chunk);
         last.push(request, completion, at_ms);
         if last.entries.len() < CHUNK_REQUESTS && last.responses.len() < CHUNK_RESPONSE_BYTES {
@@ -149,9 +170,29 @@ impl CompletedRequests {
         let end = self.end();
         self.full_chunks.insert(self.last_chunk_start, std::mem::take(&mut self.last_chunk));
         self.last_chunk_start = end;
-
-        self.forget_old_requests(at_ms);
         self.drop_old_responses();
+    }
+
+    /// `None` if the request is not completed, or forgotten.
+    pub(crate) fn get(&self, request: ServiceRequestId) -> Option<Completion> {
+        self.tables.iter().rev().find_map(|table| {
+            let position = *table.positions.lock().get(&request.0.to_le_bytes())?;
+            self.get_at(table.start + u64::from(position), request)
+        })
+    }
+
+    /// Adds the next request to the index.
+    fn add_to_index(&mut self, request: ServiceRequestId) {
+        let number = self.end();
+        if number.is_multiple_of(TABLE_REQUESTS) {
+            // Only the first table grows, because most services never fill it.
+            let capacity = if number == 0 { 0 } else { TABLE_REQUESTS as usize };
+            let positions = Mutex::new(Positions::with_capacity(capacity));
+            Arc::make_mut(&mut self.tables).push(Arc::new(IndexTable { start: number, positions }));
+        }
+
+        let table = self.tables.last().expect("the first request adds a table");
+        table.positions.lock().insert(request.0.to_le_bytes(), (number - table.start) as u32);
     }
 
     /// The number of the oldest request.
@@ -164,24 +205,33 @@ impl CompletedRequests {
         self.last_chunk_start + self.last_chunk.entries.len() as u64
     }
 
-    /// `None` if the request is forgotten.
-    fn get(&self, number: u64) -> Option<Completion> {
+    /// `None` if this request does not have that number, or is forgotten.
+    fn get_at(&self, number: u64, request: ServiceRequestId) -> Option<Completion> {
         let (start, chunk) = if number >= self.last_chunk_start {
             (&self.last_chunk_start, &self.last_chunk)
         } else {
             self.full_chunks.get_prev(&number)?
         };
-        Some(chunk.completion((number - start) as usize))
+        let index = (number - start) as usize;
+        (chunk.entries.get(index)?.id == request).then(|| chunk.completion(index))
     }
 
     fn forget_old_requests(&mut self, now_ms: i64) {
         let is_old = |entry: &ChunkEntry| now_ms.saturating_sub(entry.at_ms) > RETENTION_MS;
-        while let Some((start, chunk)) = self.full_chunks.get_min().cloned()
-            && self.end() - start - chunk.entries.len() as u64 >= REQUESTS_MIN
-            && chunk.entries.iter().all(is_old)
-        {
-            self.full_chunks.remove(&start);
+        for _ in 0..FORGOTTEN_CHUNKS_MAX {
+            let Some(&(start, ref chunk)) = self.full_chunks.get_min() else {
+                return;
+            };
+            let later_count = self.end() - start - chunk.entries.len() as u64;
+            if later_count < REQUESTS_MIN || !chunk.entries.iter().rev().all(is_old) {
+                return;
+            }
+
             self.response_bytes -= chunk.responses.len();
+            self.full_chunks.remove(&start);
+            if self.tables[0].start + TABLE_REQUESTS <= self.start() {
+                Arc::make_mut(&mut self.tables).remove(0);
+            }
         }
     }
 
@@ -193,10 +243,6 @@ impl CompletedRequests {
             self.response_bytes -= chunk.responses.len();
             *chunk = Arc::new(chunk.without_responses());
         }
-    }
-
-    fn chunks(&self) -> impl Iterator<Item = &Arc<Chunk>> {
-        self.full_chunks.values().chain([&self.last_chunk])
     }
 
     /// The requests, their completions and times in the order of their completion.
@@ -213,70 +259,6 @@ impl CompletedRequests {
     }
 }
 
-/// The position of each request among those of one table.
-#[allow(clippy::disallowed_types, reason = "nothing iterates over it")]
-type IndexTable = std::collections::HashMap<[u8; 16], u32>;
-
-/// Finds the completed requests of a leader by their ids.
-///
-/// It has several tables for consecutive requests, because the growth of one large table would stop the leader for long.
-/// The oldest table is dropped when all its requests are forgotten.
-#[derive(Debug)]
-pub(crate) struct RequestIndex {
-    tables: VecDeque<IndexTable>,
-    /// The number of the first request in the first table.
-    start: u64,
-    /// The number of the next request.
-    end: u64,
-}
-
-impl RequestIndex {
-    pub(crate) fn new(requests: &CompletedRequests) -> RequestIndex {
-        let start = requests.start();
-        let mut index = RequestIndex { tables: VecDeque::new(), start, end: start };
-        for entry in requests.chunks().flat_map(|chunk| &chunk.entries) {
-            index.insert(entry.id, requests.end());
-        }
-        index
-    }
-
-    /// Adds the request that was last added to `requests`.
-    pub(crate) fn add(&mut self, id: ServiceRequestId, requests: &CompletedRequests) {
-        self.insert(id, requests.end());
-        assert_eq!(self.end, requests.end(), "the index has missed a request");
-
-        while self.start + TABLE_REQUESTS <= requests.start() {
-            self.tables.pop_front();
-            self.start += TABLE_REQUESTS;
-        }
-    }
-
-    /// Inserts the next request. A new table gets room for those up to `known_end`.
-    fn insert(&mut self, id: ServiceRequestId, known_end: u64) {
-        let number = self.end - self.start;
-        let (table, position) = ((number / TABLE_REQUESTS) as usize, number % TABLE_REQUESTS);
-        if position == 0 {
-            let capacity = (known_end - self.end).min(TABLE_REQUESTS);
-            self.tables.push_back(IndexTable::with_capacity(capacity as usize));
-        }
-        self.tables[table].insert(id.0.to_le_bytes(), position as u32);
-        self.end += 1;
-    }
-
-    pub(crate) fn get(
-        &self,
-        id: ServiceRequestId,
-        requests: &CompletedRequests,
-    ) -> Option<Completion> {
-        // An id that was forgotten may have been used again, so the latest table goes first.
-        let number = self.tables.iter().enumerate().rev().find_map(|(index, table)| {
-            let position = table.get(&id.0.to_le_bytes())?;
-            Some(self.start + index as u64 * TABLE_REQUESTS + u64::from(*position))
-        });
-        requests.get(number?)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -285,8 +267,8 @@ mod tests {
         Completion::Response(id.to_string().into())
     }
 
-    fn get(index: &RequestIndex, requests: &CompletedRequests, id: u64) -> Option<Completion> {
-        index.get(ServiceRequestId(id.into()), requests)
+    fn get(requests: &CompletedRequests, id: u64) -> Option<Completion> {
+        requests.get(ServiceRequestId(id.into()))
     }
 
     #[test]
@@ -296,40 +278,60 @@ mod tests {
         for id in 0..old {
             completed.add(ServiceRequestId(id.into()), &response(id), 0);
         }
-        let index = RequestIndex::new(&completed);
-        assert_eq!(get(&index, &completed, 0), Some(response(0)), "it is not old");
+        assert_eq!(get(&completed, 0), Some(response(0)), "it is not old");
 
         for id in old..old + new {
             completed.add(ServiceRequestId(id.into()), &response(id), RETENTION_MS + 1);
         }
-        assert_eq!(get(&index, &completed, 0), None);
+        assert_eq!(get(&completed, 0), None);
         let oldest_promised = old + new - REQUESTS_MIN;
-        assert_eq!(get(&index, &completed, oldest_promised), Some(response(oldest_promised)));
+        assert_eq!(get(&completed, oldest_promised), Some(response(oldest_promised)));
         assert!(completed.into_iter().count() < REQUESTS_MIN as usize + 2 * CHUNK_REQUESTS);
     }
 
     #[test]
     fn the_index_finds_what_is_remembered_and_does_not_grow_beyond_it() {
         let mut completed = CompletedRequests::default();
-        let mut index = RequestIndex::new(&completed);
         let count = TABLE_REQUESTS + REQUESTS_MIN + 1000;
         for id in 0..count {
             let request = ServiceRequestId(id.into());
             completed.add(request, &response(id), id as i64);
-            index.add(request, &completed);
             if id % 1000 == 0 {
                 for id in [id.saturating_sub(REQUESTS_MIN - 1), id] {
-                    assert_eq!(get(&index, &completed, id), Some(response(id)));
+                    assert_eq!(get(&completed, id), Some(response(id)));
                 }
-                assert_eq!(get(&index, &completed, id + 1), None);
+                assert_eq!(get(&completed, id + 1), None);
             }
         }
-        assert_eq!(index.tables.len(), 1);
+        assert_eq!(completed.tables.len(), 1);
+    }
 
-        let of_next_leader = RequestIndex::new(&completed);
-        for id in (0..count).step_by(997) {
-            assert_eq!(get(&of_next_leader, &completed, id), get(&index, &completed, id));
+    #[test]
+    fn after_a_quiet_time_each_request_forgets_a_limited_number() {
+        let mut completed = CompletedRequests::default();
+        for id in 0..2 * REQUESTS_MIN {
+            completed.add(ServiceRequestId(id.into()), &response(id), 0);
         }
+        for count in 1..=3 {
+            completed.add(ServiceRequestId::random(), &response(0), RETENTION_MS + 1);
+            assert_eq!(completed.start(), (count * FORGOTTEN_CHUNKS_MAX * CHUNK_REQUESTS) as u64);
+        }
+    }
+
+    #[test]
+    fn the_requests_of_a_dropped_clone_are_not_found() {
+        let mut completed = CompletedRequests::default();
+        completed.add(ServiceRequestId(0), &response(0), 0);
+        let mut uncommitted = completed.clone();
+        for id in 1..300 {
+            uncommitted.add(ServiceRequestId(id.into()), &response(id), 0);
+        }
+        assert!((1..300).all(|id| get(&completed, id).is_none()));
+
+        // The next leader completes one of them, with the number that another one had.
+        completed.add(ServiceRequestId(2), &response(22), 0);
+        let found = [0, 1, 2, 3].map(|id| get(&completed, id));
+        assert_eq!(found, [Some(response(0)), None, Some(response(22)), None]);
     }
 
     #[test]
@@ -358,8 +360,7 @@ mod tests {
         for id in 0..6 {
             completed.add(ServiceRequestId(id), &response, 0);
         }
-        let index = RequestIndex::new(&completed);
-        let is_dropped = |id| get(&index, &completed, id) == Some(Completion::ResponseDropped);
+        let is_dropped = |id| get(&completed, id) == Some(Completion::ResponseDropped);
         assert_eq!([0, 1, 2].map(is_dropped), [true, true, false]);
         assert_eq!(completed.response_bytes, TOTAL_RESPONSE_BYTES_MAX);
         assert_eq!(completed.into_iter().count(), 6);

@@ -21,6 +21,8 @@ use tokio::sync::watch;
 ///             () = leadership.lost(epoch) => {}
 ///             () = export_continuously(epoch) => {}
 ///         }
+///         // If the work has ended, `acquired` would return the same epoch at once.
+///         leadership.lost(epoch).await;
 ///     }
 /// }
 /// # async fn export_continuously(_fencing_token: i32) { std::future::pending().await }

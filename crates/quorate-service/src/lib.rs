@@ -86,6 +86,7 @@ mod running_replica;
 mod service;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod state_dropper;
 mod state_machine;
 mod state_versions;
 #[cfg(feature = "tls")]

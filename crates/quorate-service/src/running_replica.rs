@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::service::CommittedState;
+use crate::state_dropper::StateDropper;
 use crate::state_machine::{Command, FullVersion, OnHandled, ServiceController, StateMachine};
 
 /// The APIs of a replica. All but the last two are only for its peers and for tools.
@@ -92,6 +93,7 @@ pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) rng: Rng,
     pub(crate) committed_state: watch::Sender<CommittedState<S>>,
     pub(crate) leader_epoch: watch::Sender<Option<Epoch>>,
+    pub(crate) dropper: StateDropper,
     /// For the simulator.
     pub(crate) on_handled: Option<OnHandled>,
 }
@@ -105,8 +107,8 @@ impl<S: StateMachine> RunningReplica<S> {
         conn_ids: ConnIdAllocator,
         now: Now,
     ) -> Result<RunningReplica<S>, RecoveryError> {
-        let NodeConfig { service, status, quorum, mut rng, on_handled, .. } = config;
-        let controller = ServiceController { service, on_handled };
+        let NodeConfig { service, status, quorum, mut rng, dropper, on_handled, .. } = config;
+        let controller = ServiceController { service, dropper, on_handled };
         let engine =
             EngineConfig { round_commands_max: ROUND_REQUESTS_MAX, ..EngineConfig::default() };
         let client_id = quorum.raft.local.id.to_string();
@@ -387,21 +389,33 @@ impl<S: StateMachine> RunningReplica<S> {
         }
     }
 
-    /// Applies committed records to the state that readers see. They wait meanwhile, so they see no half of a request.
+    /// Applies committed records to the state that readers see. They see no half of a request.
     fn publish_state(&mut self, version: FullVersion<S>, end: Offset) {
         let has_caught_up = self.has_caught_up(end);
         let end = OffsetAndEpoch { offset: end, epoch: self.replica.quorum.raft().epoch() };
+        let dropper = &self.replica.engine.controller().dropper;
 
-        let mut applied = Ok(());
+        // Readers wait only for the second step.
+        let prepared = version.state.prepare_commit();
+        let mut applied = Ok(None);
         self.committed_state.send_modify(|committed| {
-            applied = version.state.commit();
-            *committed = match applied {
-                Ok(()) => CommittedState { version, end, has_caught_up },
+            applied = version.state.commit(prepared);
+            let next = match applied {
+                Ok(_) => CommittedState { version, end, has_caught_up },
                 Err(_) => CommittedState::empty(),
             };
+
+            // A snapshot of the leader replaces the whole state.
+            let earlier = std::mem::replace(committed, next).version;
+            if !earlier.state.has_base_of(&committed.version.state) {
+                dropper.drop_state(earlier);
+            }
         });
-        if let Err(panic) = applied {
-            self.stop_on_apply_error(ErrorCause::Panicked(panic));
+
+        match applied {
+            Ok(Some(replaced)) => dropper.drop_state(replaced),
+            Ok(None) => {}
+            Err(panic) => self.stop_on_apply_error(ErrorCause::Panicked(panic)),
         }
     }
 

@@ -32,6 +32,7 @@ use crate::leadership::Leadership;
 use crate::options::{self, ReplicaOptions};
 use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
 use crate::running_replica::NodeConfig;
+use crate::state_dropper::StateDropper;
 use crate::state_machine::{FullVersion, StateMachine};
 
 /// How long a read waits until this replica has the records that it must contain.
@@ -282,15 +283,13 @@ impl<S: StateMachine> Service<S> {
             rng,
             committed_state: publisher,
             leader_epoch,
+            dropper: StateDropper::in_background(),
             on_handled: None,
         };
         let node = ReplicaNode::new(config, recovered, mode, clock.now())
             .map_err(|error| StartError::from_raft_error(directory, error))?;
 
-        // All tasks of a client share one connection.
-        let limits =
-            Limits { max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX, ..Limits::default() };
-        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits };
+        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits: limits() };
         let name = format!("{}-{id}", S::name());
         let worker = DiskWorker::new(files.log);
         let sockets = Sockets {
@@ -502,6 +501,20 @@ pub(crate) fn event_text(event: &NodeEvent) -> String {
         NodeEvent::Active { epoch } => format!("this replica handles requests in epoch {epoch}"),
         NodeEvent::Inactive => "this replica does not lead any more".to_owned(),
         event => event.to_string(),
+    }
+}
+
+/// The limits of a replica's connections.
+fn limits() -> Limits {
+    Limits {
+        // All tasks of a client share one connection.
+        max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX,
+        // A connection that exceeds the memory is closed, and the responses to its repeated requests are written to the
+        // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
+        initial_response_bytes: Some(2 * 1024 * 1024),
+        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 512 * 1024,
+        max_frame_bytes: 32 * 1024 * 1024,
+        ..Limits::default()
     }
 }
 

@@ -11,7 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
-use crate::completed_requests::{CompletedRequests, Completion, RequestIndex, ServiceRequestId};
+use crate::completed_requests::{CompletedRequests, Completion, ServiceRequestId};
+use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
 /// A larger response to a request without records is not written to the log. A repetition computes it again.
@@ -37,6 +38,9 @@ pub trait StateMachine: Sized + Send + 'static {
     type Response: Serialize + DeserializeOwned + Send + 'static;
 
     /// Applies a record. The result may depend on nothing but the state and the record.
+    ///
+    /// It must have no other effect. It runs several times for a record: on every replica, on several copies of the state,
+    /// and again after a restart. It also runs for records that are never committed.
     fn apply(state: &mut Self::State, record: &Self::Record);
 
     /// The records that lead from the empty state to `state`. Unlike those of a request, they may have any size.
@@ -206,14 +210,14 @@ pub(crate) trait Propose<S: StateMachine> {
 
 impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     fn state(&self) -> &S::State {
-        self.soft_state().speculative.state()
+        self.soft_state().state()
     }
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         // The other replicas apply what they read from the log, so the leader does the same.
         let record = Arc::new(reload_record::<S>(&record));
         Proposal::push(self, LogRecord::Change(Arc::clone(&record)))?;
-        self.soft_state_mut().speculative.apply(&record);
+        self.soft_state_mut().apply(&record);
         Ok(())
     }
 
@@ -305,23 +309,6 @@ impl<S: StateMachine> Default for FullVersion<S> {
     }
 }
 
-/// What only the leader has.
-pub(crate) struct ServiceSoftState<S: StateMachine> {
-    speculative: SpeculativeState<S>,
-    request_index: RequestIndex,
-}
-
-/// The changes of a request or a tick, on a state without the records that the engine has dropped.
-fn begin_changes<'a, S: StateMachine>(
-    proposal: &'a mut Proposal<'_, ServiceController<S>>,
-) -> Changes<'a, S> {
-    let version = &Proposal::state(proposal).state;
-    if !proposal.soft_state().speculative.is_state_of(version) {
-        proposal.soft_state_mut().speculative = SpeculativeState::new(version);
-    }
-    Changes { proposal }
-}
-
 /// A request with the id that recognizes its repetitions.
 pub(crate) struct Command<S: StateMachine> {
     pub(crate) id: ServiceRequestId,
@@ -334,6 +321,7 @@ pub(crate) struct Command<S: StateMachine> {
 /// Runs a service on the engine.
 pub(crate) struct ServiceController<S> {
     pub(crate) service: S,
+    pub(crate) dropper: StateDropper,
     /// For the simulator.
     pub(crate) on_handled: Option<OnHandled>,
 }
@@ -363,6 +351,15 @@ impl HandlerCall {
 }
 
 impl<S: StateMachine> ServiceController<S> {
+    /// The changes of a request or a tick, on a state without the records that the engine has dropped.
+    fn begin_changes<'a>(&self, proposal: &'a mut Proposal<'_, Self>) -> Changes<'a, S> {
+        let version = &Proposal::state(proposal).state;
+        if !proposal.soft_state().is_state_of(version) {
+            *proposal.soft_state_mut() = SpeculativeState::new(version, &self.dropper);
+        }
+        Changes { proposal }
+    }
+
     fn report_call(&self, proposal: &Proposal<'_, Self>, request_id: Option<ServiceRequestId>) {
         let Some(on_handled) = &self.on_handled else {
             return;
@@ -402,27 +399,11 @@ impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
 impl<S: StateMachine> CommandHandler for ServiceController<S> {
     type Command = Command<S>;
     type Response = Result<Bytes, ErrorCode>;
-    type SoftState = ServiceSoftState<S>;
+    type SoftState = SpeculativeState<S>;
     type Task = ();
 
-    fn new_soft_state(&self, full: &FullVersion<S>, _: MonoTime) -> ServiceSoftState<S> {
-        ServiceSoftState {
-            speculative: SpeculativeState::new(&full.state),
-            request_index: RequestIndex::new(&full.completed_requests),
-        }
-    }
-
-    fn on_record_appended(
-        &self,
-        soft: &mut ServiceSoftState<S>,
-        full: &FullVersion<S>,
-        record: &LogRecord<S::Record>,
-        _: Offset,
-        _: MonoTime,
-    ) {
-        if let LogRecord::Completed { request, .. } = record {
-            soft.request_index.add(*request, &full.completed_requests);
-        }
+    fn new_soft_state(&self, full: &FullVersion<S>, _: MonoTime) -> SpeculativeState<S> {
+        SpeculativeState::new(&full.state, &self.dropper)
     }
 
     fn handle(
@@ -430,16 +411,14 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         proposal: &mut Proposal<'_, Self>,
         command: &Command<S>,
     ) -> Result<Result<Bytes, ErrorCode>, EarlyReturn> {
-        let completed_requests = &proposal.state().completed_requests;
-        let completion = proposal.soft_state().request_index.get(command.id, completed_requests);
-        let is_completed = match completion {
+        let is_completed = match proposal.state().completed_requests.get(command.id) {
             Some(Completion::Response(response)) => return Ok(Ok(response)),
             Some(Completion::ResponseDropped) => return Ok(Err(RESPONSE_LOST)),
             Some(Completion::NoEffect) => true,
             None => false,
         };
 
-        let response = self.service.handle(&mut begin_changes(proposal), &command.request)?;
+        let response = self.service.handle(&mut self.begin_changes(proposal), &command.request)?;
         let has_effect = !proposal.records().is_empty();
         if is_completed && has_effect {
             // The client may have the earlier response, which says that nothing has changed.
@@ -486,7 +465,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
         proposal.allow_split();
-        self.service.tick(&mut begin_changes(proposal))?;
+        self.service.tick(&mut self.begin_changes(proposal))?;
         self.report_call(proposal, None);
         Ok(self.service.tick_interval())
     }

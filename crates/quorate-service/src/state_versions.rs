@@ -9,6 +9,7 @@
 //! - The leader also has a [`SpeculativeState`], to which it applies records when they are pushed. It begins as a clone of the
 //!   committed state, and shares less with it the more is changed.
 //! - Only readers and snapshots clone the committed state, and so does the leader to undo a failed request.
+//! - Readers wait while the committed state changes. So a large commit is applied to a clone, which then replaces it.
 //!
 //! A version is valid until a later one is committed. The engine never returns to such a version.
 
@@ -18,7 +19,11 @@ use im::Vector;
 use parking_lot::Mutex;
 use quorate_types::{Panic, catch_panic};
 
+use crate::state_dropper::StateDropper;
 use crate::state_machine::StateMachine;
+
+/// A commit with more records is applied to a clone, so that readers wait for a few milliseconds at most.
+const IN_PLACE_RECORDS_MAX: usize = 1000;
 
 /// The committed state and some records after it.
 pub(crate) struct StateVersion<S: StateMachine> {
@@ -53,17 +58,41 @@ impl<S: StateMachine> StateVersion<S> {
         self.record_count += 1;
     }
 
-    /// Makes this version the committed state.
+    /// The state of this version, if it has too many new records to commit them in place.
     ///
     /// # Errors
-    /// If `apply` panics. No version has a state from then on.
-    pub(crate) fn commit(&self) -> Result<(), Panic> {
+    /// If `apply` panics.
+    pub(crate) fn prepare_commit(&self) -> Result<Option<S::State>, Panic> {
+        let is_large = self.count_after(&self.base.lock()) > IN_PLACE_RECORDS_MAX;
+        is_large.then(|| catch_panic(|| self.to_state())).transpose()
+    }
+
+    /// Makes this version the committed state, with the result of [`prepare_commit`](Self::prepare_commit). Returns the
+    /// state that it has replaced, if any.
+    ///
+    /// # Errors
+    /// If `apply` panics or has panicked. No version has a state from then on.
+    pub(crate) fn commit(
+        &self,
+        prepared: Result<Option<S::State>, Panic>,
+    ) -> Result<Option<S::State>, Panic> {
         let mut base = self.base.lock();
-        catch_panic(|| {
-            let mut state = base.state.take().expect(STATE_LOST);
-            self.apply_records(&mut state, self.count_after(&base));
-            *base = BaseState { state: Some(state), record_count: self.record_count };
-        })
+        let earlier = base.state.take();
+        let (state, replaced) = match prepared? {
+            Some(state) => (state, earlier),
+            None => catch_panic(|| {
+                let mut state = earlier.expect(STATE_LOST);
+                self.apply_records(&mut state, self.count_after(&base));
+                (state, None)
+            })?,
+        };
+        *base = BaseState { state: Some(state), record_count: self.record_count };
+        Ok(replaced)
+    }
+
+    /// Whether both versions derive from one snapshot.
+    pub(crate) fn has_base_of(&self, other: &StateVersion<S>) -> bool {
+        Arc::ptr_eq(&self.base, &other.base)
     }
 
     /// The state of this version.
@@ -105,11 +134,19 @@ impl<S: StateMachine> Clone for StateVersion<S> {
 pub(crate) struct SpeculativeState<S: StateMachine> {
     state: S::State,
     record_count: u64,
+    dropper: StateDropper,
+}
+
+impl<S: StateMachine> Drop for SpeculativeState<S> {
+    fn drop(&mut self) {
+        self.dropper.drop_state(std::mem::take(&mut self.state));
+    }
 }
 
 impl<S: StateMachine> SpeculativeState<S> {
-    pub(crate) fn new(version: &StateVersion<S>) -> SpeculativeState<S> {
-        SpeculativeState { state: version.to_state(), record_count: version.record_count }
+    pub(crate) fn new(version: &StateVersion<S>, dropper: &StateDropper) -> SpeculativeState<S> {
+        let (state, record_count) = (version.to_state(), version.record_count);
+        SpeculativeState { state, record_count, dropper: dropper.clone() }
     }
 
     /// Whether this is the state of the leader's version. It is not if the engine has dropped the records of a request.

@@ -4,11 +4,15 @@ mod common;
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
+use quorate_client::{Connection, ConnectionConfig};
+use quorate_protocol::messages::EnvelopeRequest;
 use quorate_service::prelude::*;
 use quorate_service::{EncodingError, ServiceRequestId, backup_from_directory, restore};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 
 use common::peers;
 
@@ -29,13 +33,13 @@ enum Request {
 }
 
 impl StateMachine for Text {
-    type State = std::sync::Arc<String>;
+    type State = Arc<String>;
     type Record = String;
     type Request = Request;
     type Response = String;
 
     fn apply(text: &mut Self::State, suffix: &String) {
-        std::sync::Arc::make_mut(text).push_str(suffix);
+        Arc::make_mut(text).push_str(suffix);
     }
 
     fn snapshot(text: Self::State) -> impl Iterator<Item = String> + Send + 'static {
@@ -132,6 +136,35 @@ async fn a_response_above_its_limit_is_refused_by_every_replica_and_changes_noth
         assert_eq!(response, Ok(7 * MIB));
     }
     assert_eq!(text_length(&replicas[0]).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_large_responses_do_not_close_the_connection() {
+    let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
+    quorate_service::found_alone::<Text>(&peers, directory.path()).unwrap();
+    let replica = Service::start(Text, 1, directory.path(), &peers).await.unwrap();
+    replica.read().await.unwrap();
+
+    // A `Client` would hide a closed connection by repeating its requests.
+    let address = peers.to_string().split_once('@').unwrap().1.to_owned();
+    let config = ConnectionConfig::with_timeout(Duration::from_secs(120));
+    let connection = Arc::new(Connection::open(&address, &config).await.unwrap());
+
+    // The first burst meets a new connection, and the second one follows small responses.
+    for bytes in [MIB, 1, 200 * 1024] {
+        // Zeros are the kind "submit", an id, and "not repeated".
+        let request = [vec![0; 18], Text::encode(&Request::Respond(bytes)).unwrap()].concat();
+        let envelope = EnvelopeRequest { request_data: request.into(), ..Default::default() };
+        let mut tasks = JoinSet::new();
+        for _ in 0..512 {
+            let (connection, envelope) = (Arc::clone(&connection), envelope.clone());
+            tasks.spawn(async move {
+                let response = connection.send(&envelope).await.unwrap();
+                assert!(response.response_data.unwrap().len() > bytes);
+            });
+        }
+        tasks.join_all().await;
+    }
 }
 
 fn has_large_snapshot(directory: &Path) -> bool {

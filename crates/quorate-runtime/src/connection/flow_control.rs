@@ -5,7 +5,8 @@
 //!
 //! 1. The connection is not throttled (KIP-219).
 //! 2. The requests in flight, the next one among them, stay within [`Limits::max_in_flight_per_connection`] and a quarter of
-//!    [`Limits::max_memory_bytes`]. The largest requests are in flight alone.
+//!    [`Limits::max_memory_bytes`]. The largest requests are in flight alone. With [`Limits::initial_response_bytes`] a
+//!    request counts at least like the recent responses.
 //! 3. If its response may be large, no other request is unanswered. So the response is written at once and
 //!    never waits in memory for earlier ones.
 //! 4. No other request of the connection is unanswered, or there is room in [`Limits::max_unanswered_requests`],
@@ -55,6 +56,8 @@ struct FlowState {
     shared_permits: Vec<OwnedSemaphorePermit>,
     /// Bytes of responses that are queued because the peer does not read them yet.
     unsent_bytes: usize,
+    /// Rises to a large response at once, and falls by an eighth with each smaller one.
+    expected_response_bytes: Option<usize>,
 }
 
 struct InFlightRequest {
@@ -87,7 +90,10 @@ impl FlowControl {
             max_in_flight_cost: min_cost.saturating_mul(max_in_flight),
             min_request_cost: min_cost,
             shared_request_permits: shared_requests,
-            state: Mutex::default(),
+            state: Mutex::new(FlowState {
+                expected_response_bytes: limits.initial_response_bytes,
+                ..FlowState::default()
+            }),
             progress: Notify::new(),
         }
     }
@@ -122,7 +128,8 @@ impl FlowControl {
         let cost = if is_large {
             self.max_in_flight_cost.div_ceil(2)
         } else {
-            bytes.clamp(self.min_request_cost, self.max_in_flight_cost)
+            let response_bytes = self.state.lock().expected_response_bytes.unwrap_or(0);
+            bytes.max(response_bytes).clamp(self.min_request_cost, self.max_in_flight_cost)
         };
         self.wait_until(|state| {
             state.in_flight_cost + cost <= self.max_in_flight_cost
@@ -166,6 +173,10 @@ impl FlowControl {
             state.unanswered_request_count = state.unanswered_request_count.saturating_sub(1);
             state.shared_permits.pop();
             state.unsent_bytes += queued_bytes;
+            // Large responses are always queued.
+            if let Some(expected) = &mut state.expected_response_bytes {
+                *expected = queued_bytes.max(*expected - *expected / 8);
+            }
         }
         self.progress.notify_one();
         if queued_bytes > 0 {
@@ -308,6 +319,27 @@ mod tests {
         flow.record_written_responses(2, 0);
         assert!(future_completes_soon(flow.admit_request(&huge)).await);
         assert!(!future_completes_soon(flow.admit_request(&small)).await);
+    }
+
+    #[tokio::test]
+    async fn the_requests_in_flight_follow_the_size_of_the_responses() {
+        let limits = Limits {
+            max_in_flight_per_connection: 40,
+            max_memory_bytes: 16_000,
+            initial_response_bytes: Some(1000),
+            ..Limits::default()
+        };
+        let flow = flow_control(&limits, &Arc::new(Semaphore::new(100))).await;
+
+        // The number of requests that are admitted, and the size of their responses.
+        for (count, response_bytes) in [(4, 2000), (2, 2000), (2, 0), (2, 0), (3, 0)] {
+            for _ in 0..count {
+                assert!(future_completes_soon(flow.admit_request(&[0])).await);
+            }
+            assert!(!future_completes_soon(flow.admit_request(&[0])).await);
+            (0..count).for_each(|_| flow.record_response(response_bytes));
+            flow.record_written_responses(count, count * response_bytes);
+        }
     }
 
     #[tokio::test]

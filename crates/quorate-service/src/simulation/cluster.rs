@@ -27,6 +27,7 @@ use crate::first_start::{ReplicaNode, StartMode};
 use crate::peers::Peers;
 use crate::running_replica::NodeConfig;
 use crate::service::{CommittedState, event_text, quorum_config};
+use crate::state_dropper::StateDropper;
 use crate::state_machine::{HandlerCall, StateMachine};
 
 /// A replica writes a snapshot after this many bytes of records: several in a run, so that replicas also start
@@ -130,6 +131,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             rng: rng.fork(),
             committed_state: publisher,
             leader_epoch: watch::Sender::default(),
+            dropper: StateDropper::default(),
             on_handled: Some(Box::new(on_handled)),
         };
         Ok(ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)?)

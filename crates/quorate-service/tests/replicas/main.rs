@@ -4,6 +4,7 @@
 mod common;
 mod leadership;
 mod notes;
+mod pauses;
 mod state;
 
 use std::net::TcpListener;
