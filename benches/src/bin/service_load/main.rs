@@ -4,8 +4,9 @@
 //! cargo run --profile dist -p quorate-benches --bin service_load > benches/results/service.json
 //! ```
 //!
-//! In each round both get three new processes with empty directories and their default settings. Tasks share one client
-//! and put values of 256 bytes under random keys, each one after the other. The results are the medians of the rounds.
+//! In each round both, and the [`floor`], get three new processes with empty directories and their default settings. Tasks share one client
+//! and put values of 256 bytes under random keys, each one after the other. The results are the medians of the rounds, and
+//! their lowest and highest figures.
 //!
 //! This program does not link the library of the benchmarks, so that it uses the system's allocator. It needs Linux.
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
@@ -68,9 +69,14 @@ struct Args {
     #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
 
-    /// Measure only this system.
-    #[arg(long, value_name = "SYSTEM")]
-    only: Option<System>,
+    /// The systems to measure.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "quorate,etcd,floor",
+        value_name = "SYSTEM,…"
+    )]
+    systems: Vec<System>,
 
     /// Create the temporary directories in this one, to measure its disk.
     #[arg(long, value_name = "DIR")]
@@ -97,7 +103,7 @@ enum System {
     Quorate,
     /// The program `etcd`.
     Etcd,
-    /// Servers that do nothing but the syncs and the round trips. They are not measured by default.
+    /// Servers that do nothing but the syncs and the round trips.
     Floor,
 }
 
@@ -125,6 +131,7 @@ struct Measurement {
     puts_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
+    max_ms: f64,
     /// The CPU time of the three servers and the client.
     cpu_us_per_put: f64,
     /// The resident memory of the largest server afterwards.
@@ -140,22 +147,36 @@ async fn main() -> anyhow::Result<()> {
         None => {}
     }
 
-    let systems = args.only.map_or(vec![System::Quorate, System::Etcd], |only| vec![only]);
-    let etcd_version = systems.contains(&System::Etcd).then(etcd::version).transpose()?;
+    let etcd_version = args.systems.contains(&System::Etcd).then(etcd::version).transpose()?;
     let mut rounds: BTreeMap<System, Vec<Vec<Measurement>>> = BTreeMap::new();
     for _ in 0..args.rounds.get() {
-        for system in &systems {
+        for system in &args.systems {
             rounds.entry(*system).or_default().push(run_round(*system, &args).await?);
         }
     }
 
-    let medians = rounds.iter().map(|(system, rounds)| (system, medians(rounds)));
+    let of_rank = |rank: usize| -> BTreeMap<System, Vec<Measurement>> {
+        rounds.iter().map(|(system, rounds)| (*system, figures_of_rank(rounds, rank))).collect()
+    };
+    let count = args.rounds.get();
+    let (lowest, medians, highest) = (of_rank(0), of_rank(count / 2), of_rank(count - 1));
+    for (system, loads) in &medians {
+        for ((median, low), high) in loads.iter().zip(&lowest[system]).zip(&highest[system]) {
+            eprintln!(
+                "{system:?}, {} tasks: {} puts a second ({} to {})",
+                median.tasks, median.puts_per_s, low.puts_per_s, high.puts_per_s
+            );
+        }
+    }
+
     let results = serde_json::json!({
         "value_bytes": VALUE_BYTES,
         "keys": args.keys,
         "seconds": args.seconds,
         "etcd_version": etcd_version,
-        "medians": medians.collect::<BTreeMap<_, _>>(),
+        "medians": medians,
+        "lowest": lowest,
+        "highest": highest,
         "rounds": rounds,
     });
     println!("{results:#}");
@@ -201,8 +222,15 @@ async fn run_round(system: System, args: &Args) -> anyhow::Result<Vec<Measuremen
 
         let latencies = DurationStats::of(latencies);
         let millis = |share| latencies.quantile(share).as_micros() as f64 / 1e3;
-        let (p50_ms, p99_ms, rss_mib) = (millis(0.5), millis(0.99), servers.rss_mib_max()?);
-        let measured = Measurement { tasks, puts_per_s, p50_ms, p99_ms, cpu_us_per_put, rss_mib };
+        let measured = Measurement {
+            tasks,
+            puts_per_s,
+            p50_ms: millis(0.5),
+            p99_ms: millis(0.99),
+            max_ms: millis(1.0),
+            cpu_us_per_put,
+            rss_mib: servers.rss_mib_max()?,
+        };
         eprintln!("{system:?}: {}", serde_json::to_string(&measured)?);
         measurements.push(measured);
     }
@@ -241,21 +269,22 @@ async fn run_load(
     Ok(latencies)
 }
 
-/// The median of each figure, for each number of tasks.
-fn medians(rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
+/// Each figure with this rank among the rounds, for each number of tasks. The lowest has rank 0.
+fn figures_of_rank(rounds: &[Vec<Measurement>], rank: usize) -> Vec<Measurement> {
     let of_load = |load: usize| {
-        let median = |figure: fn(&Measurement) -> f64| {
+        let select = |figure: fn(&Measurement) -> f64| {
             let mut values: Vec<f64> = rounds.iter().map(|round| figure(&round[load])).collect();
             values.sort_by(f64::total_cmp);
-            values[values.len() / 2]
+            values[rank]
         };
         Measurement {
             tasks: rounds[0][load].tasks,
-            puts_per_s: median(|it| it.puts_per_s),
-            p50_ms: median(|it| it.p50_ms),
-            p99_ms: median(|it| it.p99_ms),
-            cpu_us_per_put: median(|it| it.cpu_us_per_put),
-            rss_mib: median(|it| it.rss_mib),
+            puts_per_s: select(|it| it.puts_per_s),
+            p50_ms: select(|it| it.p50_ms),
+            p99_ms: select(|it| it.p99_ms),
+            max_ms: select(|it| it.max_ms),
+            cpu_us_per_put: select(|it| it.cpu_us_per_put),
+            rss_mib: select(|it| it.rss_mib),
         }
     };
     (0..rounds[0].len()).map(of_load).collect()
