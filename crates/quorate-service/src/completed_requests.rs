@@ -76,11 +76,11 @@ pub(crate) struct CompletedRequests {
     first_with_response: u64,
     /// The size of the responses in the full chunks.
     response_bytes: usize,
-    /// The index, from the oldest table to the latest. One large table would stop the replica for long when it grows.
+    /// The index of the full chunks, oldest first. One large table would stop the replica for long when it grows.
     tables: Arc<Vec<Arc<IndexTable>>>,
 }
 
-/// Finds [`TABLE_REQUESTS`] consecutive requests by their ids. It may also have requests that only a dropped clone had.
+/// Finds up to [`TABLE_REQUESTS`] consecutive requests by their ids. It may also have requests that only a dropped clone had.
 #[derive(Debug)]
 struct IndexTable {
     /// The number of the first request.
@@ -156,7 +156,6 @@ impl Chunk {
 impl CompletedRequests {
     pub(crate) fn add(&mut self, request: ServiceRequestId, completion: &Completion, at_ms: i64) {
         self.forget_old_requests(at_ms);
-        self.add_to_index(request);
 
         let last = Arc::make_mut(&mut self.last_chunk);
         last.push(request, completion, at_ms);
@@ -167,6 +166,7 @@ impl CompletedRequests {
         last.entries.shrink_to_fit();
         last.responses.shrink_to_fit();
         self.response_bytes += last.responses.len();
+        self.index_last_chunk();
         let end = self.end();
         self.full_chunks.insert(self.last_chunk_start, std::mem::take(&mut self.last_chunk));
         self.last_chunk_start = end;
@@ -175,24 +175,30 @@ impl CompletedRequests {
 
     /// `None` if the request is not completed, or forgotten.
     pub(crate) fn get(&self, request: ServiceRequestId) -> Option<Completion> {
+        if let Some(index) = self.last_chunk.entries.iter().position(|entry| entry.id == request) {
+            return Some(self.last_chunk.completion(index));
+        }
         self.tables.iter().rev().find_map(|table| {
             let position = *table.positions.lock().get(&request.0.to_le_bytes())?;
             self.get_at(table.start + u64::from(position), request)
         })
     }
 
-    /// Adds the next request to the index.
-    fn add_to_index(&mut self, request: ServiceRequestId) {
-        let number = self.end();
-        if number.is_multiple_of(TABLE_REQUESTS) {
+    /// Adds the requests of the last chunk to the index. Each misses the cache, and in one loop these misses overlap.
+    fn index_last_chunk(&mut self) {
+        let start = self.last_chunk_start;
+        if self.tables.last().is_none_or(|table| self.end() - table.start > TABLE_REQUESTS) {
             // Only the first table grows, because most services never fill it.
-            let capacity = if number == 0 { 0 } else { TABLE_REQUESTS as usize };
+            let capacity = if start == 0 { 0 } else { TABLE_REQUESTS as usize };
             let positions = Mutex::new(Positions::with_capacity(capacity));
-            Arc::make_mut(&mut self.tables).push(Arc::new(IndexTable { start: number, positions }));
+            Arc::make_mut(&mut self.tables).push(Arc::new(IndexTable { start, positions }));
         }
 
-        let table = self.tables.last().expect("the first request adds a table");
-        table.positions.lock().insert(request.0.to_le_bytes(), (number - table.start) as u32);
+        let table = self.tables.last().expect("the first chunk adds a table");
+        let mut positions = table.positions.lock();
+        for (position, entry) in ((start - table.start) as u32..).zip(&self.last_chunk.entries) {
+            positions.insert(entry.id.0.to_le_bytes(), position);
+        }
     }
 
     /// The number of the oldest request.
@@ -205,13 +211,9 @@ impl CompletedRequests {
         self.last_chunk_start + self.last_chunk.entries.len() as u64
     }
 
-    /// `None` if this request does not have that number, or is forgotten.
+    /// `None` unless a full chunk has this request with that number.
     fn get_at(&self, number: u64, request: ServiceRequestId) -> Option<Completion> {
-        let (start, chunk) = if number >= self.last_chunk_start {
-            (&self.last_chunk_start, &self.last_chunk)
-        } else {
-            self.full_chunks.get_prev(&number)?
-        };
+        let (start, chunk) = self.full_chunks.get_prev(&number)?;
         let index = (number - start) as usize;
         (chunk.entries.get(index)?.id == request).then(|| chunk.completion(index))
     }
@@ -229,7 +231,7 @@ impl CompletedRequests {
 
             self.response_bytes -= chunk.responses.len();
             self.full_chunks.remove(&start);
-            if self.tables[0].start + TABLE_REQUESTS <= self.start() {
+            if self.tables.get(1).is_some_and(|second| second.start <= self.start()) {
                 Arc::make_mut(&mut self.tables).remove(0);
             }
         }
@@ -330,6 +332,9 @@ mod tests {
 
         // The next leader completes one of them, with the number that another one had.
         completed.add(ServiceRequestId(2), &response(22), 0);
+        for id in 1000..1300 {
+            completed.add(ServiceRequestId(id.into()), &response(id), 0);
+        }
         let found = [0, 1, 2, 3].map(|id| get(&completed, id));
         assert_eq!(found, [Some(response(0)), None, Some(response(22)), None]);
     }
