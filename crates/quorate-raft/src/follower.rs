@@ -113,15 +113,16 @@ impl<P> Raft<P> {
             max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
             high_watermark: Offset(Offset::to_wire(high_watermark)),
         };
-        let kind = RequestKind::Fetch { offset: last.offset };
+        let kind = RequestKind::Fetch { offset: last.offset, sent_at: self.now };
         self.send_request(peer, kind, Request::Fetch(fetch));
     }
 
-    /// Handles the leader's response to a fetch from `offset`.
+    /// Handles the leader's response to a fetch from `offset` that was sent at `sent_at`.
     pub(crate) fn on_fetch_response(
         &mut self,
         peer: Peer,
         offset: Offset,
+        sent_at: MonoTime,
         response: PeerFetchResponse<P>,
     ) {
         // Only the leader of this epoch may change the log, and its response is only valid for the
@@ -139,11 +140,17 @@ impl<P> Raft<P> {
             FetchResult::Nothing => Vec::new(),
         };
 
+        // A busy leader lets observers take turns, and responds without records if the maximum wait
+        // ends first. The observer must fetch from it again at once, or it misses its turn. That is
+        // no busy loop if the response has taken as long as a backoff.
+        let may_be_waiting_for_turn =
+            !self.is_voter() && self.now.since(sent_at) >= self.config.retry_backoff;
+
         // If the leader has more records but none of them arrives intact, the fetch has failed. The
         // fetch timer keeps running, so that a leader whose log cannot be read can be replaced.
         let leader_has_more = !batches.is_empty()
             || response.has_damaged_batch
-            || response.high_watermark > Some(self.log.end());
+            || (response.high_watermark > Some(self.log.end()) && !may_be_waiting_for_turn);
         let has_appended = self.append_batches(batches);
         if leader_has_more && !has_appended {
             return self.back_off(peer);

@@ -38,6 +38,7 @@ pub(crate) enum RequestKind {
     EndQuorumEpoch,
     Fetch {
         offset: Offset,
+        sent_at: MonoTime,
     },
     FetchSnapshot {
         id: OffsetAndEpoch,
@@ -152,7 +153,10 @@ mod tests {
     fn a_role_change_makes_peers_ready_and_keeps_pending_requests() {
         let mut calls = RequestManager::default();
         let peer = Peer::Node(NodeId(2));
-        let call = calls.add_pending_request(peer, RequestKind::Fetch { offset: Offset(3) });
+        let call = calls.add_pending_request(
+            peer,
+            RequestKind::Fetch { offset: Offset(3), sent_at: MonoTime::ZERO },
+        );
         assert_eq!(calls.readiness(peer, MonoTime(0)), PeerReadiness::InFlight);
         assert!(calls.is_fetching());
         calls.on_role_change();

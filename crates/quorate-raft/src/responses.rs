@@ -93,8 +93,8 @@ impl<P> Raft<P> {
             (RequestKind::EndQuorumEpoch, PeerResponse::EndQuorumEpoch(_)) => {
                 self.on_end_quorum_epoch_response(pending.peer)
             }
-            (RequestKind::Fetch { offset }, PeerResponse::Fetch(response)) => {
-                self.on_fetch_response(pending.peer, offset, response);
+            (RequestKind::Fetch { offset, sent_at }, PeerResponse::Fetch(response)) => {
+                self.on_fetch_response(pending.peer, offset, sent_at, response);
             }
             (
                 RequestKind::FetchSnapshot { id, position },

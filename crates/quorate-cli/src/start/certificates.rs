@@ -6,7 +6,8 @@
 //!    certificates.
 //! 3. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
 //!    load is repeated, because a certificate can become valid later.
-//! 4. While the stores are rejected, the node's health and metrics say so, because a restart would read them.
+//! 4. While the stores are rejected, the node's health and metrics say so, because a restart would read them. If
+//!    SIGHUP has found them, that lasts until one succeeds: the thread watches only the stores of the previous settings.
 //!
 //! Open connections are not affected.
 
@@ -61,9 +62,9 @@ impl ReloadableCertificates {
     /// # Errors
     /// If one of them is invalid. Then none is replaced.
     pub fn reload_certificates(&self, start: &Start) -> anyhow::Result<usize> {
-        let settings = start.load_settings()?;
+        let settings = start.load_settings();
         let mut watcher = self.watcher.lock();
-        watcher.reload(settings, self.clock.now().wall)?;
+        watcher.reload_configuration(settings, self.clock.now().wall)?;
         Ok(watcher.in_use.listeners.len())
     }
 }
@@ -102,6 +103,8 @@ struct StoreWatcher {
     seen: u64,
     /// The stores whose error was reported.
     rejected: Option<u64>,
+    /// Why the last SIGHUP has rejected the configuration.
+    configuration_error: Option<String>,
 }
 
 impl StoreWatcher {
@@ -115,7 +118,17 @@ impl StoreWatcher {
 
         let in_use = TlsConfigs::new(controller, &security);
         let settings = settings.clone();
-        Ok((security, StoreWatcher { settings, in_use, loaded, seen: loaded, rejected: None }))
+        Ok((
+            security,
+            StoreWatcher {
+                settings,
+                in_use,
+                loaded,
+                seen: loaded,
+                rejected: None,
+                configuration_error: None,
+            },
+        ))
     }
 
     /// Reloads the stores if they have changed. Then it returns a description of the node's own certificates.
@@ -133,7 +146,8 @@ impl StoreWatcher {
             return Ok(None);
         }
 
-        match settings.map_err(anyhow::Error::from).and_then(|it| self.reload(it, now)) {
+        let new = settings.map_err(anyhow::Error::from).and_then(|it| self.load_checked(&it, now));
+        match new.and_then(|new| self.replace_with(new)) {
             Ok(()) => Ok(Some(describe_own_certificates(&self.in_use.certificates()))),
             Err(error) => {
                 self.in_use.loaded().set_reload_error(Some(&error_with_causes(&error)));
@@ -145,17 +159,45 @@ impl StoreWatcher {
 
     fn clear_rejection(&mut self) {
         self.rejected = None;
-        self.in_use.loaded().set_reload_error(None);
+        self.in_use.loaded().set_reload_error(self.configuration_error.as_deref());
     }
 
-    fn reload(&mut self, settings: Settings, now: WallTime) -> anyhow::Result<()> {
-        let (_, new) = StoreWatcher::load(&settings, &ControllerSettings::new(&settings)?)?;
+    /// Reloads the stores of the settings that SIGHUP has read.
+    fn reload_configuration(
+        &mut self,
+        settings: anyhow::Result<Settings>,
+        now: WallTime,
+    ) -> anyhow::Result<()> {
+        // This error can quote any line of the file, so it is only logged.
+        let settings = settings.inspect_err(|_| {
+            self.reject_configuration("the configuration is invalid, see the log")
+        })?;
+        let new = self
+            .load_checked(&settings, now)
+            .inspect_err(|error| self.reject_configuration(&error_with_causes(error)))?;
+
+        // The remaining errors ask for a restart, so the health must not advise against it.
+        self.configuration_error = None;
+        self.replace_with(new)
+    }
+
+    fn reject_configuration(&mut self, reason: &str) {
+        self.configuration_error = Some(format!("{reason}; correct that, and send SIGHUP again"));
+        self.in_use.loaded().set_reload_error(self.configuration_error.as_deref());
+    }
+
+    fn load_checked(&self, settings: &Settings, now: WallTime) -> anyhow::Result<StoreWatcher> {
+        let (_, new) = StoreWatcher::load(settings, &ControllerSettings::new(settings)?)?;
         let (certificates, in_use) = (new.in_use.certificates(), self.in_use.certificates());
         check_validity(&certificates, &in_use, now)?;
-        check_names(&certificates, &in_use, &settings)?;
+        check_names(&certificates, &in_use, settings)?;
+        Ok(new)
+    }
+
+    fn replace_with(&mut self, new: StoreWatcher) -> anyhow::Result<()> {
         self.in_use.replace_with(&new.in_use)?;
 
-        (self.settings, self.loaded) = (settings, new.loaded);
+        (self.settings, self.loaded) = (new.settings, new.loaded);
         self.clear_rejection();
         Ok(())
     }

@@ -6,7 +6,8 @@
 //!
 //! Any client can send a huge request that is rejected, and its event must not displace others in a queue. So such a
 //! request, and one that is partly rejected, is decoded at once, in linear time. Its event keeps only the entries: those
-//! of all changes, and of the first [`REJECTIONS_KEPT_MAX`] denials and failures.
+//! of all changes, and of the first [`REJECTIONS_KEPT_MAX`] denials and failures. A large request that is rejected as a
+//! whole is not decoded at all: it has one entry, for the cluster.
 //!
 //! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
 //! rejects because it is not the active one. The client repeats that at the active controller.
@@ -37,7 +38,7 @@ use crate::controller::authorization::error_response;
 /// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those of its request.
 const NAME_BYTES_MAX: usize = 512;
 
-/// How many denied resources of a large request have an entry, and how many failed ones. The others are
+/// How many entries of denials a large request keeps, and how many of failures. The others are
 /// [counted](AuditEvent::omitted_denials).
 pub const REJECTIONS_KEPT_MAX: usize = 100;
 
@@ -254,8 +255,30 @@ impl AuditEvent {
         is_padded || rejections > REJECTIONS_KEPT_MAX || (changes > 0 && rejections > 0)
     }
 
+    /// The item for the cluster, if the request is rejected regardless of its resources.
+    fn whole_rejection(&self) -> Option<Item> {
+        let response = match &self.outcome {
+            RequestOutcome::Denied { .. } | RequestOutcome::Failed(_) => {
+                return Some(items::cluster_item(None));
+            }
+            RequestOutcome::Responded(response) => response,
+            RequestOutcome::Listed | RequestOutcome::Unknown => return None,
+        };
+        let error = match response {
+            Response::AlterPartitionReassignments(response) => response.error_code,
+            Response::ElectLeaders(response) => response.error_code,
+            Response::UpdateFeatures(response) => response.error_code,
+            _ => ErrorCode::None,
+        };
+        (!error.is_none()).then(|| items::cluster_item(Some(response)))
+    }
+
     fn keep_only_items(&mut self) {
-        let (items, omitted) = self.list_items(REJECTIONS_KEPT_MAX);
+        // This runs on the event loop, which a client without permissions must not hold up.
+        let (items, omitted) = match self.whole_rejection() {
+            Some(item) if self.body.len() > BODY_BYTES_MAX => (vec![item], ResultCounts::default()),
+            _ => self.list_items(REJECTIONS_KEPT_MAX),
+        };
         (self.items, self.omitted) = (Some(items), omitted);
 
         (self.body, self.metadata, self.token_key) = (Bytes::new(), None, None);
@@ -310,12 +333,13 @@ impl AuditEvent {
         self.counts.denied > 0
     }
 
-    /// The number of denied resources that have no [entry](Self::entries).
+    /// The number of [entries](Self::entries) of denials that were left out.
     pub fn omitted_denials(&self) -> usize {
         self.omitted.denied
     }
 
-    /// The number of failed resources that have no [entry](Self::entries).
+    /// The number of [entries](Self::entries) of failures that were left out. An entry of an election has up to 300
+    /// partitions of a topic.
     pub fn omitted_failures(&self) -> usize {
         self.omitted.failed
     }

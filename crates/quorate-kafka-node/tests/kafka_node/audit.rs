@@ -460,8 +460,8 @@ fn an_event_keeps_all_changes_and_only_the_first_rejections() {
         new!(incremental_alter_configs::AlterConfigsResource { resource_type: 2, resource_name })
     });
     let partly_denied = new!(IncrementalAlterConfigsRequest { resources: resources.collect() });
-    let all_denied =
-        new!(CreateAclsRequest { creations: vec![acl("User:bob", "*", 2, 3); 20_000] });
+    let mut all_denied = partly_denied.clone();
+    all_denied.resources.pop();
 
     for (request, changes) in [(partly_denied.into(), 1), (all_denied.into(), 0)] {
         forward(&mut cluster, active, "bob", HOST, &request);
@@ -480,6 +480,29 @@ fn an_event_keeps_all_changes_and_only_the_first_rejections() {
             assert!(event.size_bytes() < 1000 && !event.has_denials() && !rejections.has_changes());
             assert_eq!((event.omitted_denials(), rejections.omitted_denials()), (0, 19_900));
         }
+    }
+}
+
+#[test]
+fn a_large_request_that_is_denied_as_a_whole_has_one_entry_for_the_cluster() {
+    use alter_partition_reassignments::{ReassignablePartition, ReassignableTopic};
+    let (mut cluster, active) = audited_cluster();
+    let reassign = |count| {
+        let partitions =
+            (0..count).map(|partition_index| new!(ReassignablePartition { partition_index }));
+        let topic =
+            new!(ReassignableTopic { name: "orders".into(), partitions: partitions.collect() });
+        Request::from(new!(AlterPartitionReassignmentsRequest { topics: vec![topic] }))
+    };
+    let acls = new!(CreateAclsRequest { creations: vec![acl("User:bob", "*", 2, 3); 20_000] });
+
+    for (request, expected) in [
+        (reassign(1), "denied Partition:orders-0 cancel"),
+        (reassign(20_000), "denied Cluster"),
+        (acls.into(), "denied Cluster"),
+    ] {
+        forward(&mut cluster, active, "bob", HOST, &request);
+        assert_eq!(take_results(&mut cluster, active), [expected]);
     }
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use quorate_raft::rpc::{self, FetchResult};
 use quorate_raft::{RequestId, Role};
-use quorate_types::{MonoTime, NodeId};
+use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::Quorum;
 use super::requests::PendingRequest;
@@ -51,6 +51,15 @@ struct WaitingResponse {
     response: UnreadResponse,
 }
 
+/// What is needed to choose the next of the waiting responses.
+#[derive(Debug)]
+struct Turn {
+    /// The end of its maximum wait.
+    expiry: MonoTime,
+    /// The offset of its first record; `None` for a snapshot.
+    start: Option<Offset>,
+}
+
 #[derive(Debug)]
 struct InFlightResponse {
     observer: NodeId,
@@ -65,8 +74,8 @@ pub(super) struct ResponseBudget {
     in_flight: VecDeque<InFlightResponse>,
     /// By the end of their maximum wait.
     waiting: BTreeMap<(MonoTime, RequestId), WaitingResponse>,
-    /// The end of the maximum wait of each waiting response, in the order of their turns.
-    turns: BTreeMap<(u64, RequestId), MonoTime>,
+    /// The waiting responses in the order of their turns.
+    turns: BTreeMap<(u64, RequestId), Turn>,
     /// The places in that order of the observers that have not had their turn yet.
     places: BTreeMap<NodeId, u64>,
     last_place: u64,
@@ -103,16 +112,26 @@ impl ResponseBudget {
         self.last_place += 1;
         let place = *self.places.entry(observer).or_insert(self.last_place);
 
-        self.turns.insert((place, to), expiry);
+        let start = match &response {
+            UnreadResponse::Fetch(rpc::FetchResponse {
+                body: FetchResult::Records(range), ..
+            }) => Some(range.start),
+            _ => None,
+        };
+        self.turns.insert((place, to), Turn { expiry, start });
         self.waiting.insert((expiry, to), WaitingResponse { to, observer, place, response });
     }
 
-    /// Takes the response whose turn it is, if there is room for it.
-    fn take_next(&mut self) -> Option<WaitingResponse> {
+    /// Takes the response whose turn it is, if there is room for it. Unless the disk can be read, only
+    /// those with records from `cache_start` on have a turn.
+    fn take_next(&mut self, can_read_disk: bool, cache_start: Offset) -> Option<WaitingResponse> {
         if self.turns.is_empty() || !self.has_room() {
             return None;
         }
-        let ((_, to), expiry) = self.turns.pop_first()?;
+        let mut turns = self.turns.iter();
+        let (&(place, to), &Turn { expiry, .. }) =
+            turns.find(|(_, turn)| can_read_disk || turn.start >= Some(cache_start))?;
+        self.turns.remove(&(place, to));
         let next = self.waiting.remove(&(expiry, to))?;
         self.places.remove(&next.observer);
         Some(next)
@@ -152,8 +171,9 @@ impl Quorum {
 
         // The size of a response from disk is known only after the read. So no more reads are started
         // than can run, which also keeps a voter's read from waiting behind those of all observers.
-        while self.disk_reads.can_start_peer_read()
-            && let Some(next) = self.response_budget.take_next()
+        while let Some(next) = self
+            .response_budget
+            .take_next(self.disk_reads.can_start_peer_read(), self.batch_cache.start_offset())
         {
             self.send_in_turn(now, next);
         }

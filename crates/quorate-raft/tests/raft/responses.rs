@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_raft::{FatalError, Role, RpcError, rpc};
+use quorate_raft::{Config, Destination, FatalError, Role, RpcError, rpc};
 use quorate_types::{ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
-use crate::node::{Input, Output, Payload, batch, endpoint};
-use crate::test_node::{TestNode, config, disk_with_log};
+use crate::node::{Input, Output, Payload, batch, endpoint, replica_key};
+use crate::test_node::{TestNode, config, disk_with_log, empty_disk, three_voters};
 
 fn fetch_response(error: ErrorCode, leadership: rpc::LeaderAndEpoch) -> rpc::PeerResponse<Payload> {
     rpc::PeerResponse::Fetch(rpc::PeerFetchResponse {
@@ -95,6 +95,36 @@ fn responses_to_requests_of_an_earlier_role_only_update_the_epoch() {
     let newer = node.leader_and_epoch(9, None);
     node.respond(call, fetch_response(ErrorCode::FencedLeaderEpoch, newer));
     assert_eq!(node.epoch(), 9);
+}
+
+#[test]
+fn only_an_observer_that_has_waited_fetches_again_at_once_if_the_leader_withholds_records() {
+    let max_wait = Duration::from_millis(500);
+    for (id, wait, is_at_once) in
+        [(9, max_wait, true), (9, Duration::ZERO, false), (1, max_wait, false)]
+    {
+        let config = Config { is_controller: id == 1, ..Config::new(replica_key(id)) };
+        let mut node = TestNode::with_state(config, empty_disk(three_voters()));
+        node.advance_time(Duration::ZERO);
+        let (call, _) = node.take_fetch();
+        let leadership = node.leader_and_epoch(3, Some(2));
+        node.respond(call, fetch_response(ErrorCode::FencedLeaderEpoch, leadership));
+        let (call, _) = node.take_fetch();
+        node.respond_to_fetch(call, rpc::FetchResult::Nothing, None);
+
+        let (call, _) = node.take_fetch();
+        node.advance_time(wait);
+        node.respond_to_fetch(call, rpc::FetchResult::Records(Vec::new()), Some(7));
+
+        let has_asked_leader = node.outputs.iter().any(|output| {
+            matches!(
+                output,
+                Output::SendRequest { to: Destination::Node { id: NodeId(2), .. }, .. }
+            )
+        });
+        assert_eq!(has_asked_leader, is_at_once, "node {id} after {wait:?}");
+        assert_eq!(node.raft.leader_high_watermark(), is_at_once.then_some(Offset(7)));
+    }
 }
 
 #[test]

@@ -54,14 +54,23 @@ impl Fixture {
         fs::write(self.path(name), text).unwrap();
     }
 
-    fn load(&mut self, stores: &str) {
+    fn settings(&self, stores: &str) -> anyhow::Result<Settings> {
         let text = format!(
             "process.roles=controller\nnode.id=1\nlog.dirs=/data\ncontroller.listener.names=A\n\
              controller.quorum.bootstrap.servers=a:1\nlisteners=A://a:1\nlistener.security.protocol.map=A:SSL\n\
              ssl.client.auth=required\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{}",
             stores.replace("DIR", self.directory.path().to_str().unwrap())
         );
-        let settings = Settings::parse(Path::new("c.properties"), text.as_bytes(), &[]).unwrap();
+        Ok(Settings::parse(Path::new("c.properties"), text.as_bytes(), &[])?)
+    }
+
+    fn send_sighup(&mut self, stores: &str) -> anyhow::Result<()> {
+        let settings = self.settings(stores);
+        self.watcher.as_mut().unwrap().reload_configuration(settings, YEAR_2100)
+    }
+
+    fn load(&mut self, stores: &str) {
+        let settings = self.settings(stores).unwrap();
         let controller = ControllerSettings::new(&settings).unwrap();
         self.watcher = Some(StoreWatcher::load(&settings, &controller).unwrap().1);
     }
@@ -168,6 +177,34 @@ fn unusable_stores_cause_one_warning_and_the_previous_ones_stay() {
         assert_eq!(fixture.subjects(CertificateStore::Key), [ELSEWHERE; 2]);
         assert_eq!(fixture.reload_error(), None);
     }
+}
+
+#[test]
+fn the_error_of_a_sighup_is_reported_until_one_succeeds() {
+    for (stores, expected) in [
+        (FILES.replace("key.pem", "missing.pem"), "No such file"),
+        (format!("{FILES}num.partitions=0"), "the configuration is invalid"),
+    ] {
+        let mut fixture = Fixture::with_files();
+        fixture.send_sighup(&stores).unwrap_err();
+        assert!(fixture.reload_error().unwrap().contains(expected));
+
+        // The previous location is still watched, but a restart would not read it.
+        fixture.write("key.pem", &pem("elsewhere.pem"));
+        assert_eq!(fixture.poll(5, YEAR_2100).len(), 1);
+        assert!(fixture.reload_error().unwrap().contains(expected));
+
+        fixture.send_sighup(FILES).unwrap();
+        assert_eq!(fixture.reload_error(), None);
+    }
+}
+
+#[test]
+fn a_sighup_that_asks_for_a_restart_does_not_advise_against_it() {
+    let mut fixture = Fixture::with_files();
+    let error = fixture.send_sighup("listener.security.protocol.map=A:PLAINTEXT").unwrap_err();
+    assert!(error.to_string().contains("requires a restart"), "{error}");
+    assert_eq!(fixture.reload_error(), None);
 }
 
 #[test]

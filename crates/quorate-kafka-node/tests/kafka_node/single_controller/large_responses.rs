@@ -314,6 +314,25 @@ fn a_chunk_of_a_snapshot_that_finds_no_room_in_time_is_small() {
 }
 
 #[test]
+fn cached_records_do_not_wait_for_a_slow_disk() {
+    let mut cluster = Cluster::new(8 * MIB);
+    cluster.controller.advance(MAX_WAIT);
+    cluster.fetch(0, Offset::ZERO);
+    let id = &cluster.receive_fetches()[0].1.snapshot_id;
+    let id = OffsetAndEpoch::new(id.end_offset, id.epoch);
+
+    (1..=10).for_each(|observer| cluster.fetch_snapshot(observer, id));
+    cluster.controller.run_round();
+    let request = cluster.fetch_request(0, cluster.large_change_start);
+    cluster.controller.input_request(cluster.observers[0], 17, request);
+    cluster.controller.run_round();
+    assert!(matches!(&cluster.receive_fetches()[..], [(0, it)] if batch_count(it) > 0));
+
+    cluster.controller.run_until_idle();
+    assert_eq!(cluster.receive_chunks().len(), 10);
+}
+
+#[test]
 fn a_response_has_the_requested_size_but_at_least_one_batch() {
     let mut cluster = Cluster::new(8 * MIB);
     let start = cluster.log_end();
