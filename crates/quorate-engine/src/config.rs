@@ -19,7 +19,7 @@ pub struct EngineConfig {
     /// Records, or units of other work, after which a long command [pauses](crate::Proposal::pause).
     pub step_records_max: usize,
     /// Steps of long commands that are appended and not committed. A response waits for everything that was
-    /// appended before it.
+    /// appended before it, unless it can be [sent early](crate::Proposal::respond_early_if).
     pub uncommitted_steps_max: usize,
     /// Responses that wait for their commit. At this limit no command is handled.
     pub pending_responses_max: usize,

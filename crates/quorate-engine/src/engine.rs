@@ -355,6 +355,7 @@ impl<C: CommandHandler> Engine<C> {
             config: &self.config,
             rng: &mut self.rng,
             leader,
+            stable_state: self.committed.stable_state().0,
             queue: &mut self.queue,
             pending_responses: &mut self.pending_responses,
             outputs: &mut self.outputs,

@@ -87,6 +87,10 @@ impl<C: CommandHandler> LeaderState<C> {
         self.uncommitted_step_ends.push_back(end);
     }
 
+    pub fn has_uncommitted_steps(&self) -> bool {
+        !self.uncommitted_step_ends.is_empty()
+    }
+
     /// Whether a paused command may run its next step now.
     pub fn can_run_step(&self, uncommitted_steps_max: usize) -> bool {
         !self.paused_jobs.is_empty()

@@ -53,6 +53,8 @@ pub struct Proposal<'a, C: CommandHandler> {
 pub(crate) struct ProposalContext<'a, C: CommandHandler> {
     /// The leader's speculative state.
     pub state: &'a mut AppliedState<C>,
+    /// The stable state, while steps of a long command are uncommitted.
+    pub stable_state_behind_steps: Option<&'a C::State>,
     pub soft: &'a mut C::SoftState,
     pub rng: &'a mut Rng,
     pub now: MonoTime,
@@ -73,6 +75,8 @@ pub(crate) struct ProposalResult<R, E> {
     non_record_work: usize,
     pub allow_split: bool,
     pub dry_run: bool,
+    /// Whether the response need not wait for earlier records.
+    pub can_respond_early: bool,
     pub early_return_reason: Option<EarlyReturnReason<E>>,
 }
 
@@ -83,6 +87,7 @@ impl<R, E> Default for ProposalResult<R, E> {
             non_record_work: 0,
             allow_split: false,
             dry_run: false,
+            can_respond_early: false,
             early_return_reason: None,
         }
     }
@@ -198,6 +203,17 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// Drops the records in the end: only the response is needed.
     pub fn set_dry_run(&mut self) {
         self.result.dry_run = true;
+    }
+
+    /// Lets the response overtake the uncommitted steps of long commands, if `is_valid` returns `true`. Its
+    /// arguments are the stable state and [`state`](Self::state). It must check that the response is the same in
+    /// both, so that the response reveals nothing that a change of leader can still discard.
+    ///
+    /// This has no effect while no step is uncommitted, or if the command has records or earlier steps.
+    pub fn respond_early_if(&mut self, is_valid: impl FnOnce(&C::State, &C::State) -> bool) {
+        if let Some(stable) = self.context.stable_state_behind_steps {
+            self.result.can_respond_early = is_valid(stable, self.state());
+        }
     }
 
     /// The soft state, to change. [`CommandHandler::on_command_failed`] has to revert such changes.

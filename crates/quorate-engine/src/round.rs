@@ -36,6 +36,7 @@ pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub config: &'a EngineConfig,
     pub rng: &'a mut Rng,
     pub leader: &'a mut LeaderState<C>,
+    pub stable_state: &'a C::State,
     pub queue: &'a mut CommandQueue<C::Command>,
     pub pending_responses: &'a mut PendingResponses<C::Response>,
     pub outputs: &'a mut VecDeque<EngineOutput<C::Response, C::Error>>,
@@ -275,8 +276,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         &mut self,
         job: &Job<C>,
     ) -> Result<OutcomeAndProposal<C>, ErrorCause<C::Error>> {
+        let has_uncommitted_steps = self.leader.has_uncommitted_steps();
         let context = ProposalContext {
             state: &mut self.leader.speculative,
+            stable_state_behind_steps: has_uncommitted_steps.then_some(self.stable_state),
             soft: &mut self.leader.soft,
             rng: self.rng,
             now: self.now,
@@ -430,7 +433,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         for (offset, record) in (base.0..).zip(&proposal.records) {
             self.update_transaction_responses(C::transaction_marker(record), Offset(offset + 1));
         }
-        self.process_outcome(job.kind, outcome, !proposal.records.is_empty());
+        self.process_outcome(job, outcome, proposal);
 
         updated.map_err(|panic| self.fail_soft_state(panic))
     }
@@ -484,13 +487,17 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
     fn process_outcome(
         &mut self,
-        job: JobKind<C>,
+        job: Job<C>,
         outcome: JobOutcome<C::Response>,
-        has_records: bool,
+        proposal: &ProposalResult<C::Record, C::Error>,
     ) {
         let end = self.leader.speculative.end();
+        let has_records = !proposal.records.is_empty();
 
-        match (job, outcome) {
+        // A command always waits for its own records, which an earlier step may have appended.
+        let responds_early = proposal.can_respond_early && !has_records && job.progress.is_none();
+
+        match (job.kind, outcome) {
             (kind, JobOutcome::Paused(progress)) => {
                 if has_records {
                     self.leader.on_step_appended(end);
@@ -508,6 +515,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 self.leader.schedule_task(task, self.now + delay);
             }
 
+            (JobKind::Command(command), JobOutcome::Response(response)) if responds_early => {
+                let result = Ok(response);
+                self.outputs.push_back(EngineOutput::Response { id: command.id, result });
+            }
             (JobKind::Command(command), JobOutcome::Response(response)) => {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.

@@ -4,6 +4,11 @@
 //! 2. The broker's partitions are updated for that state, in steps.
 //! 3. Replicas in failed directories leave their ISRs, in steps.
 //! 4. A change of the cordoned directories is written.
+//!
+//! The response waits for the commit of all earlier records, with one exception. A broker that is
+//! unfenced and stays so does not wait for the steps of a long operation, if its registration is
+//! committed. Its response says nothing about partitions or other brokers. The permission to shut
+//! down does, so it always waits.
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{BrokerRegistration, MetadataImage, SelectionPosition};
@@ -102,6 +107,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         if !is_outdated {
             update_cordoned_directories(proposal, request)?;
         }
+
+        if next_state == BrokerControlState::Unfenced && !was_fenced {
+            proposal.respond_early_if(|stable, latest| {
+                has_same_registration(C::image(stable), C::image(latest), id)
+            });
+        }
         Ok(response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow))
     }
 
@@ -198,6 +209,14 @@ fn update_cordoned_directories<C: ControllerContext>(
         return Ok(());
     }
     proposal.push_metadata(cordoned_directories_record(id, epoch, cordoned))
+}
+
+/// Whether both images have the same registration of the broker, from the same record.
+fn has_same_registration(one: &MetadataImage, other: &MetadataImage, id: NodeId) -> bool {
+    // The offset decides whether the broker has caught up, but `==` ignores it.
+    one.broker(id).zip(other.broker(id)).is_some_and(|(one, other)| {
+        one == other && one.registration_offset == other.registration_offset
+    })
 }
 
 /// The registered broker that sent the heartbeat, if the broker epoch is current.

@@ -65,6 +65,11 @@ pub enum Command {
         names: Vec<String>,
         owner: u32,
     },
+    /// Runs the command, whose response may be early if the lease `name` is stable.
+    Early {
+        name: String,
+        command: Box<Command>,
+    },
     /// Begins a transaction over several commands. `Close` ends it.
     Begin,
     Close {
@@ -200,6 +205,11 @@ impl CommandHandler for LeaseService {
                 Ok(Response::Acquired(proposal.records().len() - before))
             }
             Command::AcquireInSteps { names, owner } => acquire_in_steps(proposal, names, *owner),
+            Command::Early { name, command } => {
+                proposal
+                    .respond_early_if(|stable, latest| look(stable, name) == look(latest, name));
+                self.handle(proposal, command)
+            }
             Command::Begin if proposal.open_transaction().is_none() => {
                 proposal.push(Record::Begin)?;
                 Ok(Response::Done)

@@ -42,8 +42,12 @@ fn other_commands_run_between_the_steps_of_a_long_one() {
 }
 
 #[test]
-fn at_most_two_steps_are_uncommitted() {
-    let mut node = node_with_small_steps();
+fn the_number_of_uncommitted_steps_is_limited() {
+    let mut node = TestNode::with_config(EngineConfig {
+        step_records_max: 3,
+        uncommitted_steps_max: 2,
+        ..EngineConfig::default()
+    });
     let long = node.submit(acquire_in_steps(1, 9));
     node.process();
     node.process();
@@ -62,6 +66,46 @@ fn at_most_two_steps_are_uncommitted() {
     let held = Response::Held { by: 1, token: Offset(2) };
     let expected = [ok(short, held), ok(long, Response::Acquired(9))];
     assert_eq!(responses(&mut node), expected);
+}
+
+fn early(name: &str, command: Command) -> Command {
+    Command::Early { name: name.to_string(), command: Box::new(command) }
+}
+
+#[test]
+fn a_response_overtakes_uncommitted_steps_only_if_they_do_not_affect_it() {
+    let mut node = node_with_small_steps();
+    node.submit(acquire_in_steps(1, 9));
+    node.process();
+    node.submit(early("1-0", look("1-0")));
+    node.submit(look("other"));
+    let unaffected = node.submit(early("other", look("other")));
+    node.process();
+    assert_eq!(responses(&mut node), [ok(unaffected, Response::Free)]);
+}
+
+#[test]
+fn a_response_overtakes_nothing_without_uncommitted_steps() {
+    let mut node = node_with_small_steps();
+    node.submit(acquire("a", 1));
+    node.submit(early("other", look("other")));
+    node.process();
+    assert_eq!(responses(&mut node), []);
+}
+
+#[test]
+fn a_response_never_overtakes_the_records_of_its_own_command() {
+    let mut node = node_with_small_steps();
+    // The second step finds its name taken, so it has no records.
+    let names = ["a", "b", "c", "a"].map(String::from).to_vec();
+    node.submit(early("other", Command::AcquireInSteps { names, owner: 1 }));
+    node.process();
+    node.submit(early("other", acquire("d", 2)));
+    node.process();
+    assert_eq!(node.engine.paused_job_count(), 0);
+    assert_eq!(responses(&mut node), []);
+    node.commit();
+    assert_eq!(responses(&mut node).len(), 2);
 }
 
 #[test]

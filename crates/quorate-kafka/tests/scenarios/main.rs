@@ -9,6 +9,7 @@ mod brokers;
 mod cluster;
 mod configs;
 mod conformance;
+mod early_heartbeats;
 mod elections;
 mod features;
 mod kafka_4_3;
