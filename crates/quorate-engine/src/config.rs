@@ -18,8 +18,9 @@ pub struct EngineConfig {
     pub round_bytes_max: usize,
     /// Records, or units of other work, after which a long command [pauses](crate::Proposal::pause).
     pub step_records_max: usize,
-    /// Steps of long commands that are appended and not committed. A response waits for everything that was
-    /// appended before it, unless it can be [sent early](crate::Proposal::respond_early_if).
+    /// Steps of long commands that are appended and not committed; fewer if they began 25 ms or more apart. A
+    /// response waits for everything that was appended before it, unless it can be
+    /// [sent early](crate::Proposal::respond_early_if).
     pub uncommitted_steps_max: usize,
     /// Responses that wait for their commit. At this limit no command is handled.
     pub pending_responses_max: usize,
@@ -38,7 +39,7 @@ impl Default for EngineConfig {
             round_records_max: 1_000,
             round_bytes_max: 1 << 20,
             step_records_max: 2_000,
-            uncommitted_steps_max: 2,
+            uncommitted_steps_max: 8,
             pending_responses_max: 65_536,
             log_full_backoff: Duration::from_millis(10),
             task_retry_backoff: Duration::from_secs(300),

@@ -17,6 +17,10 @@ use crate::round::Job;
 /// For how long heartbeats may delay a task that is due.
 const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
 
+/// No further step runs while the uncommitted ones began at least this far apart. So only two slow steps are
+/// uncommitted: more would delay responses, and followers would apply too much at once to fetch in time.
+const UNCOMMITTED_STEPS_SPAN_MAX: Duration = Duration::from_millis(25);
+
 pub(crate) struct LeaderState<C: CommandHandler> {
     pub epoch: Epoch,
     /// The state with every appended record, and those of the current round.
@@ -33,8 +37,13 @@ pub(crate) struct LeaderState<C: CommandHandler> {
     task_delayed_since: Option<MonoTime>,
     /// Commands and tasks that have more steps to go, in the order of their next steps.
     pub paused_jobs: VecDeque<Job<C>>,
-    /// The end offsets of steps that are appended and not committed.
-    uncommitted_step_ends: VecDeque<Offset>,
+    uncommitted_steps: VecDeque<UncommittedStep>,
+}
+
+/// A step whose records are appended and not committed.
+struct UncommittedStep {
+    started_at: MonoTime,
+    end: Offset,
 }
 
 /// The state after a round.
@@ -66,7 +75,7 @@ impl<C: CommandHandler> LeaderState<C> {
             task_schedule,
             task_delayed_since: None,
             paused_jobs: VecDeque::new(),
-            uncommitted_step_ends: VecDeque::new(),
+            uncommitted_steps: VecDeque::new(),
         }
     }
 
@@ -83,23 +92,26 @@ impl<C: CommandHandler> LeaderState<C> {
     }
 
     /// The records of a step are appended and end before `end`.
-    pub fn on_step_appended(&mut self, end: Offset) {
-        self.uncommitted_step_ends.push_back(end);
+    pub fn on_step_appended(&mut self, started_at: MonoTime, end: Offset) {
+        self.uncommitted_steps.push_back(UncommittedStep { started_at, end });
     }
 
     pub fn has_uncommitted_steps(&self) -> bool {
-        !self.uncommitted_step_ends.is_empty()
+        !self.uncommitted_steps.is_empty()
     }
 
     /// Whether a paused command may run its next step now.
     pub fn can_run_step(&self, uncommitted_steps_max: usize) -> bool {
-        !self.paused_jobs.is_empty()
-            && self.uncommitted_step_ends.len() < uncommitted_steps_max.max(1)
+        let steps = &self.uncommitted_steps;
+        let are_slow = steps.front().zip(steps.back()).is_some_and(|(oldest, newest)| {
+            newest.started_at.since(oldest.started_at) >= UNCOMMITTED_STEPS_SPAN_MAX
+        });
+        !self.paused_jobs.is_empty() && steps.len() < uncommitted_steps_max.max(1) && !are_slow
     }
 
     /// Advances `committed` to the latest checkpoint before `high_watermark`.
     pub fn advance_committed(&mut self, high_watermark: Offset, committed: &mut AppliedState<C>) {
-        self.uncommitted_step_ends.retain(|end| *end > high_watermark);
+        self.uncommitted_steps.retain(|step| step.end > high_watermark);
         let is_committed =
             |checkpoint: &RoundCheckpoint<C>| checkpoint.state_after.end() <= high_watermark;
         while self.checkpoints.front().is_some_and(is_committed) {

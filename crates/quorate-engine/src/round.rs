@@ -500,7 +500,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         match (job.kind, outcome) {
             (kind, JobOutcome::Paused(progress)) => {
                 if has_records {
-                    self.leader.on_step_appended(end);
+                    self.leader.on_step_appended(self.now, end);
                 }
                 let progress = Some(progress);
                 self.leader.paused_jobs.push_back(Job { kind, progress });

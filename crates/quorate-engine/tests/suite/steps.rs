@@ -1,5 +1,7 @@
 //! Commands that run in several steps.
 
+use std::time::Duration;
+
 use quorate_engine::{CommandError, EngineConfig, EngineOutput, Priority};
 use quorate_types::{MonoTime, Offset};
 
@@ -66,6 +68,23 @@ fn the_number_of_uncommitted_steps_is_limited() {
     let held = Response::Held { by: 1, token: Offset(2) };
     let expected = [ok(short, held), ok(long, Response::Acquired(9))];
     assert_eq!(responses(&mut node), expected);
+}
+
+#[test]
+fn eight_fast_steps_are_uncommitted_but_only_two_slow_ones() {
+    for (step_ms, steps) in [(1, 8), (10, 4), (100, 2)] {
+        let mut node = node_with_small_steps();
+        let from = node.end();
+        node.submit(acquire_in_steps(1, 60));
+        for _ in 0..9 {
+            node.process();
+            node.now = node.now + Duration::from_millis(step_ms);
+        }
+        assert_eq!(node.appended(from).len(), steps, "steps of {step_ms} ms");
+
+        node.commit();
+        assert_eq!(node.engine.deadline(), Some(MonoTime::ZERO), "it goes on");
+    }
 }
 
 fn early(name: &str, command: Command) -> Command {
