@@ -117,6 +117,7 @@ impl<C: ControllerContext> ManagerProposal for Proposal<'_, C> {
         C::image(self.state())
     }
 
+    #[inline]
     fn push_metadata(&mut self, record: VersionedRecord) -> Result<(), EarlyReturn> {
         self.push(C::record(record))
     }

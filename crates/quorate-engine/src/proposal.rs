@@ -118,6 +118,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// # Errors
     /// When the record cannot be applied, or exceeds the size of an atomic proposal. From then on every
     /// push fails, and the proposal is dropped whatever the controller returns.
+    #[inline]
     pub fn push(&mut self, record: C::Record) -> Result<(), EarlyReturn> {
         // A controller may ignore the error of a push. The state can be half changed by then, so no
         // further record may be applied to it.

@@ -79,8 +79,8 @@ type OutcomeAndProposal<C> = (
 struct RoundProgress<C: CommandHandler> {
     /// A state from before the latest proposal, to restore.
     restore_point: AppliedState<C>,
-    /// The records appended since the restore point.
-    records_since_restore_point: Vec<C::Record>,
+    /// The records appended since the restore point, by job.
+    records_since_restore_point: Vec<Vec<C::Record>>,
     jobs: usize,
     records: usize,
     /// Those of the records that are from tasks which have ended.
@@ -253,7 +253,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 }
                 let finished = self.finish_job(base, job, outcome, &proposal);
                 round.records += proposal.records.len();
-                round.records_since_restore_point.extend(proposal.records);
+                round.records_since_restore_point.push(proposal.records);
                 finished
             }
             Err(LogAppendError::TooLarge) => self.fail_job(round, job.kind, ErrorCause::TooLarge),
@@ -290,6 +290,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             progress: job.progress.as_deref(),
         };
         let mut result = ProposalResult::default();
+        if job.progress.is_some() {
+            result.records.reserve(self.config.step_records_max.min(self.config.batch_records_max));
+        }
         let mut proposal = Proposal::new(context, &mut result);
 
         // The controller may be a user's code. Its panic fails this job only.
@@ -360,7 +363,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // Failures are rare, so they pay instead: the records since the restore point are applied
         // again.
         let mut state = round.restore_point.clone();
-        for record in round.records_since_restore_point.drain(..) {
+        for record in round.records_since_restore_point.drain(..).flatten() {
             let applied = state.apply_record(&record);
             assert!(applied.is_ok(), "an appended record cannot be applied again");
         }

@@ -173,6 +173,7 @@ impl MetadataVersion {
     }
 
     /// The record with its version.
+    #[inline]
     pub fn versioned(self, record: impl Into<MetadataRecord>) -> VersionedRecord {
         let data = record.into();
         VersionedRecord { version: self.record_version(&data), data }

@@ -19,6 +19,8 @@
 //! The image increases the partition epoch with every record, and the leader epoch with every
 //! record that names a leader.
 
+use std::borrow::Cow;
+
 use quorate_metadata::{
     DirectoryList, LeaderRecovery, MetadataVersion, NodeList, Partition, PartitionId,
 };
@@ -59,24 +61,25 @@ pub(super) struct PartitionChangeBuilder<'a> {
     partition: &'a Partition,
     target_isr: NodeList,
     target_elr: NodeList,
-    target_replicas: NodeList,
-    target_removing: NodeList,
-    target_adding: NodeList,
+    target_replicas: Cow<'a, NodeList>,
+    target_removing: Cow<'a, NodeList>,
+    target_adding: Cow<'a, NodeList>,
     target_recovery_state: LeaderRecovery,
     unclean_shutdown_replica: Option<NodeId>,
 }
 
 impl<'a> PartitionChangeBuilder<'a> {
     /// A builder without changes.
+    #[inline]
     pub fn new(id: PartitionId, partition: &'a Partition) -> PartitionChangeBuilder<'a> {
         PartitionChangeBuilder {
             id,
             partition,
             target_isr: NodeList::from_slice(&partition.isr),
             target_elr: NodeList::from_slice(&partition.elr),
-            target_replicas: NodeList::from_slice(&partition.replicas),
-            target_removing: NodeList::from_slice(&partition.removing),
-            target_adding: NodeList::from_slice(&partition.adding),
+            target_replicas: Cow::Borrowed(&partition.replicas),
+            target_removing: Cow::Borrowed(&partition.removing),
+            target_adding: Cow::Borrowed(&partition.adding),
             target_recovery_state: partition.leader_recovery,
             unclean_shutdown_replica: None,
         }
@@ -89,6 +92,7 @@ impl<'a> PartitionChangeBuilder<'a> {
     }
 
     /// Removes `node` from the ISR.
+    #[inline]
     pub fn remove_from_isr(mut self, node: NodeId) -> Self {
         self.target_isr.retain(|member| *member != node);
         self
@@ -113,9 +117,9 @@ impl<'a> PartitionChangeBuilder<'a> {
         removing: NodeList,
         adding: NodeList,
     ) -> Self {
-        self.target_replicas = replicas;
-        self.target_removing = removing;
-        self.target_adding = adding;
+        self.target_replicas = Cow::Owned(replicas);
+        self.target_removing = Cow::Owned(removing);
+        self.target_adding = Cow::Owned(adding);
         self
     }
 
@@ -170,12 +174,12 @@ impl<'a> PartitionChangeBuilder<'a> {
         // A replica that stays and is down does not hold up the move of another one, as in Kafka 4.4.
         // But if more replicas leave than come, the ISR would lose members without a replacement.
         let is_shrinking = self.target_adding.len() < self.target_removing.len();
-        let awaited = if is_shrinking { &replicas } else { &self.target_adding };
+        let awaited = if is_shrinking { &replicas } else { &*self.target_adding };
         if awaited.iter().all(|node| isr.contains(node)) {
             self.target_isr = isr;
-            self.target_replicas = replicas;
-            self.target_removing.clear();
-            self.target_adding.clear();
+            self.target_replicas = Cow::Owned(replicas);
+            self.target_removing = Cow::default();
+            self.target_adding = Cow::default();
         }
     }
 
@@ -324,7 +328,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         directory: impl Fn(NodeId) -> DirectoryId,
         record: &mut PartitionChangeRecord,
     ) {
-        if self.target_replicas != self.partition.replicas {
+        if *self.target_replicas != self.partition.replicas {
             record.replicas = Some(node_ids_to_wire(&self.target_replicas));
             if rules.metadata_version.has_directories() {
                 let known = |node| self.partition.directory(node);
@@ -337,10 +341,10 @@ impl<'a> PartitionChangeBuilder<'a> {
             }
         }
 
-        if self.target_removing != self.partition.removing {
+        if *self.target_removing != self.partition.removing {
             record.removing_replicas = Some(node_ids_to_wire(&self.target_removing));
         }
-        if self.target_adding != self.partition.adding {
+        if *self.target_adding != self.partition.adding {
             record.adding_replicas = Some(node_ids_to_wire(&self.target_adding));
         }
     }

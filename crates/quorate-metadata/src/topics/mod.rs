@@ -257,6 +257,7 @@ impl Topics {
         self.slots.get(slot).map(|entry| Topic { topics, entry })
     }
 
+    #[inline(always)]
     fn unpack_partition(&self, ordinal: u32, packed: &PackedPartition) -> Option<Partition> {
         if packed.is_out_of_line() {
             return self.out_of_line.get(&ordinal).map(|partition| (**partition).clone());

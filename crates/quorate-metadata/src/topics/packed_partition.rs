@@ -111,6 +111,7 @@ impl PackedPartition {
     }
 
     /// Unpacks the partition. Returns `None` if it is stored out of line.
+    #[inline(always)]
     pub(super) fn unpack(&self, directories: &DirectoryInterner) -> Option<Partition> {
         let leader_recovery = match self.layout {
             PackedLayout::Recovered => LeaderRecovery::Recovered,

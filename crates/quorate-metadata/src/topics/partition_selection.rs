@@ -77,7 +77,9 @@ impl Topics {
                 let next = Some(SelectionPosition(ordinal));
                 return SelectionChunk { partitions, next };
             }
-            partitions.extend(filter.partition_at(ordinal));
+            if let Some(selected) = filter.partition_at(ordinal) {
+                partitions.push(selected);
+            }
         }
         SelectionChunk { partitions, next: None }
     }
@@ -114,6 +116,7 @@ impl<'a> PartitionFilter<'a> {
         PartitionFilter { topics, selection, directory_number: directory }
     }
 
+    #[inline(always)]
     fn partition_at(&self, ordinal: u32) -> Option<(PartitionId, Partition)> {
         let packed = self.topics.packed_partitions.get(ordinal)?;
         if !packed.is_out_of_line() && !self.matches_packed(packed) {
