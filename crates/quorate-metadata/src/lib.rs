@@ -12,6 +12,7 @@
 //! - The [`authorizer`] checks the permissions of a client by the access rules of an image.
 //! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log directory.
 //! - With the feature `serde`, `Table` gives types to the keys and values of a user's table.
+//! - With the feature `triomphe`, partitions are changed and loaded faster. Kafka's nodes enable it.
 //!
 //! The crate does no other I/O and decides no changes. It applies the changes that the controller has
 //! decided.

@@ -2,9 +2,7 @@
 
 use std::ops::Range;
 
-use triomphe::Arc;
-
-use super::radix_tree::RadixTree;
+use super::radix_tree::{Arc, RadixTree};
 
 const CHUNK_LEN: u32 = 4096;
 const CHUNK_WORDS: usize = CHUNK_LEN as usize / 64;

@@ -7,8 +7,11 @@
 //! needs an atomic write for that, because of its weak references. That of `triomphe` only reads.
 
 use std::ops::Range;
+#[cfg(not(feature = "triomphe"))]
+pub(super) use std::sync::Arc;
 
-use triomphe::Arc;
+#[cfg(feature = "triomphe")]
+pub(super) use triomphe::Arc;
 
 const FAN_OUT: usize = 16;
 const BITS: u32 = 4;
