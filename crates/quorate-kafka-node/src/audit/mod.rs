@@ -24,8 +24,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_kafka::authorizer::required_cluster_operation;
 use quorate_kafka::{Principal, RequestContext};
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
@@ -45,25 +46,10 @@ pub const REJECTIONS_KEPT_MAX: usize = 100;
 /// A larger request is kept only if it can have many changes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether a controller audits all requests of this API. That includes every API that is not listed here as a read or
-/// as traffic between nodes, so a new one cannot be forgotten.
+/// Whether a controller audits all requests of this API. That includes every API that is neither listed here as a read
+/// nor reserved for nodes, so a new one cannot be forgotten.
 pub fn is_administrative(api: ApiKey) -> bool {
-    let is_between_nodes = matches!(
-        api,
-        ApiKey::Fetch
-            | ApiKey::FetchSnapshot
-            | ApiKey::Vote
-            | ApiKey::BeginQuorumEpoch
-            | ApiKey::EndQuorumEpoch
-            | ApiKey::UpdateRaftVoter
-            | ApiKey::Envelope
-            | ApiKey::BrokerRegistration
-            | ApiKey::BrokerHeartbeat
-            | ApiKey::ControllerRegistration
-            | ApiKey::AlterPartition
-            | ApiKey::AssignReplicasToDirs
-            | ApiKey::AllocateProducerIds
-    );
+    let is_between_nodes = required_cluster_operation(api) == Some(AclOperation::CLUSTER_ACTION);
     let is_read = matches!(
         api,
         ApiKey::ApiVersions
