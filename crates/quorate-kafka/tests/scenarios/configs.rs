@@ -428,12 +428,14 @@ fn groups_metrics_and_nodes_are_described() {
     assert_eq!(group.configs.len(), 21);
     let metrics = describe_resource(&cluster, METRICS, "m", None);
     assert_eq!(metrics.configs.len(), 3);
+
     let changes = [
         (0, "ssl.key.password", Some("hush")),
         (0, "message.max.bytes", Some("1000")),
         (0, "rsm.config.s3.access.key.id", Some("hush")),
     ];
     assert_eq!(cluster.alter_configs((BROKER, "1"), &changes), NoError);
+
     let broker = describe_resource(&cluster, BROKER, "1", None);
     let names = [
         "delegation.token.secret.key",
@@ -474,6 +476,7 @@ fn groups_metrics_and_nodes_are_described() {
             ("ssl.key.password", None, 5, true),
         ]
     );
+
     let bytes = named[1];
     let synonyms = bytes.synonyms.iter();
     let synonyms: Vec<_> = synonyms.map(|it| (it.value.as_deref(), it.source)).collect();
@@ -482,6 +485,7 @@ fn groups_metrics_and_nodes_are_described() {
         named.map(|it| it.read_only),
         [true, false, true, false, true, true, true, true, false]
     );
+
     // A node does not describe other nodes.
     let other = describe_resource(&cluster, BROKER, "2", None);
     assert_eq!(other.error_code, ErrorCode::InvalidRequest);
@@ -514,6 +518,7 @@ fn describe_cluster_lists_the_controllers_with_a_listener() {
                 ..Default::default()
             });
     }
+
     let describe_controllers = |image: &MetadataImage, endpoint_type, version, leader| {
         let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
         let context = DescribeClusterContext {
@@ -531,6 +536,7 @@ fn describe_cluster_lists_the_controllers_with_a_listener() {
         (response.error_code, response.controller_id, nodes),
         (NoError, 101, vec![100, 101])
     );
+
     use ErrorCode::*;
     let (current, empty) = (cluster.image(), MetadataImage::default());
     let older = Cluster::at_metadata_version(14);

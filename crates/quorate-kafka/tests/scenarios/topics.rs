@@ -130,6 +130,7 @@ fn invalid_topics_are_rejected_with_the_first_error() {
     cluster.register_broker(3);
     cluster.create_assigned_topic("taken", &[&[1]]);
     cluster.create_assigned_topic("foo.bar", &[&[1]]);
+
     let with = |topic: CreatableTopic, name: &str, value: Option<&str>| CreatableTopic {
         configs: vec![topic_config(name, value)],
         ..topic
@@ -141,6 +142,7 @@ fn invalid_topics_are_rejected_with_the_first_error() {
     doubled.assignments[1].partition_index = 0;
     let mut counted = assigned_topic("counted", &[&[1]], &[]);
     counted.num_partitions = 1;
+
     let cases = [
         (
             ErrorCode::InvalidTopicException,
@@ -190,6 +192,7 @@ fn invalid_topics_are_rejected_with_the_first_error() {
         ),
         (NoError, vec![assigned_topic("good", &[&[3, 1]], &[])]),
     ];
+
     let cases = cases.into_iter().flat_map(|(code, topics)| {
         let topics = topics.into_iter();
         topics.map(move |topic| (topic.clone(), (topic.name, code)))

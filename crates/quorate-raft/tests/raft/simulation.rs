@@ -57,6 +57,7 @@ fn inject_fault(cluster: &mut Cluster, rng: &mut Rng) {
     let id = ids[rng.index(ids.len())];
     let other = ids[rng.index(ids.len())];
     let runs = cluster.nodes[&id].raft.is_some();
+
     match rng.below(20) {
         0 | 1 if runs => cluster.crash(id, rng.one_in(2)),
         0..=3 if !runs => cluster.start(id),

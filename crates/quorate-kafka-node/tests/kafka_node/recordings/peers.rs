@@ -18,6 +18,7 @@ use super::recording::{Entry, decode};
 pub fn normalize_request(frame: &Bytes) -> Bytes {
     let (mut header, mut request) = decode(frame);
     header.correlation_id = 0;
+
     match &mut request {
         Request::ApiVersions(request) => {
             request.client_software_name.clear();
@@ -68,6 +69,7 @@ pub fn normalize_request(frame: &Bytes) -> Bytes {
         }
         _ => {}
     }
+
     request.to_frame(&header).unwrap()
 }
 
@@ -76,6 +78,7 @@ pub fn normalize_response(request: &Bytes, response: &Bytes) -> Bytes {
     let (header, _) = decode(request);
     let (api, version) = (ApiKey::from_code(header.api_key), header.api_version);
     let mut response = Response::from_frame(api, version, header.correlation_id, response).unwrap();
+
     match &mut response {
         Response::Vote(response) => {
             for partition in response.topics.iter_mut().flat_map(|t| &mut t.partitions) {
@@ -123,6 +126,7 @@ pub fn normalize_response(request: &Bytes, response: &Bytes) -> Bytes {
         }
         _ => {}
     }
+
     response.to_frame(version, 0).unwrap()
 }
 
