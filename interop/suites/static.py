@@ -4,7 +4,7 @@ import re
 import time
 
 from harness.controllers import Controller, in_parallel
-from harness.procs import free_ports, wait_until
+from harness.procs import free_ports, wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.steps import Skipped, check, one_line, step
 
@@ -23,6 +23,16 @@ class StaticSuite(FullClusterSuite):
         out = self.cluster.controller_tool("kafka-features", "describe")
         found = re.search(r"Feature: kraft.version.*FinalizedVersionLevel: (\d+)", out)
         return found and int(found[1])
+
+    def wait_until_voters_report_versions(self):
+        """Waits until the leader would accept kraft.version 1. A static voter reports its versions to each new leader,
+        but only one fetch timeout after it has become a follower."""
+        wait_for_value(
+            lambda: self.cluster.broker_tool("kafka-features", "upgrade", "--feature", "kraft.version=1", "--dry-run", ok=False),
+            lambda out: "kraft.version can be upgraded to 1" in out,
+            60,
+            "successful dry run of the upgrade to kraft.version 1",
+        )
 
     # -- static voters ------------------------------------------------------------------------
     @step("a cluster with controller.quorum.voters starts with kraft.version 0", setup=True)
@@ -85,6 +95,9 @@ class StaticSuite(FullClusterSuite):
         if self.cluster.kind == "jvm" and self.kafka.release < (4, 1):
             raise Skipped("Kafka's controllers can upgrade kraft.version since 4.1")
         self.cluster.wait_for_roles(dict.fromkeys((1, 2, 3), VOTER))
+        self.wait_until_voters_report_versions()
+        check(self.kraft_version() == 0, "the dry run has changed kraft.version")
+
         output = self.cluster.broker_tool("kafka-features", "upgrade", "--release-version", self.kafka.metadata_release)
         check("metadata.version was upgraded to" in output, output)
         if self.kraft_version() == 0:
