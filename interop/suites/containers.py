@@ -132,7 +132,10 @@ class ContainersSuite:
         address = engine.address(pods[0].host, CONTROLLER_PORT)
         health = [str(self.context.quorate), "health", "--without", "1", "--bootstrap-controller", address]
         wait_until(lambda: run(health)[0] == 0, 60, "majority without pod 1")
+
+        # The voters do not change, so only the probe shows that the process runs and handles SIGTERM.
         servers[1].start()
+        wait_until(lambda: probe(pods[1], "readinessProbe") == 200, 60, "readiness of the restarted pod")
         after = self.wait_for_voters(engine, pods)
 
         codes = [server.terminate(30) for server in servers]
