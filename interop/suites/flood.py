@@ -112,7 +112,6 @@ class FloodSuite:
         self.context = context
         self.cluster = None
         self.background = None
-        self.random = random.Random(SEED)
         self.leader = None
         self.elections = 0
         self.logged = {}
@@ -231,12 +230,14 @@ class FloodSuite:
     @step(f"{SECONDS} s of damaged frames to all controllers have no effect", needs=["start"])
     def damaged(self):
         frames, sent, connections = self.frames(), 0, []
+        # The number of frames depends on the machine, so no other step shares this generator.
+        rng = random.Random(SEED)
         end = time.monotonic() + SECONDS
         while time.monotonic() < end:
             address = self.cluster.controllers[sent % len(self.cluster.controllers)]
             client = self.connect(address)
-            for _ in range(self.random.randrange(1, 4)):
-                client.send(framed(wire.damage(self.random, self.random.choice(frames))))
+            for _ in range(rng.randrange(1, 4)):
+                client.send(framed(wire.damage(rng, rng.choice(frames))))
                 sent += 1
             connections.append(client)
             if len(connections) > 100:
@@ -250,10 +251,10 @@ class FloodSuite:
         extremes = [struct.pack(">i", n) for n in (-1, -(1 << 31), (1 << 31) - 1)]
         extremes += [struct.pack(">q", n) for n in (-1, -(1 << 63), (1 << 63) - 1)]
         extremes += [b"\x80\x00", b"\x7f\xff", b"\x00", b"\x01", b"\xff\xff\xff\xff\x0f", b"\xff\xff\xff\xff\x07"]
-        sent, connections = 0, []
+        rng, sent, connections = random.Random(SEED), 0, []
         for frame in self.frames():
             for at in range(8, len(frame), 3):
-                for extreme in self.random.sample(extremes, 4):
+                for extreme in rng.sample(extremes, 4):
                     client = self.connect()
                     client.send(framed(frame[:at] + extreme + frame[at + len(extreme) :]))
                     connections.append(client)
