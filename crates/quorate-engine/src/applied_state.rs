@@ -154,9 +154,8 @@ impl<M: ReplicatedState> AppliedState<M> {
     /// Applies the record at the end offset. After an error the state is invalid.
     pub(crate) fn apply_record(&mut self, record: &M::Record) -> Result<(), ApplyError<M::Error>> {
         let offset = self.end.offset;
-        match (M::transaction_marker(record), self.transaction.take()) {
-            (TransactionMarker::None, transaction) => {
-                self.transaction = transaction;
+        match (M::transaction_marker(record), self.transaction_start_offset()) {
+            (TransactionMarker::None, _) => {
                 M::apply(&mut self.state, record, offset)
                     .map_err(|error| ApplyError::Rejected { offset, error })?;
             }
@@ -166,15 +165,13 @@ impl<M: ReplicatedState> AppliedState<M> {
                     state_before: self.state.clone(),
                 });
             }
-            (TransactionMarker::End, Some(_)) => {}
-            (TransactionMarker::Abort, Some(transaction)) => self.state = transaction.state_before,
-            (marker, transaction) => {
-                return Err(ApplyError::UnexpectedMarker {
-                    offset,
-                    marker,
-                    open: transaction.map(|transaction| transaction.start_offset),
-                });
+            (TransactionMarker::End, Some(_)) => self.transaction = None,
+            (TransactionMarker::Abort, Some(_)) => {
+                if let Some(transaction) = self.transaction.take() {
+                    self.state = transaction.state_before;
+                }
             }
+            (marker, open) => return Err(ApplyError::UnexpectedMarker { offset, marker, open }),
         }
 
         self.end.offset += 1;
