@@ -1,5 +1,7 @@
 //! The brokers that can lead partitions and join ISRs.
 
+use std::cell::Cell;
+
 use quorate_engine::Proposal;
 use quorate_metadata::{BrokerRegistration, MetadataImage, Partition};
 use quorate_types::{DirectoryId, NodeId};
@@ -13,12 +15,28 @@ use crate::context::{ControllerContext, ManagerProposal};
 pub(super) struct ActiveBrokers<'a> {
     pub image: &'a MetadataImage,
     pub isr_removals: &'a IsrRemovals,
+    cache: Option<&'a OnlineDirectoryCache>,
 }
+
+/// Whether the directory that was checked last on each broker is online. It is valid while only partitions change.
+///
+/// A step elects thousands of leaders among the same brokers, and to look one up is a tenth of the work for a partition.
+#[derive(Debug, Default)]
+pub(super) struct OnlineDirectoryCache([Cell<Option<(NodeId, DirectoryId, bool)>>; 32]);
 
 impl<'a> ActiveBrokers<'a> {
     /// The active brokers in the state of the proposal.
     pub fn from_proposal<C: ControllerContext>(proposal: &'a Proposal<'_, C>) -> ActiveBrokers<'a> {
-        ActiveBrokers { image: proposal.image(), isr_removals: &proposal.managers().isr_removals }
+        ActiveBrokers {
+            image: proposal.image(),
+            isr_removals: &proposal.managers().isr_removals,
+            cache: None,
+        }
+    }
+
+    /// The same brokers, with fewer lookups.
+    pub fn with_cache(self, cache: &'a OnlineDirectoryCache) -> ActiveBrokers<'a> {
+        ActiveBrokers { cache: Some(cache), ..self }
     }
 
     /// The broker's registration, if the broker is active.
@@ -29,11 +47,31 @@ impl<'a> ActiveBrokers<'a> {
 
     /// Whether the replica on `broker` can lead: the broker is active and the directory is online.
     pub fn can_lead(self, partition: &Partition, broker: NodeId) -> bool {
-        let is_online = |directory| {
-            self.get(broker).is_some_and(|registered| registered.has_online_dir(directory))
-                && !self.isr_removals.has_failed_directory(directory)
+        let Some(directory) = partition.directory(broker) else {
+            return false;
         };
-        partition.directory(broker).is_some_and(is_online)
+        let Some(OnlineDirectoryCache(entries)) = self.cache else {
+            return self.is_online(broker, directory);
+        };
+
+        let entry = &entries[broker.0.unsigned_abs() as usize % entries.len()];
+        match entry.get() {
+            Some((known, known_directory, is_online))
+                if (known, known_directory) == (broker, directory) =>
+            {
+                is_online
+            }
+            _ => {
+                let is_online = self.is_online(broker, directory);
+                entry.set(Some((broker, directory, is_online)));
+                is_online
+            }
+        }
+    }
+
+    fn is_online(self, broker: NodeId, directory: DirectoryId) -> bool {
+        self.get(broker).is_some_and(|registered| registered.has_online_dir(directory))
+            && !self.isr_removals.has_failed_directory(directory)
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) struct PartitionChangeBuilder<'a> {
 
 impl<'a> PartitionChangeBuilder<'a> {
     /// A builder without changes.
-    #[inline]
+    #[inline(always)]
     pub fn new(id: PartitionId, partition: &'a Partition) -> PartitionChangeBuilder<'a> {
         PartitionChangeBuilder {
             id,
@@ -92,16 +92,14 @@ impl<'a> PartitionChangeBuilder<'a> {
     }
 
     /// Removes `node` from the ISR.
-    #[inline]
-    pub fn remove_from_isr(mut self, node: NodeId) -> Self {
+    pub fn remove_from_isr(&mut self, node: NodeId) {
         self.target_isr.retain(|member| *member != node);
-        self
     }
 
     /// Removes `node` from the ISR after an unclean shutdown, so that it does not join the ELR.
-    pub fn remove_after_unclean_shutdown(mut self, node: NodeId) -> Self {
+    pub fn remove_after_unclean_shutdown(&mut self, node: NodeId) {
         self.unclean_shutdown_replica = Some(node);
-        self.remove_from_isr(node)
+        self.remove_from_isr(node);
     }
 
     /// Sets the recovery state of the leader.
@@ -126,7 +124,7 @@ impl<'a> PartitionChangeBuilder<'a> {
     /// Completes the change with the brokers that are active now. Returns its record, or `None` if
     /// nothing differs.
     pub fn build(
-        mut self,
+        &mut self,
         active: ActiveBrokers<'_>,
         rules: &PartitionChangeRules,
     ) -> Option<PartitionChangeRecord> {
@@ -155,15 +153,19 @@ impl<'a> PartitionChangeBuilder<'a> {
             record.leader_recovery_state = self.target_recovery_state.to_wire();
         }
 
-        (!is_empty_change(&record)).then_some(record)
+        if is_empty_change(&record) { None } else { Some(record) }
     }
 
     /// Step 1.
+    #[inline]
     fn complete_reassignment(&mut self) {
-        if self.target_removing.is_empty() && self.target_adding.is_empty() {
-            return;
+        if !self.target_removing.is_empty() || !self.target_adding.is_empty() {
+            self.complete_pending_reassignment();
         }
+    }
 
+    #[cold]
+    fn complete_pending_reassignment(&mut self) {
         let stays = |node: &&NodeId| !self.target_removing.contains(node);
         let isr: NodeList = self.target_isr.iter().filter(stays).copied().collect();
         let replicas: NodeList = self.target_replicas.iter().filter(stays).copied().collect();
@@ -289,11 +291,10 @@ impl<'a> PartitionChangeBuilder<'a> {
             record.isr = Some(node_ids_to_wire(&self.target_isr));
         }
 
-        let shrinks = record.isr.is_some()
-            && self.partition.isr.iter().any(|member| !self.target_isr.contains(member));
-        if shrinks
-            && rules.metadata_version.bumps_leader_epoch_on_shrink()
+        if rules.metadata_version.bumps_leader_epoch_on_shrink()
             && record.leader == LEADER_UNCHANGED
+            && record.isr.is_some()
+            && self.partition.isr.iter().any(|member| !self.target_isr.contains(member))
         {
             record.leader = NodeId::to_wire(self.partition.leader);
         }

@@ -6,7 +6,7 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
+use super::active_brokers::{ActiveBrokers, OnlineDirectoryCache};
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
 use super::election::Election;
 use super::isr_removals::IsrRemovalPosition;
@@ -48,20 +48,23 @@ pub(super) struct BrokerToRemove {
 }
 
 impl BrokerToRemove {
-    /// The change that removes the broker from one partition.
-    pub fn change(self, id: PartitionId, partition: &Partition) -> PartitionChangeBuilder<'_> {
-        let change = PartitionChangeBuilder::new(id, partition);
+    /// Removes the broker from the partition of a change.
+    pub fn remove_from(self, change: &mut PartitionChangeBuilder<'_>) {
         if self.is_clean {
-            change.remove_from_isr(self.id)
+            change.remove_from_isr(self.id);
         } else {
-            change.remove_after_unclean_shutdown(self.id)
+            change.remove_after_unclean_shutdown(self.id);
         }
     }
 }
 
-/// The rules of the last topic, because partitions of a topic mostly follow each other.
+/// What consecutive partition changes have in common. It is valid while only partitions change.
 #[derive(Default)]
-pub(super) struct PartitionChangeRulesCache(Option<(TopicId, PartitionChangeRules)>);
+pub(super) struct PartitionChangeCache {
+    /// The rules of the last topic, because partitions of a topic mostly follow each other.
+    rules: Option<(TopicId, PartitionChangeRules)>,
+    directories: OnlineDirectoryCache,
+}
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Elects leaders of as many leaderless partitions as this step allows. Returns the position for
@@ -71,10 +74,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         from: SelectionPosition,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
-        let mut rules = PartitionChangeRulesCache::default();
+        let mut cache = PartitionChangeCache::default();
         for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, partition| {
-            let change = PartitionChangeBuilder::new(id, partition);
-            self.push_change(proposal, &mut rules, id.topic, change)
+            let mut change = PartitionChangeBuilder::new(id, partition);
+            self.push_change(proposal, &mut cache, id.topic, &mut change)
         })
     }
 
@@ -154,9 +157,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         from: SelectionPosition,
         broker: BrokerToRemove,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
-        let mut rules = PartitionChangeRulesCache::default();
+        let mut cache = PartitionChangeCache::default();
         for_each_selected(proposal, selection, from, |proposal, id, partition| {
-            self.push_change(proposal, &mut rules, id.topic, broker.change(id, partition))
+            let mut change = PartitionChangeBuilder::new(id, partition);
+            broker.remove_from(&mut change);
+            self.push_change(proposal, &mut cache, id.topic, &mut change)
         })
     }
 
@@ -164,16 +169,17 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(super) fn push_change(
         &self,
         proposal: &mut Proposal<'_, C>,
-        cache: &mut PartitionChangeRulesCache,
+        cache: &mut PartitionChangeCache,
         topic: TopicId,
-        change: PartitionChangeBuilder<'_>,
+        change: &mut PartitionChangeBuilder<'_>,
     ) -> Result<(), EarlyReturn> {
-        if cache.0.is_none_or(|(known, _)| known != topic) {
-            cache.0 = self.change_rules(proposal, topic).map(|rules| (topic, rules));
+        if cache.rules.is_none_or(|(known, _)| known != topic) {
+            cache.rules = self.change_rules(proposal, topic).map(|rules| (topic, rules));
         }
 
-        if let Some((_, rules)) = &cache.0
-            && let Some(record) = change.build(ActiveBrokers::from_proposal(proposal), rules)
+        let active = ActiveBrokers::from_proposal(proposal).with_cache(&cache.directories);
+        if let Some((_, rules)) = &cache.rules
+            && let Some(record) = change.build(active, rules)
         {
             proposal.push_metadata(rules.metadata_version.versioned(record))?;
         }

@@ -9,8 +9,8 @@ use quorate_protocol::messages::assign_replicas_to_dirs::{
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
 
 use super::ReplicationControlManager;
-use super::change_builder::assign_directory_record;
-use super::leader_and_isr::{BrokerToRemove, PartitionChangeRulesCache, push_partition_change};
+use super::change_builder::{PartitionChangeBuilder, assign_directory_record};
+use super::leader_and_isr::{BrokerToRemove, PartitionChangeCache, push_partition_change};
 use super::multi_step_requests::handle_each_in_steps;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::error::{ItemError, error_code_and_message};
@@ -47,10 +47,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return reject(ErrorCode::StaleBrokerEpoch);
         }
 
-        let mut rules = PartitionChangeRulesCache::default();
+        let mut cache = PartitionChangeCache::default();
         let replicas = assigned_replicas(request);
         let results = handle_each_in_steps(proposal, replicas, |proposal, (directory, id)| {
-            let assigned = self.assign_replica_to_dir(proposal, &mut rules, id, broker, directory);
+            let assigned = self.assign_replica_to_dir(proposal, &mut cache, id, broker, directory);
             let (error_code, _) = error_code_and_message(assigned)?;
             Ok(ResponsePartitionData {
                 partition_index: id.index,
@@ -79,7 +79,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     fn assign_replica_to_dir(
         &self,
         proposal: &mut Proposal<'_, C>,
-        rules: &mut PartitionChangeRulesCache,
+        cache: &mut PartitionChangeCache,
         id: PartitionId,
         broker: NodeId,
         directory: DirectoryId,
@@ -100,8 +100,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // The failure of the directory was handled before the controller knew of this replica.
         if is_offline && let Some(moved) = proposal.image().topics().partition(id) {
-            let change = BrokerToRemove { id: broker, is_clean: true }.change(id, &moved);
-            self.push_change(proposal, rules, id.topic, change)?;
+            let mut change = PartitionChangeBuilder::new(id, &moved);
+            change.remove_from_isr(broker);
+            self.push_change(proposal, cache, id.topic, &mut change)?;
         }
         Ok(())
     }

@@ -137,7 +137,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
 
         // A move must not lose records, even if the topic allows unclean elections.
-        let change =
+        let mut change =
             change_reassignment(image, id, &before, &node_ids_from_wire(replicas), may_resize)?;
         Ok(change.build(active, &rules.with_election(Election::Online)))
     }

@@ -166,11 +166,12 @@ impl BitmapChunk {
             BitmapChunk::Dense(words) => {
                 let first = word_index(low);
                 let mask = !(bit_mask(low) - 1);
-                let head = words.get(first)? & mask;
-                let rest = words[first + 1..].iter().copied();
-                let (skipped, bits) =
-                    std::iter::once(head).chain(rest).enumerate().find(|(_, bits)| *bits != 0)?;
-                u16::try_from((first + skipped) * 64 + bits.trailing_zeros() as usize).ok()
+                let (mut index, mut bits) = (first, words.get(first)? & mask);
+                while bits == 0 {
+                    index += 1;
+                    bits = *words.get(index)?;
+                }
+                u16::try_from(index * 64 + bits.trailing_zeros() as usize).ok()
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Small numbers for directory ids, because a partition would need sixteen bytes for each replica.
 
+use std::sync::Arc;
+
 use im::OrdMap;
 use quorate_types::{DirectoryId, NodeId};
 
@@ -10,7 +12,7 @@ use super::topic_indexes::broker_key;
 /// removed, and a number has the same meaning in all later versions.
 #[derive(Clone, Default)]
 pub(super) struct DirectoryInterner {
-    by_number: RadixTree<DirectoryId>,
+    by_number: Arc<Vec<DirectoryId>>,
     numbers: OrdMap<DirectoryId, u32>,
     /// The directory of each broker's latest replica, with its number. The next replica mostly has
     /// the same one, and a search of `numbers` takes longer than the rest of packing a partition.
@@ -38,7 +40,7 @@ impl DirectoryInterner {
         // Records with 2³² directories would not fit into the memory.
         let number = self.numbers.len() as u32;
         self.numbers.insert(directory, number);
-        self.by_number.set(number, Some(directory));
+        Arc::make_mut(&mut self.by_number).push(directory);
         number
     }
 
@@ -48,14 +50,16 @@ impl DirectoryInterner {
     }
 
     /// The directory with that number.
+    #[inline]
     pub(super) fn get(&self, number: u32) -> DirectoryId {
-        self.by_number.get(number).copied().unwrap_or_default()
+        self.by_number.get(number as usize).copied().unwrap_or_default()
     }
 
     /// Whether all numbers have the same meaning in both, so that packed
     /// partitions can be compared directly.
     pub(super) fn shares_numbering_with(&self, other: &DirectoryInterner) -> bool {
-        !self.by_number.diff(&other.by_number).any(|(_, one, two)| one.is_some() && two.is_some())
+        let (own, others) = (&self.by_number, &other.by_number);
+        Arc::ptr_eq(own, others) || own.iter().zip(others.iter()).all(|(one, two)| one == two)
     }
 }
 

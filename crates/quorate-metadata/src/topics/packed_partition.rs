@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::directory_interner::DirectoryInterner;
 use super::partition::map_to_list;
 use super::partition_record::{SAME_LEADER, SAME_RECOVERY};
+use super::radix_tree::set_bits;
 use super::topic_indexes::{IndexedFields, ReplicaRole};
 use super::{LeaderRecovery, NodeList, Partition, PartitionId, PartitionLeaderChange};
 
@@ -176,6 +177,15 @@ impl PackedPartition {
         Some(packed)
     }
 
+    /// Whether the leaders differ, or the packed forms differ and do not show them.
+    #[inline]
+    pub(super) fn may_have_other_leader(&self, other: &PackedPartition) -> bool {
+        if self.is_out_of_line() || other.is_out_of_line() {
+            return self != other;
+        }
+        self.leader() != other.leader()
+    }
+
     /// The change of the leader since `before`, an earlier state of the same partition.
     pub(super) fn leader_change(
         &self,
@@ -213,11 +223,17 @@ impl PackedPartition {
         }
     }
 
-    /// The brokers with their roles. A broker that is a replica twice neither leads nor is in the
-    /// ISR the second time.
-    pub(super) fn roles(&self) -> impl Iterator<Item = (NodeId, ReplicaRole)> {
-        let replicas = self.replicas().iter().enumerate();
-        replicas.map(|(place, replica)| (NodeId(*replica), self.role_at(place)))
+    /// The brokers whose roles differ in `after`, which has the same replicas, with both roles.
+    #[inline]
+    pub(super) fn role_changes(
+        &self,
+        after: &PackedPartition,
+    ) -> impl Iterator<Item = (NodeId, [ReplicaRole; 2])> {
+        let changed =
+            (self.isr.places() ^ after.isr.places()) | (self.leader.place() ^ after.leader.place());
+        set_bits(changed.into()).map(|place| {
+            (NodeId(self.replicas[place]), [self.role_at(place), after.role_at(place)])
+        })
     }
 
     pub(super) fn is_leaderless(&self) -> bool {
@@ -228,12 +244,13 @@ impl PackedPartition {
         self.leader() == self.replicas().first().copied().map(NodeId)
     }
 
+    #[inline]
     fn role_at(&self, place: usize) -> ReplicaRole {
-        let position = ReplicaPosition(place as u8 + 1);
+        let has_place = |places: u8| places >> place & 1 == 1;
         ReplicaRole {
             has_replica: true,
-            leads: self.leader == position,
-            in_isr: self.isr.iter().any(|member| member == position),
+            leads: has_place(self.leader.place()),
+            in_isr: has_place(self.isr.places()),
         }
     }
 
@@ -247,11 +264,11 @@ impl PackedPartition {
     }
 
     pub(super) fn is_in_isr(&self, node: NodeId) -> bool {
-        self.isr.iter().any(|position| self.node_at(position) == Some(node))
+        self.isr.places() & self.places_of(node) != 0
     }
 
     pub(super) fn is_in_elr(&self, node: NodeId) -> bool {
-        self.elr.iter().any(|position| self.node_at(position) == Some(node))
+        self.elr.places() & self.places_of(node) != 0
     }
 
     pub(super) fn has_elr(&self) -> bool {
@@ -284,9 +301,17 @@ impl PackedPartition {
         NodeList::from_buf_and_len(nodes, count)
     }
 
+    /// A bit for each replica that is on this broker.
+    #[inline]
+    fn places_of(&self, node: NodeId) -> u8 {
+        let bit = |place: usize| u8::from(self.replicas[place] == node.0) << place;
+        if node.0 == NO_NODE { 0 } else { (0..MAX_REPLICAS).map(bit).sum() }
+    }
+
+    #[inline]
     fn position(&self, node: NodeId) -> Option<ReplicaPosition> {
-        let place = self.replicas().iter().position(|replica| *replica == node.0)?;
-        u8::try_from(place + 1).ok().map(ReplicaPosition)
+        let places = self.places_of(node);
+        (places != 0).then(|| ReplicaPosition(places.trailing_zeros() as u8 + 1))
     }
 
     fn positions(&self, nodes: &[NodeId]) -> Option<ReplicaPositions> {
@@ -309,8 +334,23 @@ impl PackedPartition {
     }
 }
 
+impl ReplicaPosition {
+    /// The bit of its replica; 0 for none.
+    #[inline]
+    fn place(self) -> u8 {
+        (1u32 << (self.0 & 0xf) >> 1) as u8
+    }
+}
+
 impl ReplicaPositions {
     const MAX: usize = 4;
+
+    /// A bit for each of the replicas. Unlike a search, this has no branch that depends on their order, which is random.
+    #[inline]
+    fn places(self) -> u8 {
+        let place = |index| ReplicaPosition((self.0 >> (4 * index)) as u8 & 0xf).place();
+        (0..ReplicaPositions::MAX).fold(0, |places, index| places | place(index))
+    }
 
     fn iter(self) -> impl Iterator<Item = ReplicaPosition> {
         (0..ReplicaPositions::MAX)

@@ -56,7 +56,7 @@ impl<T: Clone> RadixTree<T> {
             return self.entry(index).replace(value);
         }
 
-        let before = self.get_mut(index)?.clone();
+        let before = self.get(index)?.clone();
         let index = u64::from(index);
         self.root.remove_range(&(index..index + 1), self.height, 0);
         Some(before)
@@ -73,10 +73,25 @@ impl<T: Clone> RadixTree<T> {
         self.root.remove_range(&range, self.height, 0);
     }
 
-    /// A mutable reference to a value.
+    /// A mutable reference to a value. Shared nodes on its path are copied even if there is none.
+    #[inline]
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut T> {
-        self.get(index)?;
-        self.entry(index).as_mut()
+        if height_for(index) > self.height {
+            return None;
+        }
+
+        let mut child = &mut self.root;
+        let mut level = self.height;
+        loop {
+            match child {
+                TreeNode::Empty => return None,
+                TreeNode::Leaf(leaf) => return Arc::make_mut(leaf)[child_index(index, 0)].as_mut(),
+                TreeNode::Inner(inner) => {
+                    child = &mut Arc::make_mut(inner)[child_index(index, level)];
+                    level -= 1;
+                }
+            }
+        }
     }
 
     /// The place of a value, on a path that is not shared. The caller must leave a value in it,
@@ -133,14 +148,16 @@ impl<T> RadixTree<T> {
 
     /// The values from that index on, in order.
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
-        DiffIter::new(NodeView::Empty, NodeView::of(self, self.height), self.height, first)
-            .filter_map(|(index, _, value)| Some((index, value?)))
-    }
-
-    /// The pairs of values in leaves that are not shared.
-    fn unshared_pairs<'a>(&'a self, other: &'a RadixTree<T>) -> DiffIter<'a, T> {
-        let height = self.height.max(other.height);
-        DiffIter::new(NodeView::of(self, height), NodeView::of(other, height), height, 0)
+        let leaves = UnsharedLeaves::new(
+            NodeView::Empty,
+            NodeView::of(self, self.height),
+            self.height,
+            first,
+        );
+        leaves.flat_map(move |(base, _, leaf)| {
+            let skipped = first.saturating_sub(base) as usize;
+            (skipped..FAN_OUT).filter_map(move |slot| Some((base + slot as u32, leaf.value(slot)?)))
+        })
     }
 
     /// The pairs of values that differ.
@@ -151,8 +168,35 @@ impl<T> RadixTree<T> {
     where
         T: PartialEq,
     {
-        self.unshared_pairs(other).filter(|(_, one, two)| one != two)
+        self.diff_by(other, |one, two| one != two)
     }
+
+    /// The pairs of values for which `differs` is true, among those in leaves that are not shared.
+    pub(super) fn diff_by<'a>(
+        &'a self,
+        other: &'a RadixTree<T>,
+        differs: impl Fn(Option<&T>, Option<&T>) -> bool,
+    ) -> impl Iterator<Item = (u32, Option<&'a T>, Option<&'a T>)> {
+        let height = self.height.max(other.height);
+        let leaves =
+            UnsharedLeaves::new(NodeView::of(self, height), NodeView::of(other, height), height, 0);
+        leaves.flat_map(move |(base, one, two)| {
+            // The processor could not predict a branch for each value.
+            let bit = |slot| u64::from(differs(one.value(slot), two.value(slot))) << slot;
+            let slots = set_bits((0..FAN_OUT).map(bit).sum());
+            slots.map(move |slot| (base + slot as u32, one.value(slot), two.value(slot)))
+        })
+    }
+}
+
+/// The indexes of the bits that are set, in ascending order.
+#[inline]
+pub(super) fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let index = (bits != 0).then(|| bits.trailing_zeros() as usize)?;
+        bits &= bits - 1;
+        Some(index)
+    })
 }
 
 impl<T: Clone> TreeNode<T> {
@@ -260,8 +304,8 @@ impl<'a, T> NodeView<'a, T> {
     }
 }
 
-/// Iterates over two trees at once and skips shared parts.
-struct DiffIter<'a, T> {
+/// Iterates over the leaves of two trees at once, with their first indexes, and skips shared parts.
+struct UnsharedLeaves<'a, T> {
     path: Vec<DiffFrame<'a, T>>,
     first: u64,
 }
@@ -274,10 +318,17 @@ struct DiffFrame<'a, T> {
     next: usize,
 }
 
-impl<'a, T> DiffIter<'a, T> {
-    fn new(one: NodeView<'a, T>, two: NodeView<'a, T>, height: u32, first: u32) -> DiffIter<'a, T> {
-        let mut pairs =
-            DiffIter { path: Vec::with_capacity(height as usize + 1), first: u64::from(first) };
+impl<'a, T> UnsharedLeaves<'a, T> {
+    fn new(
+        one: NodeView<'a, T>,
+        two: NodeView<'a, T>,
+        height: u32,
+        first: u32,
+    ) -> UnsharedLeaves<'a, T> {
+        let mut pairs = UnsharedLeaves {
+            path: Vec::with_capacity(height as usize + 1),
+            first: u64::from(first),
+        };
         pairs.descend_into(one, two, height, 0);
         pairs
     }
@@ -297,27 +348,22 @@ impl<'a, T> DiffIter<'a, T> {
     }
 }
 
-impl<'a, T> Iterator for DiffIter<'a, T> {
-    type Item = (u32, Option<&'a T>, Option<&'a T>);
+impl<'a, T> Iterator for UnsharedLeaves<'a, T> {
+    type Item = (u32, NodeView<'a, T>, NodeView<'a, T>);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let frame = self.path.last_mut()?;
-            if frame.next >= FAN_OUT {
+            let DiffFrame { one, two, level, base, next: slot } = *frame;
+            if slot >= FAN_OUT {
                 self.path.pop();
-                continue;
-            }
-            let slot = frame.next;
-            frame.next += 1;
-            let (one, two, level) = (frame.one, frame.two, frame.level);
-            let base = frame.base + ((slot as u64) << (BITS * level));
-            if level > 0 {
+            } else if level == 0 {
+                self.path.pop();
+                return Some((u32::try_from(base).ok()?, one, two));
+            } else {
+                frame.next += 1;
+                let base = base + ((slot as u64) << (BITS * level));
                 self.descend_into(one.child(slot), two.child(slot), level - 1, base);
-                continue;
-            }
-            let (before, after) = (one.value(slot), two.value(slot));
-            if before.is_some() || after.is_some() {
-                return Some((u32::try_from(base).ok()?, before, after));
             }
         }
     }

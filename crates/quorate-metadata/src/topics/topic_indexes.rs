@@ -78,8 +78,8 @@ impl TopicIndexes {
         before: &PackedPartition,
         after: &PackedPartition,
     ) {
-        for ((broker, old), (_, new)) in before.roles().zip(after.roles()) {
-            self.change_role(broker, ordinal, [old, new]);
+        for (broker, roles) in before.role_changes(after) {
+            self.change_role(broker, ordinal, roles);
         }
 
         let both = [before, after];

@@ -142,21 +142,26 @@ impl<'a> TopicsDiff<'a> {
     /// The changes of leaders among the partitions that [`changes_by_ordinal`](TopicsDiff::changes_by_ordinal) compares.
     /// There may be hundreds of thousands, so they are compared without unpacking them.
     fn leader_changes_by_ordinal(self) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
-        let differences = self.before.packed_partitions.diff(&self.after.packed_partitions);
-        let changes = differences.filter_map(move |(ordinal, one, two)| {
-            let (one, two) = (one?, two?);
-            if one.is_out_of_line() || two.is_out_of_line() {
-                let mut changes = self.changes_at(ordinal, Some(one), Some(two));
-                return changes.find_map(|change| PartitionLeaderChange::of(&change));
-            }
+        let may_have_other_leader =
+            |one: Option<&PackedPartition>, two: Option<&PackedPartition>| {
+                one.zip(two).is_some_and(|(one, two)| one.may_have_other_leader(two))
+            };
+        let (before, after) = (&self.before.packed_partitions, &self.after.packed_partitions);
+        let changes =
+            before.diff_by(after, may_have_other_leader).filter_map(move |(ordinal, one, two)| {
+                let (one, two) = (one?, two?);
+                if one.is_out_of_line() || two.is_out_of_line() {
+                    let mut changes = self.changes_at(ordinal, Some(one), Some(two));
+                    return changes.find_map(|change| PartitionLeaderChange::of(&change));
+                }
 
-            let is_same_partition =
-                || one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
-            if one.leader() == two.leader() || !is_same_partition() {
-                return None;
-            }
-            Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))
-        });
+                let is_same_partition =
+                    || one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
+                if one.leader() == two.leader() || !is_same_partition() {
+                    return None;
+                }
+                Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))
+            });
 
         let out_of_line = self.out_of_line_changes();
         changes.chain(out_of_line.filter_map(|change| PartitionLeaderChange::of(&change)))
