@@ -39,7 +39,7 @@ impl Default for EngineConfig {
             round_records_max: 1_000,
             round_bytes_max: 1 << 20,
             step_records_max: 2_000,
-            uncommitted_steps_max: 8,
+            uncommitted_steps_max: 32,
             pending_responses_max: 65_536,
             log_full_backoff: Duration::from_millis(10),
             task_retry_backoff: Duration::from_secs(300),

@@ -2,7 +2,8 @@
 //!
 //! 1. Applied bytes of the log are counted.
 //! 2. When an image is published and enough bytes were applied, or the last snapshot is old, a new one
-//!    starts.
+//!    starts. It waits up to a second for the end of a large change, such as the fencing of a broker, which
+//!    clients wait for and which needs the same processors.
 //! 3. The background thread encodes and writes it batch by batch, while the image changes and the log
 //!    grows.
 //! 4. The file is synced and published, and Raft may serve it to followers.
@@ -25,6 +26,12 @@ use crate::snapshot_trigger::SnapshotTrigger;
 
 /// The interval between two cleanups.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A state with at least this many new records is part of a large change, which probably continues.
+const LARGE_CHANGE_RECORDS: i64 = 1500;
+
+/// How long a due snapshot waits for the end of a large change.
+const SNAPSHOT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// When snapshots are written and deleted. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,6 +105,9 @@ pub(crate) struct SnapshotScheduler {
     applied_bytes: AppliedBytes,
     /// The snapshot that is being written.
     current_snapshot: Option<OffsetAndEpoch>,
+    published_end: Offset,
+    /// Since when a snapshot is due and waits for the end of a large change.
+    delayed_since: Option<MonoTime>,
     next_clean_at: MonoTime,
 }
 
@@ -120,6 +130,8 @@ impl SnapshotScheduler {
             ),
             applied_bytes: AppliedBytes::new(end),
             current_snapshot: None,
+            published_end: Offset::ZERO,
+            delayed_since: None,
             next_clean_at: now + first,
             config,
         }
@@ -156,7 +168,14 @@ impl SnapshotScheduler {
     pub(crate) fn on_state_published(&mut self, now: MonoTime, end: Offset) -> bool {
         let applied = self.applied_bytes.take_applied_bytes(end);
         self.trigger.add_applied_bytes(applied);
-        self.current_snapshot.is_none() && self.trigger.is_snapshot_due(now)
+        let new_record_count = end - std::mem::replace(&mut self.published_end, end);
+
+        if self.current_snapshot.is_some() || !self.trigger.is_snapshot_due(now) {
+            self.delayed_since = None;
+            return false;
+        }
+        let since = *self.delayed_since.get_or_insert(now);
+        new_record_count < LARGE_CHANGE_RECORDS || now.since(since) >= SNAPSHOT_DELAY_MAX
     }
 
     /// Starts a snapshot with that content. Returns its first step, or the error of the content.
@@ -169,6 +188,7 @@ impl SnapshotScheduler {
         // The schedule restarts even if the content is an error, which would otherwise be repeated
         // with every published state.
         self.trigger.on_snapshot_started(now);
+        self.delayed_since = None;
         let step = SnapshotStep::Begin(content?);
         self.current_snapshot = Some(id);
         Ok(DiskJob::Snapshot { id, step })
@@ -314,6 +334,26 @@ mod tests {
             !snapshots.on_state_published(MonoTime(4), Offset(9)),
             "nothing was appended since"
         );
+    }
+
+    #[test]
+    fn a_due_snapshot_waits_for_the_end_of_a_large_change_but_not_for_ever() {
+        let at = |millis| MonoTime::ZERO + Duration::from_millis(millis);
+        let mut snapshots = new_scheduler();
+        let mut end = Offset::ZERO;
+        let mut publish = |snapshots: &mut SnapshotScheduler, millis, records: i64| {
+            end += records;
+            snapshots.on_batch_appended(end, 100);
+            snapshots.on_state_published(at(millis), end)
+        };
+
+        assert!(!publish(&mut snapshots, 0, 2000));
+        assert!(publish(&mut snapshots, 1, 1));
+        begin_snapshot(&mut snapshots);
+        snapshots.on_snapshot_step_done(SNAPSHOT_ID, Ok(SnapshotProgress::Obsolete)).unwrap();
+
+        let is_due = [5000, 5999, 6000].map(|millis| publish(&mut snapshots, millis, 2000));
+        assert_eq!(is_due, [false, false, true]);
     }
 
     #[test]
