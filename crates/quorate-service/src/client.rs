@@ -4,7 +4,6 @@
 //! timeout, the request is also sent to the next one, and so on. Earlier attempts stay open, so a short timeout does
 //! not cut off replicas that are only slow.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -101,7 +100,7 @@ pub(crate) fn connection_config() -> ConnectionConfig {
     ConnectionConfig {
         client_id: "quorate-service".to_owned(),
         // Each attempt has its own time limit.
-        request_timeout: REQUEST_TIMEOUT_MAX,
+        request_timeout: Duration::MAX,
         ..ConnectionConfig::with_timeout(ATTEMPT_TIMEOUT)
     }
 }
@@ -199,8 +198,13 @@ impl<S: StateMachine> Client<S> {
         let deadline = Instant::now() + self.timeout;
 
         // Under lasting overload each request would otherwise be sent just before its deadline, and none would succeed.
-        let permit = timeout(self.timeout / 2, self.connections.request_permits.acquire()).await;
-        let _permit = permit.map_err(|_| RequestError::Overloaded)?;
+        let permits = &self.connections.request_permits;
+        let _permit = match permits.try_acquire() {
+            Ok(permit) => Ok(permit),
+            Err(_) => timeout(self.timeout / 2, permits.acquire())
+                .await
+                .map_err(|_| RequestError::Overloaded)?,
+        };
 
         self.send_until_response(&attempts, deadline).await.unwrap_or_else(|| {
             if attempts.lock().may_take_effect() {
@@ -219,28 +223,39 @@ impl<S: StateMachine> Client<S> {
     ) -> Option<Result<Bytes, RequestError>> {
         let replica_count = self.connections.addresses.len();
         // The wait for a permit may have used a part of the timeout. The last replica gets two shares of the rest.
-        let time_left = deadline.saturating_duration_since(Instant::now());
+        let mut now = Instant::now();
+        let time_left = deadline.saturating_duration_since(now);
         let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
         let next_replica_delay = (time_left / shares).min(ATTEMPT_TIMEOUT);
 
         let first = self.connections.first_replica();
         let mut next_replica = first.index;
-        let mut open_attempts = BTreeMap::new();
+        let mut open_attempts: Vec<OpenAttempt<_>> = Vec::new();
         loop {
+            let is_free = |replica: &usize| open_attempts.iter().all(|it| it.replica != *replica);
             let mut replicas = (0..replica_count).map(|skip| (next_replica + skip) % replica_count);
-            if let Some(replica) = replicas.find(|replica| !open_attempts.contains_key(replica)) {
-                open_attempts.insert(replica, Box::pin(self.send_attempt(replica, attempts)));
+            if let Some(replica) = replicas.find(is_free) {
+                let expires_at = now + attempts.lock().attempt_timeout();
+                let result = Box::pin(self.send_attempt(replica, attempts, now));
+                open_attempts.push(OpenAttempt { replica, expires_at, result });
                 next_replica = replica + 1;
             }
 
-            let wait_end = deadline.min(Instant::now() + next_replica_delay);
+            // One timer serves all time limits, because timers are a large part of the cost of a request.
+            let expiries = open_attempts.iter().map(|attempt| attempt.expires_at);
+            let wait_end = expiries.fold(deadline.min(now + next_replica_delay), Instant::min);
             let ended = timeout_at(wait_end, remove_first_ended(&mut open_attempts)).await;
             if let Ok((replica, Some(response))) = ended {
                 first.on_response(replica);
                 return Some(response);
             }
-            if Instant::now() >= deadline {
+
+            now = Instant::now();
+            if now >= deadline {
                 return None;
+            }
+            for _expired in open_attempts.extract_if(.., |attempt| attempt.expires_at <= now) {
+                attempts.lock().on_attempt_timeout();
             }
         }
     }
@@ -250,6 +265,7 @@ impl<S: StateMachine> Client<S> {
         &self,
         replica: usize,
         attempts: &Mutex<RequestAttempts>,
+        began: Instant,
     ) -> AttemptResult {
         let connection = self.connections.connection(replica);
         let send = async {
@@ -263,15 +279,14 @@ impl<S: StateMachine> Client<S> {
         };
 
         let time_limit = attempts.lock().attempt_timeout();
-        let began = Instant::now();
-        match timeout(time_limit, send).await {
-            Ok(Some(response)) => {
-                connection.keep();
-                return Some(response);
-            }
-            Ok(None) if began.elapsed() < forward_timeout(time_limit) => {}
-            // The time of this client is over, or that of the replica which has forwarded the attempt.
-            Ok(None) | Err(_) => attempts.lock().on_attempt_timeout(),
+        if let Some(response) = send.await {
+            connection.keep();
+            return Some(response);
+        }
+
+        // The time of the replica that has forwarded the attempt is over.
+        if began.elapsed() >= forward_timeout(time_limit) {
+            attempts.lock().on_attempt_timeout();
         }
         drop(connection);
         sleep(RETRY_BACKOFF).await;
@@ -279,21 +294,27 @@ impl<S: StateMachine> Client<S> {
     }
 }
 
+/// An attempt that has not ended. Dropping it gives it up.
+struct OpenAttempt<F> {
+    replica: usize,
+    expires_at: Instant,
+    result: Pin<Box<F>>,
+}
+
 /// Waits until one of the attempts has ended. Returns its replica and its result.
 async fn remove_first_ended(
-    attempts: &mut BTreeMap<usize, Pin<Box<impl Future<Output = AttemptResult>>>>,
+    attempts: &mut Vec<OpenAttempt<impl Future<Output = AttemptResult>>>,
 ) -> (usize, AttemptResult) {
-    let (replica, result) = poll_fn(|context| {
-        for (replica, attempt) in attempts.iter_mut() {
-            if let Poll::Ready(result) = attempt.as_mut().poll(context) {
-                return Poll::Ready((*replica, result));
+    let (index, result) = poll_fn(|context| {
+        for (index, attempt) in attempts.iter_mut().enumerate() {
+            if let Poll::Ready(result) = attempt.result.as_mut().poll(context) {
+                return Poll::Ready((index, result));
             }
         }
         Poll::Pending
     })
     .await;
-    attempts.remove(&replica);
-    (replica, result)
+    (attempts.remove(index).replica, result)
 }
 
 fn incompatible_versions(error: EncodingError) -> RequestError {

@@ -107,6 +107,10 @@ impl FirstReplica<'_> {
 
 impl Drop for FirstReplica<'_> {
     fn drop(&mut self) {
+        if self.next_index == self.index {
+            return;
+        }
+
         // Another request may have moved on already. Many requests that fail together must not return to the start.
         let first = &self.connections.first_replica;
         let relaxed = Ordering::Relaxed;
@@ -127,7 +131,9 @@ impl ConnectionInUse<'_> {
     /// Connects if necessary. `None` if the replica cannot be reached.
     pub(crate) async fn open(&self) -> Option<&Connection> {
         let ClientConnections { addresses, config, .. } = self.connections;
-        let open = || Connection::open(&addresses[self.replica], config);
+
+        // The future that connects is large. Without a box, every request would allocate and move room for it.
+        let open = || Box::pin(Connection::open(&addresses[self.replica], config));
         self.connection.get_or_try_init(open).await.ok()
     }
 

@@ -12,6 +12,7 @@
 //! index, so that a new leader need not build it.
 
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use im::OrdMap;
@@ -37,19 +38,22 @@ const FORGOTTEN_CHUNKS_MAX: usize = 64;
 /// The requests in one table of the index: as many as fit in 2^19 buckets.
 const TABLE_REQUESTS: u64 = 7 << 16;
 
-/// The id of a request, chosen at random by the client.
+/// The id of a request, chosen by the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServiceRequestId(pub(crate) u128);
 
 impl ServiceRequestId {
-    /// A new id.
+    /// A new id: the time in microseconds, followed by 72 random bits. A wrong clock does no harm.
     ///
     /// # Panics
     /// If the operating system has no random numbers.
     pub fn random() -> ServiceRequestId {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).expect("the operating system provides random numbers");
-        ServiceRequestId(u128::from_be_bytes(bytes))
+        getrandom::fill(&mut bytes[7..]).expect("the operating system provides random numbers");
+
+        // The leader need not search its index for an id that is larger than all in it.
+        let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        ServiceRequestId(micros << 72 | u128::from_be_bytes(bytes))
     }
 }
 
@@ -88,9 +92,31 @@ struct IndexTable {
     positions: Mutex<Positions>,
 }
 
-/// The position of each request among those of one table.
+/// The content of a table.
+#[derive(Debug)]
+struct Positions {
+    /// The position of each request among those of one table.
+    by_id: PositionsById,
+    /// New ids are mostly larger, and then cost no cache miss.
+    largest_id: u128,
+}
+
 #[allow(clippy::disallowed_types, reason = "nothing iterates over it")]
-type Positions = std::collections::HashMap<[u8; 16], u32>;
+type PositionsById = std::collections::HashMap<[u8; 16], u32>;
+
+impl Positions {
+    fn get(&self, request: ServiceRequestId) -> Option<u32> {
+        if request.0 > self.largest_id {
+            return None;
+        }
+        self.by_id.get(&request.0.to_le_bytes()).copied()
+    }
+
+    fn insert(&mut self, request: ServiceRequestId, position: u32) {
+        self.largest_id = self.largest_id.max(request.0);
+        self.by_id.insert(request.0.to_le_bytes(), position);
+    }
+}
 
 /// Consecutive requests, which are forgotten together.
 #[derive(Debug, Clone, Default)]
@@ -158,6 +184,7 @@ impl CompletedRequests {
         self.forget_old_requests(at_ms);
 
         let last = Arc::make_mut(&mut self.last_chunk);
+        last.entries.reserve_exact(CHUNK_REQUESTS - last.entries.len());
         last.push(request, completion, at_ms);
         if last.entries.len() < CHUNK_REQUESTS && last.responses.len() < CHUNK_RESPONSE_BYTES {
             return;
@@ -179,7 +206,7 @@ impl CompletedRequests {
             return Some(self.last_chunk.completion(index));
         }
         self.tables.iter().rev().find_map(|table| {
-            let position = *table.positions.lock().get(&request.0.to_le_bytes())?;
+            let position = table.positions.lock().get(request)?;
             self.get_at(table.start + u64::from(position), request)
         })
     }
@@ -190,14 +217,15 @@ impl CompletedRequests {
         if self.tables.last().is_none_or(|table| self.end() - table.start > TABLE_REQUESTS) {
             // Only the first table grows, because most services never fill it.
             let capacity = if start == 0 { 0 } else { TABLE_REQUESTS as usize };
-            let positions = Mutex::new(Positions::with_capacity(capacity));
+            let by_id = PositionsById::with_capacity(capacity);
+            let positions = Mutex::new(Positions { by_id, largest_id: 0 });
             Arc::make_mut(&mut self.tables).push(Arc::new(IndexTable { start, positions }));
         }
 
         let table = self.tables.last().expect("the first chunk adds a table");
         let mut positions = table.positions.lock();
         for (position, entry) in ((start - table.start) as u32..).zip(&self.last_chunk.entries) {
-            positions.insert(entry.id.0.to_le_bytes(), position);
+            positions.insert(entry.id, position);
         }
     }
 
@@ -306,6 +334,19 @@ mod tests {
             }
         }
         assert_eq!(completed.tables.len(), 1);
+    }
+
+    #[test]
+    fn requests_are_found_whatever_the_order_of_their_ids() {
+        let count = 3 * CHUNK_REQUESTS as u64;
+        let (ascending, descending) = ((0..count).collect(), (0..count).rev().collect());
+        for ids in [ascending, descending] as [Vec<u64>; 2] {
+            let mut completed = CompletedRequests::default();
+            for id in ids {
+                completed.add(ServiceRequestId(id.into()), &response(id), 0);
+            }
+            assert!((0..count).all(|id| get(&completed, id) == Some(response(id))));
+        }
     }
 
     #[test]

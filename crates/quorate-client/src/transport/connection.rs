@@ -160,7 +160,14 @@ impl Connection {
         let invalid = |error| ClientError::from_protocol_error(&self.server, error);
         let response = self.enqueue_request(request).map_err(invalid)?;
         let server = || self.server.clone();
-        match timeout(request_timeout, response).await {
+
+        // A timer costs about as much as the rest of sending a request.
+        let response = if request_timeout == Duration::MAX {
+            Ok(response.await)
+        } else {
+            timeout(request_timeout, response).await
+        };
+        match response {
             Ok(Ok(reply)) => reply.map_err(invalid),
             Ok(Err(_closed)) => Err(ClientError::Disconnected { server: server(), api }),
             Err(_elapsed) => {

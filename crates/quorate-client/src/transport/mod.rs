@@ -34,7 +34,7 @@ pub struct ConnectionConfig {
     pub socket_address: Option<SocketAddr>,
     /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL.
     pub connect_timeout: Duration,
-    /// `request.timeout.ms`: how long to wait for a response.
+    /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit.
     pub request_timeout: Duration,
 }
 

@@ -12,6 +12,9 @@ use super::{ConnectionConfig, connect_tcp};
 /// Larger responses are rejected.
 const RESPONSE_BYTES_MAX: u32 = 256 * 1024 * 1024;
 
+/// The room for a response before any of it has arrived.
+const INITIAL_FRAME_BYTES_MAX: u32 = 4096;
+
 /// A TCP or TLS stream.
 pub(super) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -66,7 +69,7 @@ pub(super) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
     }
 
     // The buffer grows with the received bytes, not with the announced length.
-    let mut frame = Vec::new();
+    let mut frame = Vec::with_capacity(length.min(INITIAL_FRAME_BYTES_MAX) as usize);
     let mut rest = stream.take(length.into());
     rest.read_to_end(&mut frame).await?;
 

@@ -127,6 +127,7 @@ impl FrameSender {
             written = try_write(socket, &frames).unwrap_or(0);
         }
 
+        let mut written_frame_count = 0;
         for frame in frames {
             let written_bytes = written.min(4 + frame.len());
             written -= written_bytes;
@@ -134,28 +135,33 @@ impl FrameSender {
             let is_written = written_bytes == 4 + frame.len();
             if let Some(flow) = &self.flow {
                 flow.record_response(if is_written { 0 } else { frame.len() });
-                if is_written {
-                    flow.record_written_responses(1, 0);
-                }
             }
 
-            if !is_written {
+            if is_written {
+                written_frame_count += 1;
+            } else {
                 self.queued_frame_count.fetch_add(1, Ordering::AcqRel);
                 // Fails only if the connection is closed. The node is notified of that anyway.
                 let _ = self.queue.send(QueuedFrame { frame, written_bytes });
             }
+        }
+
+        if let Some(flow) = &self.flow
+            && written_frame_count > 0
+        {
+            flow.record_written_responses(written_frame_count, 0);
         }
     }
 }
 
 /// Writes the first frames, as long as they are small together. Returns the number of written bytes.
 fn try_write(socket: &OwnedWriteHalf, frames: &[Bytes]) -> io::Result<usize> {
-    let mut joined = Vec::new();
+    let bytes: usize = frames.iter().map(|frame| 4 + frame.len()).sum();
+    let mut joined = Vec::with_capacity(bytes.min(4 + COPY_BYTES_MAX));
     for frame in frames {
         if joined.len() + frame.len() > COPY_BYTES_MAX {
             break;
         }
-        joined.reserve(4 + frame.len());
         joined.extend_from_slice(&length_prefix(frame)?);
         joined.extend_from_slice(frame);
     }
