@@ -105,10 +105,16 @@ impl AcceptedConnections {
             return;
         };
 
-        connection.ready_responses.insert(slot.request_index, frame);
-        while let Some(frame) = connection.ready_responses.remove(&connection.response_count) {
-            connection.response_count += 1;
+        if slot.request_index != connection.response_count {
+            connection.ready_responses.insert(slot.request_index, frame);
+            return;
+        }
+
+        let mut next = Some(frame);
+        while let Some(frame) = next {
             self.outputs.push(NodeOutput::Send { conn: slot.conn, frame });
+            connection.response_count += 1;
+            next = connection.ready_responses.remove(&connection.response_count);
         }
     }
 

@@ -1,15 +1,19 @@
 //! The quorum as the engine's [`Log`].
 
 use std::marker::PhantomData;
+use std::ops::Range;
 
-use bytes::Bytes;
 use quorate_engine::{Log, LogAppendError};
 use quorate_protocol::batch::{MAX_BATCH_BYTES, data_batch_size};
+use quorate_protocol::codec::Writer;
 use quorate_types::{Epoch, Offset};
 
 use crate::io::Now;
 use crate::quorum::Quorum;
 use crate::replica::{Codec, RecordOf};
+
+/// The records of most rounds fit, so that the buffer is not moved while it grows.
+const INITIAL_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The log of the engine: encodes records and appends those of one round to Raft together.
 pub(crate) struct QuorumLog<'a, C> {
@@ -17,29 +21,81 @@ pub(crate) struct QuorumLog<'a, C> {
     now: Now,
     /// The end of Raft's log at the last flush.
     base: Offset,
-    batches: Vec<Vec<Bytes>>,
-    /// The total size of the batches that were joined to the last of `batches`.
-    last_batch_bytes: usize,
+    /// The encoded records since then. They share a buffer, so that a record costs no allocation.
+    buffer: Writer,
+    /// The place of each record in `buffer`.
+    records: Vec<Range<usize>>,
+    batches: Vec<PendingBatch>,
     codec: PhantomData<C>,
 }
 
-impl<'a, C> QuorumLog<'a, C> {
+/// A batch that is not flushed yet.
+struct PendingBatch {
+    /// The indexes of its records.
+    records: Range<usize>,
+    /// Its size, or the total size of the batches that were joined to it.
+    bytes: usize,
+}
+
+impl<'a, C: Codec> QuorumLog<'a, C> {
     pub(crate) fn new(quorum: &'a mut Quorum, now: Now) -> QuorumLog<'a, C> {
         QuorumLog {
             base: quorum.raft().log_end(),
             quorum,
             now,
+            buffer: Writer::default(),
+            records: Vec::new(),
             batches: Vec::new(),
-            last_batch_bytes: 0,
             codec: PhantomData,
         }
+    }
+
+    fn encode_batch(&mut self, records: &[RecordOf<C>]) -> Result<(), LogAppendError> {
+        if self.buffer.is_empty() {
+            self.buffer = Writer::with_capacity(INITIAL_BUFFER_BYTES);
+        }
+
+        let first = self.records.len();
+        self.records.reserve(records.len());
+        for record in records {
+            let start = self.buffer.len();
+            let encoded = C::encode_record(record, &mut self.buffer);
+
+            // The size is checked here too, so that an oversized batch is not encoded to its end.
+            let batch_start = self.records.get(first).map_or(start, |record| record.start);
+            let end = self.buffer.len();
+            if encoded.is_err() || end <= start || end - batch_start > MAX_BATCH_BYTES {
+                return Err(LogAppendError::TooLarge);
+            }
+            self.records.push(start..end);
+        }
+
+        let bytes = data_batch_size(self.records[first..].iter().map(Range::len));
+        if bytes > MAX_BATCH_BYTES {
+            return Err(LogAppendError::TooLarge);
+        }
+        self.batches.push(PendingBatch { records: first..self.records.len(), bytes });
+        Ok(())
+    }
+
+    /// Joins consecutive batches up to the codec's limit.
+    fn join_batches(&mut self) {
+        // A record grows by up to two bytes in a longer batch, so joined batches stay well below the limit.
+        let joined_bytes_max = C::JOINED_BATCH_BYTES_MAX.min(MAX_BATCH_BYTES / 2);
+        self.batches.dedup_by(|next, joined| {
+            let is_joined = joined.bytes + next.bytes <= joined_bytes_max;
+            if is_joined {
+                joined.records.end = next.records.end;
+                joined.bytes += next.bytes;
+            }
+            is_joined
+        });
     }
 }
 
 impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
     fn end(&self) -> Offset {
-        let collected: usize = self.batches.iter().map(Vec::len).sum();
-        self.base + collected as i64
+        self.base + self.records.len() as i64
     }
 
     fn is_full(&self) -> bool {
@@ -56,35 +112,31 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
             return Err(LogAppendError::NotLeader);
         }
 
-        // All batches are encoded before any is kept, because an append is all or nothing.
-        let mut encoded = Vec::with_capacity(batches.len());
-        for records in batches {
-            let values = C::encode_records(records).map_err(|_| LogAppendError::TooLarge)?;
-            let bytes = data_batch_size(values.iter().map(Bytes::len));
-            if bytes > MAX_BATCH_BYTES {
-                return Err(LogAppendError::TooLarge);
-            }
-            encoded.push((values, bytes));
-        }
+        let (byte_count, record_count, batch_count) =
+            (self.buffer.len(), self.records.len(), self.batches.len());
+        let encoded = batches.iter().try_for_each(|records| self.encode_batch(records));
 
-        // A record grows by up to two bytes in a longer batch, so joined batches stay well below the limit.
-        let joined_bytes_max = C::JOINED_BATCH_BYTES_MAX.min(MAX_BATCH_BYTES / 2);
-        for (values, bytes) in encoded {
-            self.last_batch_bytes += bytes;
-            match self.batches.last_mut() {
-                Some(last) if self.last_batch_bytes <= joined_bytes_max => last.extend(values),
-                _ => {
-                    self.batches.push(values);
-                    self.last_batch_bytes = bytes;
-                }
-            }
+        // An append is all or nothing.
+        if encoded.is_err() {
+            self.buffer.truncate(byte_count);
+            self.records.truncate(record_count);
+            self.batches.truncate(batch_count);
         }
-        Ok(())
+        encoded
     }
 
     fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
-        let batches = std::mem::take(&mut self.batches);
+        self.join_batches();
+
+        // A codec that has shortened the buffer leaves empty values, which the quorum rejects.
+        let bytes = self.buffer.as_slice();
+        let value = |record: &Range<usize>| bytes.get(record.clone()).unwrap_or_default();
+        let values = |batch: PendingBatch| self.records[batch.records].iter().map(value).collect();
+        let batches: Vec<Vec<&[u8]>> = self.batches.drain(..).map(values).collect();
         let appended = self.quorum.append(self.now, epoch, self.base, &batches);
+
+        self.buffer.truncate(0);
+        self.records.clear();
         self.base = self.quorum.raft().log_end();
         appended.map_err(|_| LogAppendError::NotLeader)
     }
@@ -99,9 +151,11 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use bytes::Bytes;
     use quorate_engine::conformance::log::LogUnderTest;
     use quorate_engine::{CommandHandler, DecodedBatch, EarlyReturn, Proposal, ReplicatedState};
     use quorate_protocol::batch::BatchView;
+    use quorate_protocol::codec::Sink;
     use quorate_protocol::snapshot::SnapshotHeader;
     use quorate_raft::{Config, Role};
     use quorate_storage::vfs::MemVfs;
@@ -159,6 +213,25 @@ mod tests {
         assert_eq!(batches.concat(), appended);
     }
 
+    #[test]
+    fn a_rejected_append_leaves_the_other_records_of_its_round_intact() {
+        let mut voter = SingleVoter::new(1 << 20);
+        let (epoch, _) = voter.become_leader();
+        let [first, dropped, last] = ["first", "dropped", "last"].map(|text| [Bytes::from(text)]);
+
+        let mut log = QuorumLog::<BytesController<3500>>::new(&mut voter.quorum, voter.now);
+        log.append(epoch, log.end(), &[&first]).unwrap();
+        for invalid in [Bytes::new(), vec![0; MAX_BATCH_BYTES].into()] {
+            let appended = log.append(epoch, log.end(), &[&dropped, &[invalid]]);
+            assert_eq!(appended, Err(LogAppendError::TooLarge));
+        }
+        log.append(epoch, log.end(), &[&last]).unwrap();
+        log.flush(epoch).unwrap();
+
+        let records = voter.commit().into_iter().flat_map(|batch| batch.records);
+        assert_eq!(records.collect::<Vec<_>>(), ["first", "last"]);
+    }
+
     /// A controller without a state, whose records are bytes.
     struct BytesController<const JOINED_BYTES: usize = 0>;
 
@@ -191,8 +264,9 @@ mod tests {
 
         const JOINED_BATCH_BYTES_MAX: usize = JOINED_BYTES;
 
-        fn encode_records(records: &[Bytes]) -> Result<Vec<Bytes>, CodecError> {
-            Ok(records.to_vec())
+        fn encode_record(record: &Bytes, writer: &mut Writer) -> Result<(), CodecError> {
+            writer.put(record);
+            Ok(())
         }
 
         fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<Bytes>, CodecError> {

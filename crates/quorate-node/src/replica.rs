@@ -3,7 +3,8 @@
 //! A node calls [`Replica::begin_round`] once per round, then [`Replica::continue_round`] until it returns `false`, and
 //! handles the [`ReplicaEvent`]s after each step. A step does the following:
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
-//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds.
+//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That waits for the
+//!    next round if this one has records to write or a fetch to send.
 //! 3. Run one round of the engine, which handles queued commands and appends their records.
 //!
 //! The state is published before the responses that depend on it.
@@ -16,6 +17,7 @@ use quorate_engine::{
     EngineOutput, Priority, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
+use quorate_protocol::codec::Writer;
 use quorate_protocol::messages::Response;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
@@ -45,11 +47,11 @@ pub trait Codec {
     /// With 0 each command has its own batch.
     const JOINED_BATCH_BYTES_MAX: usize = 0;
 
-    /// Encodes the records of one batch.
+    /// Appends the encoded record, which has at least one byte, to `writer`.
     ///
     /// # Errors
-    /// If a record cannot be encoded. Its command is rejected as too large.
-    fn encode_records(records: &[RecordOf<Self>]) -> Result<Vec<Bytes>, CodecError>;
+    /// If the record cannot be encoded. Its command is rejected as too large.
+    fn encode_record(record: &RecordOf<Self>, writer: &mut Writer) -> Result<(), CodecError>;
 
     /// Decodes a committed batch. A control batch has no records.
     ///
@@ -173,6 +175,8 @@ pub struct Replica<C: Codec> {
     engine_has_run: bool,
     /// Whether more committed batches may wait for the next round.
     has_more_committed: bool,
+    /// Whether the last round has left committed batches to the next one, which must apply them.
+    is_apply_postponed: bool,
     events: VecDeque<ReplicaEvent<C::Handler>>,
 }
 
@@ -199,6 +203,7 @@ impl<C: Codec> Replica<C> {
             is_loaded: false,
             engine_has_run: false,
             has_more_committed: false,
+            is_apply_postponed: false,
             events: VecDeque::new(),
         })
     }
@@ -235,7 +240,8 @@ impl<C: Codec> Replica<C> {
         // The engine runs only once in a round, so that Raft is not delayed.
         if !self.engine_has_run {
             self.engine_has_run = true;
-            self.has_more_committed = self.apply_committed();
+            self.is_apply_postponed = !self.is_apply_postponed && self.should_postpone_apply();
+            self.has_more_committed = self.is_apply_postponed || self.apply_committed();
             has_progressed |= self.has_more_committed;
 
             let mut log = QuorumLog::<C>::new(&mut self.quorum, now);
@@ -326,6 +332,16 @@ impl<C: Codec> Replica<C> {
         while let Some((id, response)) = self.unconfirmed_responses.pop_confirmed(stable_end) {
             self.events.push_back(ReplicaEvent::CommandResponse { id, result: Ok(response) });
         }
+    }
+
+    /// Whether a standby has committed batches, and something to write or send first.
+    ///
+    /// Outputs leave at the end of a round. The next commit waits for them but not for the state of a standby, which
+    /// can apply the batches while its disk works.
+    fn should_postpone_apply(&mut self) -> bool {
+        let committed = self.quorum.raft().high_watermark();
+        let is_behind = self.engine.next_apply_offset().is_some_and(|next| Some(next) < committed);
+        is_behind && self.quorum.has_outputs()
     }
 
     /// Applies the next committed batches on a standby. Returns whether there were any.

@@ -108,7 +108,7 @@ impl SnapshotWriter {
     pub fn encode_data_batch(
         &mut self,
         timestamp: WallTime,
-        values: &[Bytes],
+        values: &[impl AsRef<[u8]>],
     ) -> Result<Bytes, SnapshotError> {
         let batch =
             batch::encode_data_batch(self.next_offset, self.snapshot_epoch, timestamp, values)?;

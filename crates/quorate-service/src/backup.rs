@@ -129,7 +129,7 @@ fn load_state<S: StateMachine>(source: &LogSource) -> Result<FullState<S>, Backu
         let mut records = RecordDecoder::default();
         for entry in files.open_snapshot(id)?.entries() {
             if let SnapshotEntry::Data(batch) = entry? {
-                apply_records(&mut full, records.decode::<S>(&batch))?;
+                apply_records(&mut full, records.decode(&batch))?;
             }
         }
         records.finish().map_err(BackupError::Record)?;
@@ -144,7 +144,7 @@ fn load_state<S: StateMachine>(source: &LogSource) -> Result<FullState<S>, Backu
             }
             next = batch.end_offset();
             if !batch.is_control() {
-                apply_records(&mut full, encoding::log_records::<S>(&batch))?;
+                apply_records(&mut full, encoding::log_records(&batch))?;
             }
         }
     }
@@ -154,10 +154,10 @@ fn load_state<S: StateMachine>(source: &LogSource) -> Result<FullState<S>, Backu
 
 fn apply_records<S: StateMachine>(
     full: &mut FullState<S>,
-    records: impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>>,
+    records: impl Iterator<Item = Result<LogRecord, CodecError>>,
 ) -> Result<(), BackupError> {
     for record in records {
-        full.apply(&record.map_err(BackupError::Record)?);
+        record.and_then(|record| full.apply(&record)).map_err(BackupError::Record)?;
     }
     Ok(())
 }

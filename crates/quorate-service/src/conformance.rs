@@ -56,7 +56,7 @@ impl<S: StateMachine> quorate_engine::ReplicatedState for RecordStateMachine<S> 
     type Error = Infallible;
 
     fn apply(state: &mut S::State, record: &S::Record, _: Offset) -> Result<(), Infallible> {
-        S::apply(state, &reload_record::<S>(record));
+        S::apply(state, &reload_record::<S>(record.clone()).1);
         Ok(())
     }
 }
@@ -77,7 +77,7 @@ pub fn suite<S: StateMachine>(
 pub(crate) fn reload_snapshot<S: StateMachine>(state: &S::State) -> S::State {
     let mut loaded = S::State::default();
     for record in S::snapshot(state.clone()) {
-        S::apply(&mut loaded, &reload_record::<S>(&record));
+        S::apply(&mut loaded, &reload_record::<S>(record).1);
     }
     loaded
 }

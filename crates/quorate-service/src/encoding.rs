@@ -5,14 +5,15 @@
 //! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch can hold. Such a
 //! record is split into fragments, which are records of their own. The log has none.
 
-use std::sync::Arc;
+use std::ops::Range;
 use std::{fmt, mem};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use quorate_engine::DecodedBatch;
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
+use quorate_protocol::codec::{Sink, Writer};
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
 use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
@@ -24,25 +25,27 @@ use crate::state_machine::{
 /// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
+/// The largest initial capacity for the records of a batch, whose header may claim any number.
+const INITIAL_RECORDS_MAX: usize = 4096;
+
 impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
     const JOINED_BATCH_BYTES_MAX: usize = 64 * 1024;
 
-    fn encode_records(records: &[LogRecord<S::Record>]) -> Result<Vec<Bytes>, CodecError> {
-        let mut buffer = BytesMut::new();
-        let encode = |record| encode_log_record::<S>(record, &mut buffer);
-        catch_panic(|| records.iter().map(encode).collect()).map_err(CodecError::new)?
+    fn encode_record(record: &LogRecord, writer: &mut Writer) -> Result<(), CodecError> {
+        write_log_record(record, writer);
+        Ok(())
     }
 
-    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord<S::Record>>, CodecError> {
+    fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord>, CodecError> {
         Ok(DecodedBatch {
             base: batch.base_offset(),
             end: batch.end_offset(),
             epoch: batch.epoch(),
             appended_at: batch.timestamp(),
-            records: if batch.is_control() { Vec::new() } else { decode_records::<S>(batch)? },
+            records: if batch.is_control() { Vec::new() } else { decode_records(batch)? },
         })
     }
 
@@ -91,8 +94,10 @@ impl<S: StateMachine> Codec for ServiceController<S> {
                     current.last_append_time = header.last_contained_log_timestamp
                 }
                 SnapshotEntry::Data(batch) => {
-                    for record in current.records.decode::<S>(&batch) {
-                        current.full_state.apply(&record.map_err(failed)?);
+                    for record in current.records.decode(&batch) {
+                        record
+                            .and_then(|record| current.full_state.apply(&record))
+                            .map_err(failed)?;
                     }
                 }
                 SnapshotEntry::Footer => current.records.finish().map_err(failed)?,
@@ -111,21 +116,11 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-/// The size of a completed request without its response.
-const COMPLETED_BYTES: usize = 25;
-
-/// Encodes a record in the free room of `bytes`, so that small records share an allocation.
-fn encode_log_record<S: StateMachine>(
-    record: &LogRecord<S::Record>,
-    bytes: &mut BytesMut,
-) -> Result<Bytes, CodecError> {
+fn write_log_record(record: &LogRecord, writer: &mut Writer) {
     match record {
         LogRecord::Change(change) => {
-            let change = S::encode_record(change).map_err(CodecError::new)?;
-            // The completion of the request often follows.
-            bytes.reserve(1 + change.len() + 2 * COMPLETED_BYTES);
-            bytes.put_u8(CHANGE);
-            bytes.put_slice(&change);
+            writer.put(&[CHANGE]);
+            writer.put(change);
         }
 
         LogRecord::Completed { request, at_ms, completion } => {
@@ -135,27 +130,23 @@ fn encode_log_record<S: StateMachine>(
                 Completion::ResponseDropped => (COMPLETED_WITHOUT_RESPONSE, &[][..]),
             };
 
-            bytes.reserve(COMPLETED_BYTES + response.len());
-            bytes.put_u8(kind);
-            bytes.put_u128(request.0);
-            bytes.put_i64(*at_ms);
-            bytes.put_slice(response);
+            writer.put(&[kind]);
+            writer.put(&request.0.to_be_bytes());
+            writer.put_i64(*at_ms);
+            writer.put(response);
         }
     }
-    Ok(bytes.split().freeze())
 }
 
-fn decode_log_record<S: StateMachine>(
-    mut value: &[u8],
-) -> Result<LogRecord<S::Record>, EncodingError> {
+fn read_log_record(mut value: Bytes) -> Result<LogRecord, EncodingError> {
     match value.try_get_u8()? {
-        CHANGE => S::decode_record(value).map(Arc::new).map(LogRecord::Change),
+        CHANGE => Ok(LogRecord::Change(value)),
         kind @ (COMPLETED | COMPLETED_WITHOUT_EFFECT | COMPLETED_WITHOUT_RESPONSE) => {
             Ok(LogRecord::Completed {
                 request: ServiceRequestId(value.try_get_u128()?),
                 at_ms: value.try_get_i64()?,
                 completion: match kind {
-                    COMPLETED => Completion::Response(Bytes::copy_from_slice(value)),
+                    COMPLETED => Completion::Response(value),
                     COMPLETED_WITHOUT_EFFECT => Completion::NoEffect,
                     _ => Completion::ResponseDropped,
                 },
@@ -165,26 +156,23 @@ fn decode_log_record<S: StateMachine>(
     }
 }
 
-fn decode_value<S: StateMachine>(value: &[u8]) -> Result<LogRecord<S::Record>, CodecError> {
-    decode_log_record::<S>(value).map_err(|error| {
-        let start = &value[..value.len().min(200)];
-        let text = String::from_utf8_lossy(start.strip_prefix(&[CHANGE]).unwrap_or(start));
-        let name = S::name();
-        CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
+fn decode_value(value: Bytes) -> Result<LogRecord, CodecError> {
+    read_log_record(value).map_err(|error| {
+        CodecError::new(format!("this version of quorate-service cannot read a record: {error}"))
     })
 }
 
-/// The values that store an encoded record in a snapshot: the record itself, or its fragments.
-fn split_record(record: Bytes) -> impl Iterator<Item = Bytes> {
-    let length = record.len();
-    (0..length).step_by(TARGET_BATCH_BYTES).map(move |start| {
-        if length <= TARGET_BATCH_BYTES {
-            return record.clone();
-        }
-        let end = length.min(start + TARGET_BATCH_BYTES);
-        let kind = if end == length { LAST_FRAGMENT } else { FRAGMENT };
-        [&[kind], &record[start..end]].concat().into()
-    })
+/// Decodes a record of the service and applies it.
+pub(crate) fn apply_change<S: StateMachine>(
+    state: &mut S::State,
+    change: &[u8],
+) -> Result<(), CodecError> {
+    let record = S::decode_record(change).map_err(|error| {
+        let (name, text) = (S::name(), String::from_utf8_lossy(&change[..change.len().min(200)]));
+        CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
+    })?;
+    S::apply(state, &record);
+    Ok(())
 }
 
 /// Decodes the data batches of a snapshot in their order, and joins fragments.
@@ -196,32 +184,29 @@ pub(crate) struct RecordDecoder {
 
 impl RecordDecoder {
     /// The records that end in this batch.
-    pub(crate) fn decode<S: StateMachine>(
+    pub(crate) fn decode(
         &mut self,
         batch: &BatchView,
-    ) -> impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>> {
+    ) -> impl Iterator<Item = Result<LogRecord, CodecError>> {
         batch.record_values().filter_map(|value| match value {
-            Ok(value) => self.decode_next::<S>(&value).transpose(),
+            Ok(value) => self.decode_next(value).transpose(),
             Err(error) => Some(Err(CodecError::new(error))),
         })
     }
 
-    fn decode_next<S: StateMachine>(
-        &mut self,
-        value: &[u8],
-    ) -> Result<Option<LogRecord<S::Record>>, CodecError> {
-        match value {
+    fn decode_next(&mut self, value: Bytes) -> Result<Option<LogRecord>, CodecError> {
+        match &value[..] {
             [FRAGMENT, fragment @ ..] => {
                 self.fragments.extend_from_slice(fragment);
                 Ok(None)
             }
             [LAST_FRAGMENT, fragment @ ..] => {
                 self.fragments.extend_from_slice(fragment);
-                decode_value::<S>(&mem::take(&mut self.fragments)).map(Some)
+                decode_value(mem::take(&mut self.fragments).into()).map(Some)
             }
             _ => {
                 self.finish()?;
-                decode_value::<S>(value).map(Some)
+                decode_value(value).map(Some)
             }
         }
     }
@@ -236,16 +221,18 @@ impl RecordDecoder {
 }
 
 /// The records of a data batch of the log.
-pub(crate) fn log_records<S: StateMachine>(
+pub(crate) fn log_records(
     batch: &BatchView,
-) -> impl Iterator<Item = Result<LogRecord<S::Record>, CodecError>> {
-    batch.record_values().map(|value| decode_value::<S>(&value.map_err(CodecError::new)?))
+) -> impl Iterator<Item = Result<LogRecord, CodecError>> {
+    batch.record_values().map(|value| decode_value(value.map_err(CodecError::new)?))
 }
 
-pub(crate) fn decode_records<S: StateMachine>(
-    batch: &BatchView,
-) -> Result<Vec<LogRecord<S::Record>>, CodecError> {
-    log_records::<S>(batch).collect()
+pub(crate) fn decode_records(batch: &BatchView) -> Result<Vec<LogRecord>, CodecError> {
+    let mut records = Vec::with_capacity(batch.record_count().min(INITIAL_RECORDS_MAX));
+    for record in log_records(batch) {
+        records.push(record?);
+    }
+    Ok(records)
 }
 
 /// A snapshot that is being loaded.
@@ -262,9 +249,9 @@ pub(crate) struct SnapshotEncoder {
     header_batch: Option<Bytes>,
     /// `None` after the footer.
     writer: Option<SnapshotWriter>,
-    records: Box<dyn Iterator<Item = Result<Bytes, CodecError>> + Send>,
-    /// A record that did not fit the last batch.
-    pending_record: Option<Bytes>,
+    records: Box<dyn Iterator<Item = Result<LogRecord, EncodingError>> + Send>,
+    /// The rest of a record that is split into fragments.
+    remaining_fragments: Bytes,
     now: WallTime,
 }
 
@@ -288,31 +275,49 @@ impl SnapshotEncoder {
         let completed = full.completed_requests.into_iter().map(|(request, completion, at_ms)| {
             LogRecord::Completed { request, at_ms, completion }
         });
-        let records = changes.map(Arc::new).map(LogRecord::Change).chain(completed);
-        let mut buffer = BytesMut::with_capacity(TARGET_BATCH_BYTES);
-        let values = records.flat_map(move |record| {
-            let (encoded, error) = match encode_log_record::<S>(&record, &mut buffer) {
-                Ok(encoded) => (Some(encoded), None),
-                Err(error) => (None, Some(error)),
-            };
-            encoded.into_iter().flat_map(split_record).map(Ok).chain(error.map(Err))
-        });
+        let changes =
+            changes.map(|change| Ok(LogRecord::Change(S::encode_record(&change)?.into())));
 
         Ok(SnapshotEncoder {
             header_batch: Some(first),
             writer: Some(writer),
-            records: Box::new(values),
-            pending_record: None,
+            records: Box::new(changes.chain(completed.map(Ok))),
+            remaining_fragments: Bytes::new(),
             now,
         })
     }
 
-    fn next_record(&mut self) -> Result<Option<Bytes>, CodecError> {
-        if let Some(record) = self.pending_record.take() {
-            return Ok(Some(record));
+    /// Writes the values of the next batch, and returns their places in `buffer`. There are none after the last batch.
+    fn write_values(&mut self, buffer: &mut Writer) -> Result<Vec<Range<usize>>, CodecError> {
+        let mut values = Vec::new();
+        while buffer.len() < TARGET_BATCH_BYTES {
+            let start = buffer.len();
+            if self.remaining_fragments.is_empty() {
+                let Some(record) = self.records.next() else {
+                    break;
+                };
+                write_log_record(&record.map_err(CodecError::new)?, buffer);
+            } else {
+                self.write_fragment(buffer);
+            }
+
+            // A fragment has its kind and at most the target size.
+            if buffer.len() - start > 1 + TARGET_BATCH_BYTES {
+                self.remaining_fragments = Bytes::copy_from_slice(&buffer.as_slice()[start..]);
+                buffer.truncate(start);
+            } else {
+                values.push(start..buffer.len());
+            }
         }
-        let next = catch_panic(|| self.records.next()).map_err(CodecError::new)?;
-        next.transpose()
+        Ok(values)
+    }
+
+    fn write_fragment(&mut self, buffer: &mut Writer) {
+        let length = self.remaining_fragments.len().min(TARGET_BATCH_BYTES);
+        let fragment = self.remaining_fragments.split_to(length);
+        let kind = if self.remaining_fragments.is_empty() { LAST_FRAGMENT } else { FRAGMENT };
+        buffer.put(&[kind]);
+        buffer.put(&fragment);
     }
 }
 
@@ -325,15 +330,10 @@ impl SnapshotContent for SnapshotEncoder {
             return Ok(None);
         };
 
-        let (mut values, mut bytes) = (Vec::new(), 0);
-        while let Some(value) = self.next_record()? {
-            bytes += value.len();
-            if bytes > TARGET_BATCH_BYTES && !values.is_empty() {
-                self.pending_record = Some(value);
-                break;
-            }
-            values.push(value);
-        }
+        let mut buffer = Writer::with_capacity(2 * TARGET_BATCH_BYTES);
+        let places = catch_panic(|| self.write_values(&mut buffer)).map_err(CodecError::new)??;
+        let values: Vec<&[u8]> =
+            places.into_iter().map(|place| &buffer.as_slice()[place]).collect();
 
         let batch = if values.is_empty() {
             writer.finish(self.now)

@@ -1,11 +1,10 @@
 //! One replica of a service as a node without I/O: it handles the requests of clients and of its peers.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause, Priority};
+use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
@@ -23,9 +22,7 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::rpc::VoterChangeResponse;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
-use quorate_types::{
-    Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, catch_panic,
-};
+use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid};
 use tokio::sync::watch;
 
 use crate::client_request::{self, ClientRequest, RequestOrigin};
@@ -163,7 +160,7 @@ impl<S: StateMachine> RunningReplica<S> {
             return;
         };
 
-        let mut reader = Reader::from_shared(frame);
+        let mut reader = Reader::from_shared(frame).share_all_bytes();
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };
@@ -184,7 +181,7 @@ impl<S: StateMachine> RunningReplica<S> {
                 let response = api_versions_response(wants_status.then_some(&self.status));
                 self.send_response(&to, response);
             }
-            Ok(Request::Envelope(envelope)) => self.handle_envelope(now, to, &envelope, is_peer),
+            Ok(Request::Envelope(envelope)) => self.handle_envelope(now, to, envelope, is_peer),
             Ok(request) => self.handle_quorum_request(now, to, request),
             Err(_) => self.connections.close_connection(conn),
         }
@@ -194,15 +191,15 @@ impl<S: StateMachine> RunningReplica<S> {
         &mut self,
         now: Now,
         to: Responder,
-        envelope: &EnvelopeRequest,
+        envelope: EnvelopeRequest,
         is_peer: bool,
     ) {
-        let Some(origin) = RequestOrigin::from_envelope(envelope, is_peer) else {
+        let Some(origin) = RequestOrigin::from_envelope(&envelope, is_peer) else {
             return self.connections.close_connection(to.conn());
         };
 
         // This replica may have the address that the leader of another deployment had.
-        if self.report_if_other_cluster(now, client_request::forwarding_cluster_id(envelope)) {
+        if self.report_if_other_cluster(now, client_request::forwarding_cluster_id(&envelope)) {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         }
         self.handle_client_request(now, to, envelope, origin);
@@ -237,21 +234,17 @@ impl<S: StateMachine> RunningReplica<S> {
         &mut self,
         now: Now,
         to: Responder,
-        envelope: &EnvelopeRequest,
+        envelope: EnvelopeRequest,
         origin: RequestOrigin,
     ) {
         if !self.replica.is_active() {
-            return self.forward_to_leader(now, to, envelope, origin);
+            return self.forward_to_leader(now, to, &envelope, origin);
         }
 
-        let data = &envelope.request_data;
-        match ClientRequest::decode(data.clone()) {
+        match ClientRequest::decode(envelope.request_data) {
             Some(ClientRequest::Submit { id, is_repeated, request }) => {
-                let Ok(Ok(request)) = catch_panic(|| S::decode(&request)) else {
-                    return self.respond_to_client(&to, Err(ErrorCode::InvalidRequest));
-                };
                 let command = CommandId(self.add_pending_request(to));
-                let request = Command { id, request, is_repeated, request_bytes: data.len() };
+                let request = Command { id, request, is_repeated };
                 self.replica.submit(command, Priority::Admin, request, None);
             }
             Some(ClientRequest::Read) => match self.replica.quorum.begin_linearizable_read(now) {
@@ -373,8 +366,8 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::Peer(event) => self.report_event(event),
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
 
-                ReplicaEvent::EngineError(EngineError::Committed { cause }) => {
-                    self.stop_on_apply_error(cause)
+                ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
+                    self.stop_on_apply_error(NodeFailure::other(error))
                 }
                 ReplicaEvent::EngineError(error) => {
                     self.report_event(NodeEvent::Fault(error.to_string()))
@@ -415,14 +408,13 @@ impl<S: StateMachine> RunningReplica<S> {
         match applied {
             Ok(Some(replaced)) => dropper.drop_state(replaced),
             Ok(None) => {}
-            Err(panic) => self.stop_on_apply_error(ErrorCause::Panicked(panic)),
+            Err(error) => self.stop_on_apply_error(NodeFailure::other(error)),
         }
     }
 
     /// Stops the replica, because its state would be wrong from now on.
-    fn stop_on_apply_error(&mut self, cause: ErrorCause<Infallible>) {
-        let fault = Some(NodeFailure::other(EngineError::Committed { cause }));
-        self.outputs.push_back(NodeOutput::Stopped { fault });
+    fn stop_on_apply_error(&mut self, fault: NodeFailure) {
+        self.outputs.push_back(NodeOutput::Stopped { fault: Some(fault) });
     }
 
     /// Whether a state that ends at `end` has everything that was committed when this replica started.

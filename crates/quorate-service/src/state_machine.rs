@@ -1,17 +1,18 @@
 //! The trait that a service implements, and its adapter to the engine.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{self as engine, CommandHandler, EarlyReturn, Proposal};
-use quorate_types::{Epoch, ErrorCode, MonoTime, Offset};
+use quorate_node::replica::CodecError;
+use quorate_types::{Epoch, ErrorCode, MonoTime, Offset, catch_panic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
 use crate::completed_requests::{CompletedRequests, Completion, ServiceRequestId};
+use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
@@ -215,8 +216,9 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         // The other replicas apply what they read from the log, so the leader does the same.
-        let record = Arc::new(reload_record::<S>(&record));
-        Proposal::push(self, LogRecord::Change(Arc::clone(&record)))?;
+        let (encoded, record) = reload_record::<S>(record);
+        let encoded = self.soft_state_mut().store(encoded);
+        Proposal::push(self, LogRecord::Change(encoded))?;
         self.soft_state_mut().apply(&record);
         Ok(())
     }
@@ -234,20 +236,23 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     }
 }
 
-/// The record as it is read from the log.
+/// The bytes of a record in the log, and the record that is read from them.
 ///
 /// # Panics
 /// If it cannot be read again. That fails the request.
-pub(crate) fn reload_record<S: StateMachine>(record: &S::Record) -> S::Record {
-    let record = S::encode_record(record).and_then(|bytes| S::decode_record(&bytes));
-    record.unwrap_or_else(|error| panic!("a record cannot be encoded and decoded: {error}"))
+pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Vec<u8>, S::Record) {
+    let reloaded = S::encode_record(&record).and_then(|bytes| {
+        drop(record);
+        S::decode_record(&bytes).map(|record| (bytes, record))
+    });
+    reloaded.unwrap_or_else(|error| panic!("a record cannot be encoded and decoded: {error}"))
 }
 
 /// A record of the log.
 #[derive(Debug, Clone)]
-pub(crate) enum LogRecord<R> {
-    /// A record of the service.
-    Change(Arc<R>),
+pub(crate) enum LogRecord {
+    /// A record of the service, as that has encoded it.
+    Change(Bytes),
     /// A request that led to the records before it, and its response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
 }
@@ -259,13 +264,15 @@ pub(crate) struct FullState<S: StateMachine> {
 }
 
 impl<S: StateMachine> FullState<S> {
-    pub(crate) fn apply(&mut self, record: &LogRecord<S::Record>) {
+    /// Fails if the record cannot be decoded.
+    pub(crate) fn apply(&mut self, record: &LogRecord) -> Result<(), CodecError> {
         match record {
-            LogRecord::Change(record) => S::apply(&mut self.state, record),
+            LogRecord::Change(record) => apply_change::<S>(&mut self.state, record)?,
             LogRecord::Completed { request, completion, at_ms } => {
                 self.completed_requests.add(*request, completion, *at_ms)
             }
         }
+        Ok(())
     }
 }
 
@@ -310,12 +317,11 @@ impl<S: StateMachine> Default for FullVersion<S> {
 }
 
 /// A request with the id that recognizes its repetitions.
-pub(crate) struct Command<S: StateMachine> {
+pub(crate) struct Command {
     pub(crate) id: ServiceRequestId,
-    pub(crate) request: S::Request,
+    /// The encoded request. It is decoded only when it is handled, so that a queue takes little memory.
+    pub(crate) request: Bytes,
     pub(crate) is_repeated: bool,
-    /// The size of the encoded request.
-    pub(crate) request_bytes: usize,
 }
 
 /// Runs a service on the engine.
@@ -378,16 +384,12 @@ impl<S: StateMachine> ServiceController<S> {
 
 impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
     type State = FullVersion<S>;
-    type Record = LogRecord<S::Record>;
+    type Record = LogRecord;
     type Error = Infallible;
 
-    fn apply(
-        full: &mut FullVersion<S>,
-        record: &LogRecord<S::Record>,
-        _: Offset,
-    ) -> Result<(), Infallible> {
+    fn apply(full: &mut FullVersion<S>, record: &LogRecord, _: Offset) -> Result<(), Infallible> {
         match record {
-            LogRecord::Change(record) => full.state.push(Arc::clone(record)),
+            LogRecord::Change(record) => full.state.push(record.clone()),
             LogRecord::Completed { request, completion, at_ms } => {
                 full.completed_requests.add(*request, completion, *at_ms)
             }
@@ -397,7 +399,7 @@ impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
 }
 
 impl<S: StateMachine> CommandHandler for ServiceController<S> {
-    type Command = Command<S>;
+    type Command = Command;
     type Response = Result<Bytes, ErrorCode>;
     type SoftState = SpeculativeState<S>;
     type Task = ();
@@ -409,7 +411,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
     fn handle(
         &self,
         proposal: &mut Proposal<'_, Self>,
-        command: &Command<S>,
+        command: &Command,
     ) -> Result<Result<Bytes, ErrorCode>, EarlyReturn> {
         let is_completed = match proposal.state().completed_requests.get(command.id) {
             Some(Completion::Response(response)) => return Ok(Ok(response)),
@@ -418,7 +420,11 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             None => false,
         };
 
-        let response = self.service.handle(&mut self.begin_changes(proposal), &command.request)?;
+        let Ok(Ok(request)) = catch_panic(|| S::decode(&command.request)) else {
+            return Ok(Err(ErrorCode::InvalidRequest));
+        };
+
+        let response = self.service.handle(&mut self.begin_changes(proposal), &request)?;
         let has_effect = !proposal.records().is_empty();
         if is_completed && has_effect {
             // The client may have the earlier response, which says that nothing has changed.
@@ -426,8 +432,8 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             return Ok(Err(RESPONSE_LOST));
         }
         let response = S::encode(&response)
-            .map(Bytes::from)
             .unwrap_or_else(|error| panic!("the response cannot be encoded: {error}"));
+        let response = proposal.soft_state_mut().store(response);
         self.report_call(proposal, Some(command.id));
 
         // A request without an effect need not be remembered, unless another attempt may still arrive: that
@@ -450,8 +456,8 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         Ok(Ok(response))
     }
 
-    fn command_size(command: &Command<S>) -> usize {
-        command.request_bytes
+    fn command_size(command: &Command) -> usize {
+        command.request.len()
     }
 
     fn tasks(&self) -> Vec<((), Duration)> {

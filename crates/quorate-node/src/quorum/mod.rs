@@ -274,6 +274,12 @@ impl Quorum {
         self.events.is_empty()
     }
 
+    /// Whether there are outputs to drain.
+    pub(crate) fn has_outputs(&mut self) -> bool {
+        self.pool.drain_outputs(&mut self.outputs);
+        !self.outputs.is_empty()
+    }
+
     /// Moves the outputs to `out`.
     pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         self.pool.drain_outputs(&mut self.outputs);
@@ -301,7 +307,7 @@ impl Quorum {
         now: Now,
         epoch: Epoch,
         base: Offset,
-        batches: &[Vec<Bytes>],
+        batches: &[Vec<impl AsRef<[u8]>>],
     ) -> Result<(), QuorumAppendError> {
         let mut next = base;
         let mut encoded = Vec::with_capacity(batches.len());

@@ -14,13 +14,13 @@ pub fn encode_data_batch(
     base: Offset,
     epoch: Epoch,
     timestamp: WallTime,
-    values: &[Bytes],
+    values: &[impl AsRef<[u8]>],
 ) -> Result<Bytes, BatchError> {
-    if let Some(index) = values.iter().position(Bytes::is_empty) {
+    if let Some(index) = values.iter().position(|value| value.as_ref().is_empty()) {
         return Err(BatchError::Record { base: base.0, index, reason: "it has no value" });
     }
     encode_batch(base, epoch, timestamp, 0, None, values.len(), || {
-        values.iter().map(|value| (None, &value[..]))
+        values.iter().map(|value| (None, value.as_ref()))
     })
 }
 

@@ -3,8 +3,9 @@
 /// The number of bytes that [`write_varint`] writes.
 #[inline]
 pub(super) fn varint_size(value: i32) -> usize {
-    let bits = 32 - zigzag(value).leading_zeros() as usize;
-    bits.max(1).div_ceil(7)
+    // A byte has seven bits, and 37 / 256 is close enough to a seventh.
+    let highest_bit = (zigzag(value) | 1).ilog2() as usize;
+    1 + highest_bit * 37 / 256
 }
 
 /// Writes a zigzag varint.
@@ -78,6 +79,17 @@ mod tests {
             &[0x80, 0x80, 0x80, 0x80, 0x80, 0x00],
         ] {
             assert_eq!(read_varint(&mut bytes), None);
+        }
+    }
+
+    #[test]
+    fn the_computed_size_is_right_at_every_power_of_two() {
+        for value in
+            (0..31).flat_map(|bit| [(1 << bit) - 1, 1 << bit, -(1 << bit), -1 - (1 << bit)])
+        {
+            let mut bytes = Vec::new();
+            write_varint(&mut bytes, value);
+            assert_eq!(varint_size(value), bytes.len(), "{value}");
         }
     }
 

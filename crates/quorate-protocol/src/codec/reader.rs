@@ -36,6 +36,7 @@ pub(super) const MAX_STRING_LENGTH: usize = i16::MAX as usize;
 pub struct Reader<'a> {
     frame: &'a [u8],
     shared: Option<&'a Bytes>,
+    min_shared_length: usize,
     position: usize,
     end: usize,
     budget: usize,
@@ -47,6 +48,7 @@ impl<'a> Reader<'a> {
         Reader {
             frame,
             shared: None,
+            min_shared_length: MIN_SHARED_LENGTH,
             position: 0,
             end: frame.len(),
             budget: frame.len().saturating_mul(MAX_AMPLIFICATION).saturating_add(BASE_BUDGET),
@@ -56,6 +58,13 @@ impl<'a> Reader<'a> {
     /// Reads a shared frame. Long byte strings, such as record batches, share its memory.
     pub fn from_shared(frame: &'a Bytes) -> Reader<'a> {
         Reader { shared: Some(frame), ..Reader::new(frame) }
+    }
+
+    /// Lets short byte strings share the frame too. That suits values which are dropped soon, because
+    /// each keeps the whole frame in memory.
+    #[must_use]
+    pub fn share_all_bytes(self) -> Reader<'a> {
+        Reader { min_shared_length: 1, ..self }
     }
 
     /// The number of remaining bytes.
@@ -100,7 +109,9 @@ impl<'a> Reader<'a> {
         let start = self.position;
         let slice = self.take_slice(length)?;
         match self.shared {
-            Some(shared) if length >= MIN_SHARED_LENGTH => Ok(shared.slice(start..start + length)),
+            Some(shared) if length >= self.min_shared_length => {
+                Ok(shared.slice(start..start + length))
+            }
             _ => {
                 self.charge_allocation(length)?;
                 Ok(Bytes::copy_from_slice(slice))
@@ -346,13 +357,16 @@ mod tests {
     }
 
     #[test]
-    fn only_long_byte_strings_share_the_frame() {
+    fn by_default_only_long_byte_strings_share_the_frame() {
         let frame = Bytes::from(vec![7; 4096]);
         let mut reader = Reader::from_shared(&frame);
         let (short, long) = (reader.take_bytes(10).unwrap(), reader.take_bytes(2000).unwrap());
         let frame_memory = frame.as_ptr_range();
         assert!(!frame_memory.contains(&short.as_ptr()));
         assert!(frame_memory.contains(&long.as_ptr()));
+
+        let short = reader.share_all_bytes().take_bytes(1).unwrap();
+        assert!(frame_memory.contains(&short.as_ptr()));
     }
 
     #[test]

@@ -148,6 +148,16 @@ impl Writer {
         self.buffer.is_empty()
     }
 
+    /// The bytes written so far.
+    pub fn as_slice(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// Keeps the first `len` bytes, and the capacity.
+    pub fn truncate(&mut self, len: usize) {
+        self.buffer.truncate(len);
+    }
+
     /// The written bytes. They are not copied if the capacity was exact.
     pub fn freeze(self) -> Bytes {
         self.buffer.into()

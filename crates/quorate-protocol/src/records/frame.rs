@@ -43,18 +43,12 @@ impl VersionedRecord {
     /// Encodes the value of a data record of the log.
     pub fn encode_frame(&self) -> Result<Bytes, EncodeError> {
         let mut writer = Writer::with_capacity(self.frame_size()?);
-        self.write(&mut writer)?;
+        self.write_frame(&mut writer)?;
         Ok(writer.freeze())
     }
 
-    /// Encodes the values of several records into one shared buffer.
-    pub fn encode_frames<'a>(
-        records: impl IntoIterator<Item = &'a VersionedRecord>,
-    ) -> Result<Vec<Bytes>, EncodeError> {
-        VersionedRecord::encode_frames_until(records, usize::MAX)
-    }
-
-    /// The same, but stops after the record with which the values reach `target_bytes`.
+    /// Encodes the values of several records into one shared buffer. It stops after the record with
+    /// which the values reach `target_bytes`.
     pub fn encode_frames_until<'a>(
         records: impl IntoIterator<Item = &'a VersionedRecord>,
         target_bytes: usize,
@@ -63,7 +57,7 @@ impl VersionedRecord {
         let mut writer = Writer::default();
         let mut ends = Vec::with_capacity(records.size_hint().0);
         for record in records {
-            record.write(&mut writer)?;
+            record.write_frame(&mut writer)?;
             ends.push(writer.len());
             if writer.len() >= target_bytes {
                 break;
@@ -83,11 +77,12 @@ impl VersionedRecord {
     /// The size of the encoded frame in bytes.
     pub fn frame_size(&self) -> Result<usize, EncodeError> {
         let mut counter = SizeCounter::default();
-        self.write(&mut counter)?;
+        self.write_frame(&mut counter)?;
         Ok(counter.size())
     }
 
-    fn write<S: Sink>(&self, sink: &mut S) -> Result<(), EncodeError> {
+    /// Appends the value of a data record of the log. After an error `sink` may have a part of it.
+    pub fn write_frame<S: Sink>(&self, sink: &mut S) -> Result<(), EncodeError> {
         sink.put_uvarint(FRAME_VERSION);
         sink.put_uvarint(self.data.key() as u32);
         // `write_body` rejects a negative version.
@@ -110,8 +105,8 @@ mod tests {
         };
         let records = [topic("a"), topic(""), topic("orders")];
         let single: Result<Vec<Bytes>, _> = records.iter().map(|r| r.encode_frame()).collect();
-        assert_eq!(VersionedRecord::encode_frames(&records), single);
-        assert_eq!(VersionedRecord::encode_frames([]), Ok(Vec::new()));
+        assert_eq!(VersionedRecord::encode_frames_until(&records, usize::MAX), single);
+        assert_eq!(VersionedRecord::encode_frames_until([], usize::MAX), Ok(Vec::new()));
     }
 
     #[test]

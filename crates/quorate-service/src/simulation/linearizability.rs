@@ -24,7 +24,7 @@ impl<S: StateMachine> Propose<S> for ModelProposal<S> {
     }
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
-        S::apply(&mut self.state, &reload_record::<S>(&record));
+        S::apply(&mut self.state, &reload_record::<S>(record).1);
         self.pushed_count += 1;
         Ok(())
     }

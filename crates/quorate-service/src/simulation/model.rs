@@ -8,7 +8,7 @@ use quorate_types::{Epoch, catch_panic};
 use super::linearizability::response_json;
 use super::world::World;
 use crate::completed_requests::{Completion, ServiceRequestId};
-use crate::encoding::decode_records;
+use crate::encoding::{apply_change, decode_records};
 use crate::state_machine::{HandlerCall, LogRecord, StateMachine};
 
 /// The states at all offsets of the committed log, and the requests and ticks that led to them.
@@ -51,10 +51,10 @@ impl<S: StateMachine> Model<S> {
     fn apply_batch(&mut self, batch: &BatchView) -> Result<(), String> {
         let base = batch.base_offset().0;
         let mut state = self.state(base);
-        let records = decode_records::<S>(batch).map_err(|error| error.to_string())?;
+        let records = decode_records(batch).map_err(|error| error.to_string())?;
         for (end, record) in (base + 1..).zip(records) {
             if let LogRecord::Change(change) = &record {
-                S::apply(&mut state, change);
+                apply_change::<S>(&mut state, change).map_err(|error| error.to_string())?;
                 self.states.insert(end, state.clone());
             }
             if let LogRecord::Completed { request, completion, .. } = &record
