@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::metadata::PartitionId;
+use quorate::metadata::{AclOperation, PartitionId};
 use quorate::protocol::messages::fetch::FetchTopic;
 use quorate::protocol::messages::find_coordinator::Coordinator;
 use quorate::protocol::messages::list_offsets::{
@@ -333,9 +333,9 @@ fn resolve_to_describe(
     name: &str,
     index: i32,
 ) -> Result<PartitionId, ErrorCode> {
-    resolve(client, name, Uuid::default(), index, |name| {
-        client.can_describe(name) || client.can_replicate()
-    })
+    // A follower needs no permission on the topic. `can_replicate` would log a denial for each consumer.
+    let is_follower = client.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
+    resolve(client, name, Uuid::default(), index, |name| is_follower || client.can_describe(name))
 }
 
 fn deadline_in(millis: i32) -> Instant {

@@ -11,7 +11,7 @@ use quorate_metadata::MetadataImage;
 use quorate_node::events::NodeEvent;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
 
-use crate::audit::AuditEvent;
+use crate::audit::{AuditEvent, SuppressedLines};
 
 /// An event of a controller or broker, or of the metadata that it has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,8 +75,10 @@ pub enum KafkaEvent {
         /// The number of partitions.
         partitions: usize,
     },
-    /// This controller has handled an administrative request, or denied a request.
+    /// This controller has handled an administrative request, or this controller or broker has denied a request.
     Audit(Box<AuditEvent>),
+    /// This broker has denied more requests than it has reported.
+    AuditSuppressed(SuppressedLines),
     /// A client failed to authenticate.
     LoginFailed {
         /// The listener.
@@ -140,6 +142,7 @@ impl fmt::Display for KafkaEvent {
             }
 
             KafkaEvent::Audit(event) => event.fmt(f),
+            KafkaEvent::AuditSuppressed(lines) => lines.fmt(f),
             KafkaEvent::LoginFailed { listener, from, reason } => {
                 write!(f, "login from {from} on {listener} failed: {reason}")
             }

@@ -6,7 +6,6 @@
 //! 3. Rejections have their own memory in the queue, also those of a request with changes, so they displace no change.
 //! 4. The levels at the end of a request decide whether it is logged, so a later change of a level erases no line.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
@@ -14,14 +13,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
-use quorate::kafka::Principal;
-use quorate::kafka_node::audit::{AuditEntry, AuditEvent, AuditResult, is_administrative};
+use quorate::kafka_node::audit::{AuditEntry, AuditEvent, AuditResult, RejectionLimiter};
 use quorate::protocol::messages::ApiKey;
 use quorate::runtime::Clock;
 use quorate::types::MonoTime;
 use tracing::{Level, enabled, info, warn};
 
-use super::log_rate_limit::RATE_LIMIT_INTERVAL;
 use super::loggers::{AUDIT, AUTHORIZER, CHANGES, MANAGER, REJECTIONS};
 
 /// The memory for changes that wait for the thread.
@@ -29,15 +26,6 @@ const QUEUED_BYTES_FOR_CHANGES: usize = 64 << 20;
 
 /// The same for denials and failures.
 const QUEUED_BYTES_FOR_REJECTIONS: usize = 8 << 20;
-
-/// How many denials of a principal and an API are logged in an interval, and how many failures.
-const LINES_MAX: u32 = 100;
-
-/// The same for reads and the requests of nodes, which their senders repeat without end.
-const REPEATED_LINES_MAX: u32 = 5;
-
-/// How many limits there are in an interval. Further lines share one.
-const LIMITS_MAX: usize = 50;
 
 /// The thread collects events for this time after the first one. Meanwhile the event loop need not wake it.
 const COLLECT_TIME: Duration = Duration::from_millis(10);
@@ -231,171 +219,21 @@ fn log_entry(entry: &AuditEntry<'_>) {
 }
 
 fn log_suppressed_lines(limiter: &mut RejectionLimiter) {
-    for (LimitKey { is_denial, source }, count) in limiter.take_suppressed_lines() {
-        let request = source.as_ref().map(|(_, api)| api.name());
-        let principal = source.map(|(principal, _)| format!("{:.500}", principal.to_string()));
-        let principal = principal.as_deref();
-        let seconds = RATE_LIMIT_INTERVAL.as_secs();
-        let of_what = match request.zip(principal) {
-            Some((request, principal)) => format!("{request} of {principal:?} within {seconds} s"),
-            None => format!("other requests within {seconds} s"),
-        };
-
-        if is_denial {
-            info!(
-                target: REJECTIONS, event = "audit_suppressed",
-                result = "denied", request, principal, count,
-                "audit: {count} more denials for {of_what}"
-            );
-        } else {
-            info!(
-                target: REJECTIONS, event = "audit_suppressed",
-                result = "failed", request, principal, count,
-                "audit: {count} more failures for {of_what}"
-            );
-        }
-    }
-}
-
-/// The lines that share a limit.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct LimitKey {
-    is_denial: bool,
-    /// `None` for all that have no limit of their own.
-    source: Option<(Principal, ApiKey)>,
-}
-
-impl LimitKey {
-    fn lines_max(&self) -> u32 {
-        match self.source {
-            Some((_, api)) if !is_administrative(api) => REPEATED_LINES_MAX,
-            _ => LINES_MAX,
-        }
-    }
-}
-
-/// Counts the lines of denials and failures in the current interval. Each principal has a limit for each API, so that
-/// a misconfigured client does not hide other denials.
-#[derive(Debug, Default)]
-struct RejectionLimiter {
-    started_at: Option<MonoTime>,
-    lines: BTreeMap<LimitKey, u32>,
-}
-
-impl RejectionLimiter {
-    /// Counts a line. Returns whether to log it.
-    fn allows_line(
-        &mut self,
-        now: MonoTime,
-        principal: &Principal,
-        api: ApiKey,
-        result: AuditResult,
-    ) -> bool {
-        if result.error().is_none() {
-            return true;
-        }
-        self.started_at.get_or_insert(now);
-
-        let is_denial = matches!(result, AuditResult::Denied(_));
-        let (lines, lines_max) = self.lines_of(principal, api, is_denial);
-        *lines = lines.saturating_add(1);
-        *lines <= lines_max
-    }
-
-    /// Counts rejections without entries. The lines of the same event come before.
-    fn add_omitted_lines(
-        &mut self,
-        principal: &Principal,
-        api: ApiKey,
-        is_denial: bool,
-        count: usize,
-    ) {
-        if count > 0 {
-            let (lines, lines_max) = self.lines_of(principal, api, is_denial);
-            *lines = lines_max.max(*lines).saturating_add(count.try_into().unwrap_or(u32::MAX));
-        }
-    }
-
-    /// The number of lines so far, and their limit.
-    fn lines_of(&mut self, principal: &Principal, api: ApiKey, is_denial: bool) -> (&mut u32, u32) {
-        let mut key = LimitKey { is_denial, source: Some((principal.clone(), api)) };
-        if self.lines.len() >= LIMITS_MAX && !self.lines.contains_key(&key) {
-            key.source = None;
-        }
-
-        let lines_max = key.lines_max();
-        (self.lines.entry(key).or_default(), lines_max)
-    }
-
-    fn has_interval_ended(&self, now: MonoTime) -> bool {
-        self.started_at.is_some_and(|start| now.since(start) >= RATE_LIMIT_INTERVAL)
-    }
-
-    /// Ends the interval. Returns the numbers of the lines that were not logged.
-    fn take_suppressed_lines(&mut self) -> Vec<(LimitKey, u32)> {
-        let lines = std::mem::take(self).lines.into_iter();
-        let suppressed = lines.map(|(key, all)| (all.saturating_sub(key.lines_max()), key));
-        suppressed.filter(|(count, _)| *count > 0).map(|(count, key)| (key, count)).collect()
+    for lines in limiter.take_suppressed_lines() {
+        let result = if lines.is_denial { "denied" } else { "failed" };
+        let source = lines.source.as_ref();
+        let (principal, request) = source.map(|(name, api)| (name.as_str(), api.name())).unzip();
+        info!(
+            target: REJECTIONS, event = "audit_suppressed",
+            result, request, principal, count = lines.count,
+            "audit: {lines}"
+        );
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate::types::ErrorCode;
-
     use super::*;
-
-    const DENIED: AuditResult = AuditResult::Denied(ErrorCode::TopicAuthorizationFailed);
-    const FAILED: AuditResult = AuditResult::Failed(ErrorCode::TopicAlreadyExists);
-    const CREATE: ApiKey = ApiKey::CreateTopics;
-
-    /// How many of a thousand lines are logged.
-    fn flood(
-        limiter: &mut RejectionLimiter,
-        user: &str,
-        api: ApiKey,
-        result: AuditResult,
-    ) -> usize {
-        let principal = Principal::user(user);
-        (0..1000).filter(|_| limiter.allows_line(MonoTime::ZERO, &principal, api, result)).count()
-    }
-
-    fn take_counts(limiter: &mut RejectionLimiter) -> Vec<u32> {
-        limiter.take_suppressed_lines().into_iter().map(|(_, count)| count).collect()
-    }
-
-    #[test]
-    fn a_flood_hides_no_other_lines() {
-        let mut limiter = RejectionLimiter::default();
-        assert_eq!(flood(&mut limiter, "eve", CREATE, FAILED), 100);
-        assert_eq!(flood(&mut limiter, "eve", ApiKey::Fetch, DENIED), 5);
-        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100);
-        assert_eq!(flood(&mut limiter, "eve", CREATE, AuditResult::Succeeded), 1000);
-        assert_eq!(flood(&mut limiter, "eve", CREATE, AuditResult::Unknown), 1000);
-        assert!(limiter.allows_line(MonoTime::ZERO, &Principal::user("bob"), CREATE, DENIED));
-
-        assert!(!limiter.has_interval_ended(MonoTime::ZERO + RATE_LIMIT_INTERVAL / 2));
-        assert!(limiter.has_interval_ended(MonoTime::ZERO + RATE_LIMIT_INTERVAL));
-        assert_eq!(take_counts(&mut limiter), [900, 995, 900]);
-        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100, "the next interval");
-    }
-
-    #[test]
-    fn many_principals_share_a_limit_and_every_line_is_counted() {
-        let mut limiter = RejectionLimiter::default();
-        let logged = (0..100).map(|user| flood(&mut limiter, &user.to_string(), CREATE, DENIED));
-        assert_eq!(logged.sum::<usize>(), 5100);
-        assert_eq!(take_counts(&mut limiter).iter().sum::<u32>(), 100_000 - 5100);
-    }
-
-    #[test]
-    fn rejections_that_an_event_has_omitted_are_counted() {
-        let mut limiter = RejectionLimiter::default();
-        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100);
-        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, true, 5000);
-        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, false, 0);
-        assert_eq!(take_counts(&mut limiter), [5900]);
-    }
 
     #[test]
     fn rejected_requests_leave_room_in_the_queue_for_changes() {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_kafka::authorizer::acl_operation_name;
 use quorate_kafka::token_secret;
-use quorate_metadata::{AclOperation, ConfigKind};
+use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
 use quorate_protocol::messages::alter_configs::AlterConfigsResourceResponse;
 use quorate_protocol::messages::*;
 use quorate_protocol::records::EntityData;
@@ -18,10 +18,14 @@ use quorate_types::{ErrorCode, TopicId, Uuid};
 
 use super::details::{DetailLines, LINE_BYTES_MAX, quote_name};
 use super::results::{ResultCounts, for_each_error_code};
-use super::{AuditEvent, AuditResult, cut};
+use super::{AuditEvent, AuditResult, MissingPermission, NAME_BYTES_MAX, cut};
 
 /// The number of elected partitions that always fit in a line.
 const PARTITIONS_PER_LINE: usize = 300;
+
+/// The names of the types of resources, by their codes.
+const RESOURCE_TYPES: [&str; 8] =
+    ["Unknown", "Any", "Topic", "Group", "Cluster", "TransactionalId", "DelegationToken", "User"];
 
 /// A resource of a request, with its error code in the response.
 #[derive(Clone, PartialEq)]
@@ -82,6 +86,16 @@ pub(super) fn cluster_item(response: Option<&Response>) -> Item {
         for_each_error_code(response, |found| code = found);
     }
     Item::new("Cluster", "", code)
+}
+
+/// The only item of a denial by a broker.
+pub(super) fn denied_item(permission: MissingPermission<'_>) -> Item {
+    let kind = name_of(permission.resource_type.0, &RESOURCE_TYPES);
+    let resource = match permission.resource_type {
+        ResourceType::CLUSTER => kind.to_owned(),
+        _ => format!("{kind}:{}", cut(permission.name, NAME_BYTES_MAX)),
+    };
+    Item::new(resource, "", permission.error())
 }
 
 /// The items of a request; none if it names no resources. The request of a read is not kept.
@@ -442,16 +456,6 @@ struct AclFields<'a> {
 
 impl<'a> AclFields<'a> {
     fn to_item(&self, code: ErrorCode) -> Item {
-        const RESOURCE_TYPES: [&str; 8] = [
-            "Unknown",
-            "Any",
-            "Topic",
-            "Group",
-            "Cluster",
-            "TransactionalId",
-            "DelegationToken",
-            "User",
-        ];
         let (kind, name) = self.resource;
         let resource = format!("{}:{}", name_of(kind, &RESOURCE_TYPES), name.unwrap_or("<any>"));
 

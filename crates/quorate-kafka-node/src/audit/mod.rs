@@ -1,4 +1,4 @@
-//! The audit trail of a controller: who has changed what, and who was denied.
+//! The audit trail: who has changed what, and who was denied.
 //!
 //! A controller reports one [`AuditEvent`] for each [administrative](is_administrative) request when its result is
 //! known, and one for each other request that it denies. The event keeps the encoded request and the response, so it
@@ -12,11 +12,15 @@
 //! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
 //! rejects because it is not the active one. The client repeats that at the active controller.
 //!
+//! A broker reports one event for each permission that it denies itself. It applies a [`RejectionLimiter`] first, and
+//! reports the number of the others as [`SuppressedLines`]. A controller leaves the limit to the receiver of its events.
+//!
 //! Entries contain no secrets: no values of configurations, no credentials, no payloads of a manager, and no error
 //! messages, because those can quote a value.
 
 mod details;
 mod items;
+mod rate_limit;
 mod results;
 
 use std::borrow::Cow;
@@ -24,14 +28,15 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kafka::authorizer::required_cluster_operation;
+use quorate_kafka::authorizer::{acl_operation_name, required_cluster_operation};
 use quorate_kafka::{Principal, RequestContext};
-use quorate_metadata::{AclOperation, MetadataImage};
+use quorate_metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
 
 use self::items::{Item, ItemFilter};
+pub use self::rate_limit::{RejectionLimiter, SuppressedLines};
 pub use self::results::AuditResult;
 use self::results::ResultCounts;
 use crate::controller::authorization::error_response;
@@ -81,6 +86,29 @@ impl From<&RequestContext> for Caller {
     }
 }
 
+/// A permission that a client of a broker lacks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MissingPermission<'a> {
+    pub(crate) operation: AclOperation,
+    pub(crate) resource_type: ResourceType,
+    pub(crate) name: &'a str,
+}
+
+impl MissingPermission<'_> {
+    /// Kafka's error for the type of the resource.
+    pub(crate) fn error(self) -> ErrorCode {
+        match self.resource_type {
+            ResourceType::TOPIC => ErrorCode::TopicAuthorizationFailed,
+            ResourceType::GROUP => ErrorCode::GroupAuthorizationFailed,
+            ResourceType::TRANSACTIONAL_ID => ErrorCode::TransactionalIdAuthorizationFailed,
+            ResourceType::DELEGATION_TOKEN | ResourceType::USER => {
+                ErrorCode::DelegationTokenAuthorizationFailed
+            }
+            _ => ErrorCode::ClusterAuthorizationFailed,
+        }
+    }
+}
+
 /// How a request has ended.
 #[derive(Clone, PartialEq)]
 pub(crate) enum RequestOutcome {
@@ -88,7 +116,7 @@ pub(crate) enum RequestOutcome {
     Responded(Response),
     /// The event has listed the items of the response, and has dropped it.
     Listed,
-    /// The client lacks a permission for the whole request.
+    /// The client lacks a permission for the whole request, or for the only item of a broker's event.
     Denied { error: ErrorCode, reason: String },
     /// The request has changed nothing.
     Failed(ErrorCode),
@@ -130,12 +158,37 @@ impl Eq for AuditEvent {}
 impl AuditEvent {
     /// The event of a request whose outcome is not known yet. It keeps nothing of the request's body.
     pub(crate) fn new(api: ApiKey, context: &RequestContext, broker: Option<Caller>) -> AuditEvent {
+        let event = AuditEvent::of_client(api, context.into(), context.client_id.clone());
+        AuditEvent { broker, version: context.api_version, ..event }
+    }
+
+    /// The event of a denial by a broker. It has one entry, and keeps nothing of the request's body.
+    pub(crate) fn denial(
+        api: ApiKey,
+        client: Caller,
+        client_id: Option<String>,
+        permission: MissingPermission<'_>,
+    ) -> AuditEvent {
+        let (error, needed) = (permission.error(), acl_operation_name(permission.operation));
+        let reason = match permission.resource_type {
+            ResourceType::CLUSTER => format!("it requires {needed} on the cluster"),
+            _ => format!("it requires {needed} on the resource"),
+        };
         AuditEvent {
-            client: context.into(),
-            client_id: context.client_id.clone(),
-            broker,
+            outcome: RequestOutcome::Denied { error, reason },
+            counts: ResultCounts { denied: 1, ..ResultCounts::default() },
+            items: Some(vec![items::denied_item(permission)]),
+            ..AuditEvent::of_client(api, client, client_id)
+        }
+    }
+
+    fn of_client(api: ApiKey, client: Caller, client_id: Option<String>) -> AuditEvent {
+        AuditEvent {
+            client,
+            client_id,
+            broker: None,
             api,
-            version: context.api_version,
+            version: 0,
             body: Bytes::new(),
             is_validation: false,
             quota_entries: 0,
@@ -342,7 +395,7 @@ impl AuditEvent {
     }
 
     /// One entry for each resource that the request has changed or failed to change; several if the details of a change
-    /// are too long for one. This decodes the request, so do not call it on the node's event loop.
+    /// are too long for one. This decodes the request, so do not call it on a controller's event loop.
     pub fn entries(&self) -> Vec<AuditEntry<'_>> {
         let items = self.items.clone().unwrap_or_else(|| self.list_items(usize::MAX).0);
         let entry = |item: Item| {

@@ -298,6 +298,7 @@ impl Node for BrokerNode {
             }
         }
         self.update_router();
+        self.report_denials(now.mono);
         self.respond_to_failed_logins(now.mono);
         self.connections.drain_outputs(&mut self.outputs);
         self.forwarder.drain_outputs(&mut self.outputs);

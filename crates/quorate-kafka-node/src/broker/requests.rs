@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_broker::{ApiVersionManager, Broker, BrokerInput, BrokerState, RequestTarget};
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::connection_pool::OutboundError;
-use quorate_node::io::{AcceptedPeer, ConnId, Now};
+use quorate_node::io::{AcceptedPeer, ConnId, NodeOutput, Now};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{
     self, ApiKey, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest, ProduceResponse,
@@ -21,7 +21,8 @@ use quorate_types::{ErrorCode, KRaftVersion, MonoTime, VersionRange};
 use super::BrokerNode;
 use super::forwarder::{OutboundChannel, RequestOrigin};
 use super::routing::{
-    ClientRequest, ClientSession, RequestRouter, Route, RouterConfig, SessionError, TopicCreation,
+    ClientRequest, ClientSession, DenialQueue, RequestRouter, Route, RouterConfig, SessionError,
+    TopicCreation,
 };
 use crate::events::KafkaEvent;
 
@@ -65,6 +66,7 @@ impl BrokerClients {
             cache: broker.metadata_cache().clone(),
             kraft_version: KRaftVersion(0),
             is_caught_up: false,
+            denials: Arc::new(DenialQueue::new()),
         };
         BrokerClients {
             router: Arc::new(router),
@@ -210,6 +212,12 @@ impl BrokerNode {
         if let Some(apis) = controller_apis {
             router.apis.set_controller_apis(apis);
         }
+    }
+
+    /// Turns the denials of all sessions into events.
+    pub(super) fn report_denials(&mut self, now: MonoTime) {
+        let has_stopped = self.outputs.iter().any(|it| matches!(it, NodeOutput::Stopped { .. }));
+        self.clients.router.denials.drain_events(now, has_stopped, &mut self.events);
     }
 
     pub(super) fn on_client_accepted(&mut self, conn: ConnId, peer: AcceptedPeer) {

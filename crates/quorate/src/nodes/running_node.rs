@@ -121,6 +121,25 @@ impl Deref for RunningNode {
     }
 }
 
+/// Logs the events of a broker with `tracing`; its denials in the format of controllers, under Kafka's name for their
+/// logger.
+pub(super) fn log_broker_events(node: NodeId) -> OnEvent {
+    const AUTHORIZER: &str = "kafka.authorizer.logger";
+
+    let mut log_other_event = log_events("broker", node);
+    Box::new(move |event| match event {
+        KafkaEvent::Audit(denial) => {
+            for entry in denial.entries() {
+                tracing::info!(target: AUTHORIZER, "broker {node}: audit: {entry}");
+            }
+        }
+        KafkaEvent::AuditSuppressed(lines) => {
+            tracing::info!(target: AUTHORIZER, "broker {node}: audit: {lines}");
+        }
+        other => log_other_event(other),
+    })
+}
+
 /// Logs the events of a node with `tracing`.
 pub(super) fn log_events(role: &'static str, node: NodeId) -> OnEvent {
     Box::new(move |event| match event {

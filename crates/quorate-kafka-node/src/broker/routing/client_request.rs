@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_broker::cache::{Authorizer, operations};
-use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::authorizer::Principal;
+use quorate_metadata::authorizer::{CLUSTER_NAME, ClientAuthorizer, Principal};
 use quorate_metadata::{AclOperation, AclPermission, MetadataImage, ResourceType};
 use quorate_protocol::codec::{DecodeError, EncodeError, Reader};
 use quorate_protocol::messages::{ApiKey, Request, RequestHeader, Response};
 use quorate_types::MonoTime;
 
 use super::RequestRouter;
+use crate::audit::MissingPermission;
 
 /// The client of a connection.
 #[derive(Debug, Clone)]
@@ -29,6 +29,8 @@ pub(super) struct ConnectedClient {
 /// A request of an authenticated client, with the metadata and the ACLs at the time of its arrival.
 ///
 /// Nothing in its body has been checked. Its handler asks for the permission on each topic in it.
+/// [`authorize`](Self::authorize) and the methods `can_…` report each denial as an [audit event](crate::audit) of the
+/// broker, with a rate limit.
 #[derive(Clone)]
 pub struct ClientRequest {
     pub(super) router: Arc<RequestRouter>,
@@ -101,31 +103,55 @@ impl ClientRequest {
         self.router.cache.image()
     }
 
-    /// All permissions of the client.
+    /// All permissions of the client. Its checks report no denial, so use it to filter a listing, or to try a permission
+    /// that has an alternative.
     pub fn authorizer(&self) -> ClientAuthorizer<'_> {
         let config = self.router.config.authorizer.as_ref();
         ClientAuthorizer::new(config, self.metadata(), &self.client.principal, &self.client.host)
     }
 
+    /// Whether the client may perform `operation` on a resource, such as a group. A denial is reported.
+    pub fn authorize(
+        &self,
+        operation: AclOperation,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> bool {
+        let is_allowed = self.authorizer().allows(operation, resource_type, name);
+        if !is_allowed {
+            self.report_denial(operation, resource_type, name);
+        }
+        is_allowed
+    }
+
+    pub(super) fn report_denial(
+        &self,
+        operation: AclOperation,
+        resource_type: ResourceType,
+        name: &str,
+    ) {
+        self.router.denials.push(self, MissingPermission { operation, resource_type, name });
+    }
+
     /// Whether the client may produce to a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
     pub fn can_write(&self, topic: &str) -> bool {
-        self.authorizer().allows_topic(AclOperation::WRITE, topic)
+        self.authorize(AclOperation::WRITE, ResourceType::TOPIC, topic)
     }
 
     /// Whether the client may consume a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
     pub fn can_read(&self, topic: &str) -> bool {
-        self.authorizer().allows_topic(AclOperation::READ, topic)
+        self.authorize(AclOperation::READ, ResourceType::TOPIC, topic)
     }
 
     /// Whether the client may list the offsets of a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
     pub fn can_describe(&self, topic: &str) -> bool {
-        self.authorizer().allows_topic(AclOperation::DESCRIBE, topic)
+        self.authorize(AclOperation::DESCRIBE, ResourceType::TOPIC, topic)
     }
 
     /// Whether the client may fetch as a follower. Check it before you trust the replica id of a Fetch: a follower
     /// reads uncommitted records and moves the high watermark.
     pub fn can_replicate(&self) -> bool {
-        self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION)
+        self.authorize(AclOperation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME)
     }
 
     /// Whether the client may get a producer id: it may write idempotently, or write to some topic (KIP-679). If not,
@@ -143,7 +169,13 @@ impl ClientRequest {
             .filter(|acl| acl.resource_type == ResourceType::TOPIC)
             .filter(|acl| acl.permission == AclPermission::ALLOW)
             .map(|acl| &*acl.resource_name);
-        [""].into_iter().chain(names).any(|name| authorizer.allows_topic(AclOperation::WRITE, name))
+        let can_write = |name| authorizer.allows_topic(AclOperation::WRITE, name);
+        if [""].into_iter().chain(names).any(can_write) {
+            return true;
+        }
+
+        self.report_denial(AclOperation::IDEMPOTENT_WRITE, ResourceType::CLUSTER, CLUSTER_NAME);
+        false
     }
 }
 

@@ -1,16 +1,17 @@
 //! The handler of each API that the storage does not serve.
 
 use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
-use quorate_kafka::authorizer::cluster_authorization_error;
+use quorate_kafka::authorizer::{CLUSTER_NAME, cluster_authorization_error};
 use quorate_kafka::configs::{DescribeConfigsContext, is_sasl_key, is_tls_key};
 use quorate_kafka::{ApiError, Principal, describe_acls, describe_configs, no_authorizer_error};
-use quorate_metadata::{AclOperation, ConfigKind};
+use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
 use quorate_protocol::messages::{
     ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,
 };
 use quorate_types::{ErrorCode, Rng};
 
 use super::client_request::CacheAuthorizer;
+use super::denials::report_denials_in_response;
 use super::describe_security::{
     describe_client_quotas, describe_delegation_tokens, describe_scram_credentials,
 };
@@ -65,7 +66,7 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
             Some(no_authorizer_error(ApiKey::DescribeAcls))
         }
         ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials
-            if !request.authorizer().allows_cluster(AclOperation::DESCRIBE) =>
+            if !request.authorize(AclOperation::DESCRIBE, ResourceType::CLUSTER, CLUSTER_NAME) =>
         {
             Some(cluster_authorization_error(AclOperation::DESCRIBE))
         }
@@ -141,6 +142,8 @@ fn dispatch_request(
         Request::FindCoordinator(body) => find_coordinator(api_version, &body).into(),
         _ => return Err(unsupported(request)),
     };
+
+    report_denials_in_response(request, &authorizer.0, &response);
     Ok(LocalResponse { header: request.header.clone(), response, creation })
 }
 

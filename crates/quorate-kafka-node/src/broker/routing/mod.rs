@@ -13,6 +13,7 @@
 //! | anything else | a [`SessionError`], which closes the connection, as in Kafka |
 
 mod client_request;
+mod denials;
 mod describe_security;
 mod forwarding;
 mod local_requests;
@@ -30,6 +31,7 @@ use quorate_sasl::SaslConfig;
 use quorate_types::{KRaftVersion, NodeId, Secret, VersionRange};
 
 pub use self::client_request::ClientRequest;
+pub(super) use self::denials::DenialQueue;
 pub use self::forwarding::{ForwardedRequest, TopicCreation};
 pub use self::session::{ClientSession, LocalResponse, Route, SessionError};
 
@@ -99,6 +101,7 @@ pub struct RequestRouter {
     pub(super) kraft_version: KRaftVersion,
     /// Whether the image contains everything that was committed before the broker started.
     pub(super) is_caught_up: bool,
+    pub(super) denials: Arc<DenialQueue>,
 }
 
 impl RequestRouter {

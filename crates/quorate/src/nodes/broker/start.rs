@@ -34,7 +34,7 @@ use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
-use crate::nodes::running_node::log_events;
+use crate::nodes::running_node::{log_broker_events, log_events};
 use crate::nodes::{OnEvent, RunningNode, run_blocking};
 
 /// The timeout of the first registration: in effect none.
@@ -140,7 +140,7 @@ impl BrokerSpec {
         runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
         let worker = DiskWorker::for_observer(opened.log);
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
-        let on_event = self.on_event.unwrap_or_else(|| log_events("broker", self.node));
+        let on_event = self.on_event.unwrap_or_else(|| log_broker_events(self.node));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;

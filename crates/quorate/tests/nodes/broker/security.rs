@@ -2,11 +2,15 @@
 
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::kafka_node::events::KafkaEvent;
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
+use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate::protocol::messages::describe_topic_partitions::TopicRequest;
 use quorate::protocol::messages::{
     AlterUserScramCredentialsRequest, CreateDelegationTokenRequest, DescribeAclsRequest,
-    DescribeDelegationTokenRequest, DescribeUserScramCredentialsRequest,
+    DescribeClientQuotasRequest, DescribeConfigsRequest, DescribeDelegationTokenRequest,
+    DescribeTopicPartitionsRequest, DescribeUserScramCredentialsRequest,
 };
 use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 use quorate::runtime::{ClientSecurity, Clock, Limits, RuntimeConfig};
@@ -121,6 +125,120 @@ fn acls_apply_to_served_answered_and_forwarded_requests() {
     assert_eq!(describe("orders"), denied);
     allow(AclOperation::CREATE);
     assert!(eventually(|| describe("orders") == ErrorCode::None));
+}
+
+/// Starts a secure broker that collects the lines of its denials, and those with the numbers of suppressed ones.
+fn start_audited_broker(
+    cluster: &TestCluster,
+    parent: &Path,
+) -> (RunningBroker, Arc<Mutex<Vec<String>>>) {
+    let lines = Arc::new(Mutex::new(Vec::new()));
+    let collected = lines.clone();
+    let spec = secure_spec(cluster, parent).on_event(move |event| match event {
+        KafkaEvent::Audit(denial) => {
+            collected.lock().extend(denial.entries().iter().map(ToString::to_string));
+        }
+        KafkaEvent::AuditSuppressed(lines) => collected.lock().push(lines.to_string()),
+        _ => {}
+    });
+    (start_secure_broker(cluster, spec), lines)
+}
+
+#[test]
+fn a_broker_reports_its_own_denials_but_not_the_topics_that_a_listing_hides() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let (broker, lines) = start_audited_broker(&cluster, data.path());
+    let [admin, alice] =
+        ["quorum", "alice"].map(|user| log_in(broker.address().unwrap(), plain(user)).unwrap());
+
+    let acl = allow_request("User:alice", AclOperation::DESCRIBE, (ResourceType::TOPIC, "missing"));
+    assert_eq!(admin.send(&acl).unwrap().results[0].error_code, ErrorCode::None);
+    assert_eq!(create_topic(&admin, "orders", &[4]), ErrorCode::None);
+    let find_id = || broker.metadata().image.topics().by_name("orders").map(|topic| topic.id());
+    assert!(eventually(|| find_id().is_some()));
+
+    // An allowed request, listings, and a denial by the controller have no line.
+    assert_eq!(produce(&admin, "orders").0, ErrorCode::None);
+    let all = MetadataRequest { topics: None, ..Default::default() };
+    assert!(alice.send(&all).unwrap().topics.is_empty());
+    assert!(alice.send(&DescribeTopicPartitionsRequest::default()).unwrap().topics.is_empty());
+    assert_eq!(create_topic(&alice, "payments", &[4]), ErrorCode::TopicAuthorizationFailed);
+
+    produce(&alice, "orders");
+    produce(&alice, "a\nresult=succeeded");
+    produce(&alice, &"x".repeat(10_000));
+
+    let topic_id = find_id().unwrap().0;
+    let by_id = MetadataRequestTopic { name: None, topic_id, ..Default::default() };
+    alice.send(&MetadataRequest { topics: Some(vec![by_id]), ..Default::default() }).unwrap();
+    alice.send(&metadata_request("hidden")).unwrap();
+    alice.send(&metadata_request("missing")).unwrap();
+
+    let topics = vec![TopicRequest { name: "orders".into(), ..Default::default() }];
+    alice.send(&DescribeTopicPartitionsRequest { topics, ..Default::default() }).unwrap();
+    let resources = [(2, "orders"), (32, "readers"), (4, "4")].map(|(resource_type, name)| {
+        DescribeConfigsResource { resource_type, resource_name: name.into(), ..Default::default() }
+    });
+    alice
+        .send(&DescribeConfigsRequest { resources: resources.into(), ..Default::default() })
+        .unwrap();
+    alice.send(&DescribeClientQuotasRequest::default()).unwrap();
+    alice.send(&DescribeUserScramCredentialsRequest::default()).unwrap();
+
+    let cut_name = format!("Topic:{}...", "x".repeat(512));
+    let expected = [
+        ("TOPIC", "Produce", "Topic:orders", "WRITE"),
+        ("TOPIC", "Produce", r#""Topic:a\nresult=succeeded""#, "WRITE"),
+        ("TOPIC", "Produce", &cut_name, "WRITE"),
+        ("TOPIC", "Metadata", "Topic:orders", "DESCRIBE"),
+        ("TOPIC", "Metadata", "Topic:hidden", "DESCRIBE"),
+        ("TOPIC", "Metadata", "Topic:missing", "CREATE"),
+        ("TOPIC", "DescribeTopicPartitions", "Topic:orders", "DESCRIBE"),
+        ("TOPIC", "DescribeConfigs", "Topic:orders", "DESCRIBE_CONFIGS"),
+        ("GROUP", "DescribeConfigs", "Group:readers", "DESCRIBE_CONFIGS"),
+        ("CLUSTER", "DescribeConfigs", "Cluster", "DESCRIBE_CONFIGS"),
+        ("CLUSTER", "DescribeClientQuotas", "Cluster", "DESCRIBE_CONFIGS"),
+        ("CLUSTER", "DescribeUserScramCredentials", "Cluster", "DESCRIBE"),
+    ];
+    assert!(eventually(|| lines.lock().len() >= expected.len()), "{:#?}", lines.lock());
+    let lines = lines.lock().clone();
+    assert_eq!(lines.len(), expected.len(), "{lines:#?}");
+    for (line, (kind, api, resource, operation)) in lines.iter().zip(expected) {
+        let start = format!(
+            "result=denied error={kind}_AUTHORIZATION_FAILED request={api} resource={resource} \
+             principal=User:alice host=127.0.0.1 client_id="
+        );
+        assert!(line.starts_with(&start), "{line}");
+        assert!(line.contains(&format!(" reason=\"it requires {operation} on the ")), "{line}");
+    }
+}
+
+#[test]
+fn denials_beyond_the_limit_are_counted_at_the_end_of_the_interval_and_at_a_shutdown() {
+    let data = tempfile::tempdir().unwrap();
+    let (cluster, _controller) = start_secure_controller();
+    let (broker, lines) = start_audited_broker(&cluster, data.path());
+    let alice = log_in(broker.address().unwrap(), plain("alice")).unwrap();
+
+    let topics = (0..1000).map(|index| MetadataRequestTopic {
+        name: Some(format!("topic-{index}")),
+        ..Default::default()
+    });
+    let flood = MetadataRequest { topics: Some(topics.collect()), ..Default::default() };
+    let summary = r#"995 more denials for Metadata of "User:alice" within 10 s"#;
+
+    // The flood does not hide the denial of another API.
+    alice.send(&flood).unwrap();
+    produce(&alice, "orders");
+    assert!(eventually(|| lines.lock().len() >= 7), "{:#?}", lines.lock());
+    let first = std::mem::take(&mut *lines.lock());
+    assert!(first[5].contains("request=Produce"), "{first:#?}");
+    assert_eq!(first[6..], [summary]);
+
+    alice.send(&flood).unwrap();
+    cluster.runtime.block_on(broker.shut_down()).unwrap();
+    assert_eq!(lines.lock()[5..], [summary]);
 }
 
 #[test]

@@ -1,0 +1,202 @@
+//! Limits the lines of denials and failures, which any client can cause. The others are counted, and their number is
+//! logged at the end of the interval.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use quorate_kafka::Principal;
+use quorate_protocol::messages::ApiKey;
+use quorate_types::MonoTime;
+
+use super::{AuditResult, is_administrative};
+
+/// The length of an interval.
+const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How many denials of a principal and an API are logged in an interval, and how many failures.
+const LINES_MAX: u32 = 100;
+
+/// The same for reads, the requests of nodes and those that a broker denies, which their senders repeat without end.
+const REPEATED_LINES_MAX: u32 = 5;
+
+/// How many limits there are in an interval. Further lines share one.
+const LIMITS_MAX: usize = 50;
+
+/// The lines of one limit that were not logged in an interval. It is displayed as one line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SuppressedLines {
+    /// Whether they are denials; otherwise they are failures.
+    pub is_denial: bool,
+    /// The principal, cut after 500 characters, and the API. `None` for all that had no limit of their own.
+    pub source: Option<(String, ApiKey)>,
+    /// The number of lines.
+    pub count: u32,
+}
+
+impl fmt::Display for SuppressedLines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let results = if self.is_denial { "denials" } else { "failures" };
+        write!(f, "{} more {results} for ", self.count)?;
+        match &self.source {
+            Some((principal, api)) => write!(f, "{} of {principal:?}", api.name())?,
+            None => f.write_str("other requests")?,
+        }
+        write!(f, " within {} s", RATE_LIMIT_INTERVAL.as_secs())
+    }
+}
+
+/// The lines that share a limit.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct LimitKey {
+    is_denial: bool,
+    /// `None` for all that have no limit of their own.
+    source: Option<(Principal, ApiKey)>,
+}
+
+/// Counts the lines of denials and failures in the current interval. Each principal has a limit for each API, so that
+/// a misconfigured client does not hide other denials.
+#[derive(Debug, Default)]
+pub struct RejectionLimiter {
+    is_for_broker: bool,
+    started_at: Option<MonoTime>,
+    lines: BTreeMap<LimitKey, u32>,
+}
+
+impl RejectionLimiter {
+    /// A broker only denies requests that clients repeat without end, such as Produce, so all its APIs have the low
+    /// limit. The default is the limiter of a controller.
+    pub(crate) fn for_broker() -> RejectionLimiter {
+        RejectionLimiter { is_for_broker: true, ..RejectionLimiter::default() }
+    }
+
+    /// Counts a line. Returns whether to log it.
+    pub fn allows_line(
+        &mut self,
+        now: MonoTime,
+        principal: &Principal,
+        api: ApiKey,
+        result: AuditResult,
+    ) -> bool {
+        if result.error().is_none() {
+            return true;
+        }
+        self.started_at.get_or_insert(now);
+
+        let is_denial = matches!(result, AuditResult::Denied(_));
+        let (lines, lines_max) = self.lines_of(principal, api, is_denial);
+        *lines = lines.saturating_add(1);
+        *lines <= lines_max
+    }
+
+    /// Counts rejections without entries. The lines of the same event come before.
+    pub fn add_omitted_lines(
+        &mut self,
+        principal: &Principal,
+        api: ApiKey,
+        is_denial: bool,
+        count: usize,
+    ) {
+        if count > 0 {
+            let (lines, lines_max) = self.lines_of(principal, api, is_denial);
+            *lines = lines_max.max(*lines).saturating_add(count.try_into().unwrap_or(u32::MAX));
+        }
+    }
+
+    /// The number of lines so far, and their limit.
+    fn lines_of(&mut self, principal: &Principal, api: ApiKey, is_denial: bool) -> (&mut u32, u32) {
+        let mut key = LimitKey { is_denial, source: Some((principal.clone(), api)) };
+        if self.lines.len() >= LIMITS_MAX && !self.lines.contains_key(&key) {
+            key.source = None;
+        }
+
+        let lines_max = self.lines_max(&key);
+        (self.lines.entry(key).or_default(), lines_max)
+    }
+
+    fn lines_max(&self, key: &LimitKey) -> u32 {
+        match key.source {
+            Some((_, api)) if self.is_for_broker || !is_administrative(api) => REPEATED_LINES_MAX,
+            _ => LINES_MAX,
+        }
+    }
+
+    /// Whether it is time to call [`take_suppressed_lines`](Self::take_suppressed_lines).
+    pub fn has_interval_ended(&self, now: MonoTime) -> bool {
+        self.started_at.is_some_and(|start| now.since(start) >= RATE_LIMIT_INTERVAL)
+    }
+
+    /// Ends the interval. Returns the numbers of the lines that were not logged.
+    pub fn take_suppressed_lines(&mut self) -> Vec<SuppressedLines> {
+        self.started_at = None;
+
+        let mut suppressed = Vec::new();
+        for (key, lines) in std::mem::take(&mut self.lines) {
+            let count = lines.saturating_sub(self.lines_max(&key));
+            if count > 0 {
+                let source = key.source.map(|(it, api)| (format!("{:.500}", it.to_string()), api));
+                suppressed.push(SuppressedLines { is_denial: key.is_denial, source, count });
+            }
+        }
+        suppressed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::ErrorCode;
+
+    use super::*;
+
+    const DENIED: AuditResult = AuditResult::Denied(ErrorCode::TopicAuthorizationFailed);
+    const FAILED: AuditResult = AuditResult::Failed(ErrorCode::TopicAlreadyExists);
+    const CREATE: ApiKey = ApiKey::CreateTopics;
+
+    /// How many of a thousand lines are logged.
+    fn flood(
+        limiter: &mut RejectionLimiter,
+        user: &str,
+        api: ApiKey,
+        result: AuditResult,
+    ) -> usize {
+        let principal = Principal::user(user);
+        (0..1000).filter(|_| limiter.allows_line(MonoTime::ZERO, &principal, api, result)).count()
+    }
+
+    fn take_counts(limiter: &mut RejectionLimiter) -> Vec<u32> {
+        limiter.take_suppressed_lines().into_iter().map(|lines| lines.count).collect()
+    }
+
+    #[test]
+    fn a_flood_hides_no_other_lines() {
+        let mut limiter = RejectionLimiter::default();
+        assert_eq!(flood(&mut limiter, "eve", CREATE, FAILED), 100);
+        assert_eq!(flood(&mut limiter, "eve", ApiKey::Fetch, DENIED), 5);
+        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100);
+        assert_eq!(flood(&mut limiter, "eve", CREATE, AuditResult::Succeeded), 1000);
+        assert_eq!(flood(&mut limiter, "eve", CREATE, AuditResult::Unknown), 1000);
+        assert!(limiter.allows_line(MonoTime::ZERO, &Principal::user("bob"), CREATE, DENIED));
+
+        assert!(!limiter.has_interval_ended(MonoTime::ZERO + RATE_LIMIT_INTERVAL / 2));
+        assert!(limiter.has_interval_ended(MonoTime::ZERO + RATE_LIMIT_INTERVAL));
+        assert_eq!(take_counts(&mut limiter), [900, 995, 900]);
+        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100, "the next interval");
+    }
+
+    #[test]
+    fn many_principals_share_a_limit_and_every_line_is_counted() {
+        let mut limiter = RejectionLimiter::default();
+        let logged = (0..100).map(|user| flood(&mut limiter, &user.to_string(), CREATE, DENIED));
+        assert_eq!(logged.sum::<usize>(), 5100);
+        assert_eq!(take_counts(&mut limiter).iter().sum::<u32>(), 100_000 - 5100);
+    }
+
+    #[test]
+    fn rejections_that_an_event_has_omitted_are_counted() {
+        let mut limiter = RejectionLimiter::default();
+        assert_eq!(flood(&mut limiter, "eve", CREATE, DENIED), 100);
+        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, true, 5000);
+        limiter.add_omitted_lines(&Principal::user("eve"), CREATE, false, 0);
+        assert_eq!(take_counts(&mut limiter), [5900]);
+    }
+}
