@@ -10,6 +10,9 @@ use quorate_types::{Epoch, Offset, WallTime};
 /// It is a set of functions, not a value: the result may depend on nothing but the state and the record.
 pub trait ReplicatedState: Sized {
     /// The state. It is cloned once a round, so clones must be cheap, as those of persistent maps are.
+    ///
+    /// Without transactions, the engine changes an earlier clone only after it has given up all later ones. So its
+    /// clones may share one list of their records.
     type State: Clone + Default;
     /// One change of the state, as it is in the log.
     type Record: Clone;

@@ -7,7 +7,7 @@ use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_ba
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
-use quorate_protocol::codec::Writer;
+use quorate_protocol::codec::Sink;
 use quorate_protocol::records::VersionedRecord;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_types::{OffsetAndEpoch, WallTime};
@@ -29,8 +29,8 @@ impl Codec for KafkaCodec {
     type Handler = KafkaController;
     type SnapshotLoader = SnapshotLoader;
 
-    fn encode_record(record: &VersionedRecord, writer: &mut Writer) -> Result<(), CodecError> {
-        record.write_frame(writer).map_err(CodecError::new)
+    fn encode_record(record: &VersionedRecord, sink: &mut impl Sink) -> Result<(), CodecError> {
+        record.write_frame(sink).map_err(CodecError::new)
     }
 
     fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, CodecError> {

@@ -416,6 +416,11 @@ impl ConnectionPool {
         self.events.pop_front()
     }
 
+    /// Whether there are outputs to drain.
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// Moves the outputs to `out`.
     pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         out.extend(self.outputs.drain(..));

@@ -64,7 +64,7 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
             // The size is checked here too, so that an oversized batch is not encoded to its end.
             let batch_start = self.records.get(first).map_or(start, |record| record.start);
             let end = self.buffer.len();
-            if encoded.is_err() || end <= start || end - batch_start > MAX_BATCH_BYTES {
+            if encoded.is_err() || end == start || end - batch_start > MAX_BATCH_BYTES {
                 return Err(LogAppendError::TooLarge);
             }
             self.records.push(start..end);
@@ -128,9 +128,8 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
     fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
         self.join_batches();
 
-        // A codec that has shortened the buffer leaves empty values, which the quorum rejects.
         let bytes = self.buffer.as_slice();
-        let value = |record: &Range<usize>| bytes.get(record.clone()).unwrap_or_default();
+        let value = |record: &Range<usize>| &bytes[record.clone()];
         let values = |batch: PendingBatch| self.records[batch.records].iter().map(value).collect();
         let batches: Vec<Vec<&[u8]>> = self.batches.drain(..).map(values).collect();
         let appended = self.quorum.append(self.now, epoch, self.base, &batches);
@@ -264,8 +263,8 @@ mod tests {
 
         const JOINED_BATCH_BYTES_MAX: usize = JOINED_BYTES;
 
-        fn encode_record(record: &Bytes, writer: &mut Writer) -> Result<(), CodecError> {
-            writer.put(record);
+        fn encode_record(record: &Bytes, sink: &mut impl Sink) -> Result<(), CodecError> {
+            sink.put(record);
             Ok(())
         }
 

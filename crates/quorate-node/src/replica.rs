@@ -17,7 +17,7 @@ use quorate_engine::{
     EngineOutput, Priority, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
-use quorate_protocol::codec::Writer;
+use quorate_protocol::codec::Sink;
 use quorate_protocol::messages::Response;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
@@ -47,11 +47,11 @@ pub trait Codec {
     /// With 0 each command has its own batch.
     const JOINED_BATCH_BYTES_MAX: usize = 0;
 
-    /// Appends the encoded record, which has at least one byte, to `writer`.
+    /// Appends the encoded record, which has at least one byte, to `sink`.
     ///
     /// # Errors
     /// If the record cannot be encoded. Its command is rejected as too large.
-    fn encode_record(record: &RecordOf<Self>, writer: &mut Writer) -> Result<(), CodecError>;
+    fn encode_record(record: &RecordOf<Self>, sink: &mut impl Sink) -> Result<(), CodecError>;
 
     /// Decodes a committed batch. A control batch has no records.
     ///
@@ -240,7 +240,7 @@ impl<C: Codec> Replica<C> {
         // The engine runs only once in a round, so that Raft is not delayed.
         if !self.engine_has_run {
             self.engine_has_run = true;
-            self.is_apply_postponed = !self.is_apply_postponed && self.should_postpone_apply();
+            self.is_apply_postponed = !self.is_apply_postponed && self.has_outputs_before_apply();
             self.has_more_committed = self.is_apply_postponed || self.apply_committed();
             has_progressed |= self.has_more_committed;
 
@@ -338,7 +338,7 @@ impl<C: Codec> Replica<C> {
     ///
     /// Outputs leave at the end of a round. The next commit waits for them but not for the state of a standby, which
     /// can apply the batches while its disk works.
-    fn should_postpone_apply(&mut self) -> bool {
+    fn has_outputs_before_apply(&self) -> bool {
         let committed = self.quorum.raft().high_watermark();
         let is_behind = self.engine.next_apply_offset().is_some_and(|next| Some(next) < committed);
         is_behind && self.quorum.has_outputs()

@@ -27,7 +27,7 @@ use crate::snapshot_trigger::SnapshotTrigger;
 /// The interval between two cleanups.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A state with at least this many new records is part of a large change, which probably continues.
+/// A large change is in progress if the log has at least this many records after the published state.
 const LARGE_CHANGE_RECORDS: i64 = 1500;
 
 /// How long a due snapshot waits for the end of a large change.
@@ -105,7 +105,6 @@ pub(crate) struct SnapshotScheduler {
     applied_bytes: AppliedBytes,
     /// The snapshot that is being written.
     current_snapshot: Option<OffsetAndEpoch>,
-    published_end: Offset,
     /// Since when a snapshot is due and waits for the end of a large change.
     delayed_since: Option<MonoTime>,
     next_clean_at: MonoTime,
@@ -130,7 +129,6 @@ impl SnapshotScheduler {
             ),
             applied_bytes: AppliedBytes::new(end),
             current_snapshot: None,
-            published_end: Offset::ZERO,
             delayed_since: None,
             next_clean_at: now + first,
             config,
@@ -165,17 +163,23 @@ impl SnapshotScheduler {
     }
 
     /// An image up to `end` was published. Returns whether a snapshot is due.
-    pub(crate) fn on_state_published(&mut self, now: MonoTime, end: Offset) -> bool {
+    pub(crate) fn on_state_published(
+        &mut self,
+        now: MonoTime,
+        end: Offset,
+        log_end: Offset,
+    ) -> bool {
         let applied = self.applied_bytes.take_applied_bytes(end);
         self.trigger.add_applied_bytes(applied);
-        let new_record_count = end - std::mem::replace(&mut self.published_end, end);
 
         if self.current_snapshot.is_some() || !self.trigger.is_snapshot_due(now) {
             self.delayed_since = None;
             return false;
         }
+
+        // The delay needs no timer: the later records lead to another call.
         let since = *self.delayed_since.get_or_insert(now);
-        new_record_count < LARGE_CHANGE_RECORDS || now.since(since) >= SNAPSHOT_DELAY_MAX
+        log_end - end < LARGE_CHANGE_RECORDS || now.since(since) >= SNAPSHOT_DELAY_MAX
     }
 
     /// Starts a snapshot with that content. Returns its first step, or the error of the content.
@@ -321,17 +325,23 @@ mod tests {
     fn no_snapshot_is_due_while_one_is_written_or_because_one_failed() {
         let mut snapshots = new_scheduler();
         snapshots.on_batch_appended(Offset(5), 100);
-        assert!(snapshots.on_state_published(MonoTime(1), Offset(5)));
+        assert!(snapshots.on_state_published(MonoTime(1), Offset(5), Offset(5)));
         begin_snapshot(&mut snapshots);
         snapshots.on_batch_appended(Offset(9), 100);
-        assert!(!snapshots.on_state_published(MonoTime(2), Offset(9)), "one is being written");
+        assert!(
+            !snapshots.on_state_published(MonoTime(2), Offset(9), Offset(9)),
+            "one is being written"
+        );
         let failed = snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full()));
         assert_eq!(failed.unwrap_err().to_string(), "no space left");
-        assert!(snapshots.on_state_published(MonoTime(3), Offset(9)), "because of the new batch");
+        assert!(
+            snapshots.on_state_published(MonoTime(3), Offset(9), Offset(9)),
+            "because of the new batch"
+        );
         begin_snapshot(&mut snapshots);
         snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full())).unwrap_err();
         assert!(
-            !snapshots.on_state_published(MonoTime(4), Offset(9)),
+            !snapshots.on_state_published(MonoTime(4), Offset(9), Offset(9)),
             "nothing was appended since"
         );
     }
@@ -341,14 +351,14 @@ mod tests {
         let at = |millis| MonoTime::ZERO + Duration::from_millis(millis);
         let mut snapshots = new_scheduler();
         let mut end = Offset::ZERO;
-        let mut publish = |snapshots: &mut SnapshotScheduler, millis, records: i64| {
-            end += records;
+        let mut publish = |snapshots: &mut SnapshotScheduler, millis, later_records: i64| {
+            end += 2000;
             snapshots.on_batch_appended(end, 100);
-            snapshots.on_state_published(at(millis), end)
+            snapshots.on_state_published(at(millis), end, end + later_records)
         };
 
         assert!(!publish(&mut snapshots, 0, 2000));
-        assert!(publish(&mut snapshots, 1, 1));
+        assert!(publish(&mut snapshots, 1, 0));
         begin_snapshot(&mut snapshots);
         snapshots.on_snapshot_step_done(SNAPSHOT_ID, Ok(SnapshotProgress::Obsolete)).unwrap();
 

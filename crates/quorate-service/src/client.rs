@@ -235,27 +235,36 @@ impl<S: StateMachine> Client<S> {
             let is_free = |replica: &usize| open_attempts.iter().all(|it| it.replica != *replica);
             let mut replicas = (0..replica_count).map(|skip| (next_replica + skip) % replica_count);
             if let Some(replica) = replicas.find(is_free) {
-                let expires_at = now + attempts.lock().attempt_timeout();
-                let result = Box::pin(self.send_attempt(replica, attempts, now));
-                open_attempts.push(OpenAttempt { replica, expires_at, result });
+                let time_limit = attempts.lock().attempt_timeout();
+                let result = Box::pin(self.send_attempt(replica, attempts));
+                open_attempts.push(OpenAttempt { replica, began: now, time_limit, result });
                 next_replica = replica + 1;
             }
 
             // One timer serves all time limits, because timers are a large part of the cost of a request.
-            let expiries = open_attempts.iter().map(|attempt| attempt.expires_at);
+            let expiries = open_attempts.iter().map(OpenAttempt::expires_at);
             let wait_end = expiries.fold(deadline.min(now + next_replica_delay), Instant::min);
             let ended = timeout_at(wait_end, remove_first_ended(&mut open_attempts)).await;
-            if let Ok((replica, Some(response))) = ended {
-                first.on_response(replica);
-                return Some(response);
-            }
+            let failed = match ended {
+                Ok((attempt, Some(response))) => {
+                    first.on_response(attempt.replica);
+                    return Some(response);
+                }
+                Ok((attempt, None)) => Some(attempt),
+                Err(_elapsed) => None,
+            };
 
             now = Instant::now();
             if now >= deadline {
                 return None;
             }
-            for _expired in open_attempts.extract_if(.., |attempt| attempt.expires_at <= now) {
-                attempts.lock().on_attempt_timeout();
+
+            // The time of an attempt is over in this client, or in the replica that has forwarded it.
+            let expired = open_attempts.extract_if(.., |attempt| attempt.expires_at() <= now);
+            for attempt in expired.chain(failed) {
+                if now - attempt.began >= forward_timeout(attempt.time_limit) {
+                    attempts.lock().on_attempt_timeout();
+                }
             }
         }
     }
@@ -265,7 +274,6 @@ impl<S: StateMachine> Client<S> {
         &self,
         replica: usize,
         attempts: &Mutex<RequestAttempts>,
-        began: Instant,
     ) -> AttemptResult {
         let connection = self.connections.connection(replica);
         let send = async {
@@ -278,16 +286,11 @@ impl<S: StateMachine> Client<S> {
             attempts.lock().on_response(attempt, response).transpose()
         };
 
-        let time_limit = attempts.lock().attempt_timeout();
         if let Some(response) = send.await {
             connection.keep();
             return Some(response);
         }
 
-        // The time of the replica that has forwarded the attempt is over.
-        if began.elapsed() >= forward_timeout(time_limit) {
-            attempts.lock().on_attempt_timeout();
-        }
         drop(connection);
         sleep(RETRY_BACKOFF).await;
         None
@@ -297,14 +300,21 @@ impl<S: StateMachine> Client<S> {
 /// An attempt that has not ended. Dropping it gives it up.
 struct OpenAttempt<F> {
     replica: usize,
-    expires_at: Instant,
+    began: Instant,
+    time_limit: Duration,
     result: Pin<Box<F>>,
 }
 
-/// Waits until one of the attempts has ended. Returns its replica and its result.
-async fn remove_first_ended(
-    attempts: &mut Vec<OpenAttempt<impl Future<Output = AttemptResult>>>,
-) -> (usize, AttemptResult) {
+impl<F> OpenAttempt<F> {
+    fn expires_at(&self) -> Instant {
+        self.began + self.time_limit
+    }
+}
+
+/// Waits until one of the attempts has ended. Returns it and its result.
+async fn remove_first_ended<F: Future<Output = AttemptResult>>(
+    attempts: &mut Vec<OpenAttempt<F>>,
+) -> (OpenAttempt<F>, AttemptResult) {
     let (index, result) = poll_fn(|context| {
         for (index, attempt) in attempts.iter_mut().enumerate() {
             if let Poll::Ready(result) = attempt.result.as_mut().poll(context) {
@@ -314,7 +324,7 @@ async fn remove_first_ended(
         Poll::Pending
     })
     .await;
-    (attempts.remove(index).replica, result)
+    (attempts.remove(index), result)
 }
 
 fn incompatible_versions(error: EncodingError) -> RequestError {
@@ -345,6 +355,19 @@ mod tests {
         fn handle(&self, _: &mut Changes<'_, Self>, (): &()) -> Result<(), crate::EarlyReturn> {
             Ok(())
         }
+    }
+
+    #[tokio::test]
+    async fn an_attempt_at_a_silent_replica_doubles_the_time_limit_once() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::<Nothing>::new(&silent.local_addr().unwrap().to_string());
+
+        // The time limits of the attempt and of its connection end together. The deadline is before a second attempt
+        // could count as late.
+        let attempts = Mutex::new(RequestAttempts::new(ClientRequest::Read).unwrap());
+        let deadline = Instant::now() + 2 * ATTEMPT_TIMEOUT;
+        assert_eq!(client.send_until_response(&attempts, deadline).await, None);
+        assert_eq!(attempts.lock().attempt_timeout(), 2 * ATTEMPT_TIMEOUT);
     }
 
     #[tokio::test]

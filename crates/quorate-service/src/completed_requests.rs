@@ -6,7 +6,7 @@
 //!
 //! Responses can be large, so some are not kept. The id of their request is, because it must never take effect twice.
 //!
-//! The state is cloned in every round, so a map with random ids would copy several nodes for each request. Instead the
+//! The state is cloned in every round, so a map by id would copy several nodes for each request. Instead the
 //! [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Their index is not copied: all clones
 //! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every replica keeps the
 //! index, so that a new leader need not build it.
@@ -43,7 +43,8 @@ const TABLE_REQUESTS: u64 = 7 << 16;
 pub struct ServiceRequestId(pub(crate) u128);
 
 impl ServiceRequestId {
-    /// A new id: the time in microseconds, followed by 72 random bits. A wrong clock does no harm.
+    /// A new id: the time in microseconds, followed by 72 random bits. A wrong clock costs the leader only a
+    /// little time.
     ///
     /// # Panics
     /// If the operating system has no random numbers.

@@ -34,8 +34,8 @@ impl<S: StateMachine> Codec for ServiceController<S> {
 
     const JOINED_BATCH_BYTES_MAX: usize = 64 * 1024;
 
-    fn encode_record(record: &LogRecord, writer: &mut Writer) -> Result<(), CodecError> {
-        write_log_record(record, writer);
+    fn encode_record(record: &LogRecord, sink: &mut impl Sink) -> Result<(), CodecError> {
+        write_log_record(record, sink);
         Ok(())
     }
 
@@ -116,11 +116,11 @@ const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
 
-fn write_log_record(record: &LogRecord, writer: &mut Writer) {
+fn write_log_record(record: &LogRecord, sink: &mut impl Sink) {
     match record {
         LogRecord::Change(change) => {
-            writer.put(&[CHANGE]);
-            writer.put(change);
+            sink.put(&[CHANGE]);
+            sink.put(change);
         }
 
         LogRecord::Completed { request, at_ms, completion } => {
@@ -130,10 +130,10 @@ fn write_log_record(record: &LogRecord, writer: &mut Writer) {
                 Completion::ResponseDropped => (COMPLETED_WITHOUT_RESPONSE, &[][..]),
             };
 
-            writer.put(&[kind]);
-            writer.put(&request.0.to_be_bytes());
-            writer.put_i64(*at_ms);
-            writer.put(response);
+            sink.put(&[kind]);
+            sink.put(&request.0.to_be_bytes());
+            sink.put_i64(*at_ms);
+            sink.put(response);
         }
     }
 }

@@ -251,7 +251,7 @@ pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Vec<u8>, S::
 /// A record of the log.
 #[derive(Debug, Clone)]
 pub(crate) enum LogRecord {
-    /// A record of the service, as that has encoded it.
+    /// An encoded record of the service.
     Change(Bytes),
     /// A request that led to the records before it, and its response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },

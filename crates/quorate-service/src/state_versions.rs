@@ -56,7 +56,7 @@ struct BaseState<S: StateMachine> {
 pub(crate) enum StateError {
     #[error(transparent)]
     Decode(#[from] CodecError),
-    #[error("a committed record cannot be applied: {0}")]
+    #[error("cannot apply a committed batch: {0}")]
     Panicked(#[from] Panic),
     #[error("the state is lost, because a committed record could not be applied")]
     Lost,

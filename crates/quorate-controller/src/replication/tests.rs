@@ -1,11 +1,13 @@
 //! The building blocks, combined in one command as Kafka's controller does not combine them.
 
+use quorate_metadata::Partition;
 use quorate_placement::{PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer};
 use quorate_placement::{TopicDescriber, UsableBroker};
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_types::{BrokerEpoch, ErrorCode, NodeId, Rng, TopicId};
+use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, Rng, TopicId};
 
+use super::active_brokers::{ActiveBrokers, OnlineDirectoryCache};
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
 use crate::conformance::ManagerSandbox;
@@ -136,6 +138,28 @@ fn a_broker_does_not_inherit_the_cursor_of_another() {
     for (_, partition) in sandbox.image().topics().by_name("a").unwrap().partitions() {
         assert_eq!((&partition.isr[..], &partition.elr[..]), (&[NodeId(3)][..], &[][..]));
     }
+}
+
+#[test]
+fn the_cache_of_online_directories_confuses_neither_brokers_nor_directories() {
+    // Brokers 1 and 33 share an entry of the cache.
+    let mut sandbox = ManagerSandbox::with_brokers(33);
+    sandbox.fence_broker(NodeId(33)).unwrap();
+
+    let can_lead = sandbox.run(|_, proposal| {
+        let cache = OnlineDirectoryCache::default();
+        let active = ActiveBrokers::from_proposal(proposal).with_cache(&cache);
+        let (online, lost) = (DirectoryId::UNASSIGNED, DirectoryId::LOST);
+        let replicas = [(1, online), (1, online), (33, online), (1, online), (1, lost), (1, lost)];
+        Ok(replicas.map(|(broker, directory)| {
+            let (replicas, directories) = (vec![NodeId(broker)].into(), vec![directory].into());
+            active.can_lead(
+                &Partition { replicas, directories, ..Partition::default() },
+                NodeId(broker),
+            )
+        }))
+    });
+    assert_eq!(can_lead, Ok([true, true, false, true, false, false]));
 }
 
 #[test]

@@ -71,12 +71,12 @@ fn the_number_of_uncommitted_steps_is_limited() {
 }
 
 #[test]
-fn eight_fast_steps_are_uncommitted_but_only_two_slow_ones() {
-    for (step_ms, steps) in [(1, 8), (10, 4), (100, 2)] {
+fn many_fast_steps_are_uncommitted_but_only_two_slow_ones() {
+    for (step_ms, steps) in [(0, 32), (1, 26), (10, 4), (100, 2)] {
         let mut node = node_with_small_steps();
         let from = node.end();
-        node.submit(acquire_in_steps(1, 60));
-        for _ in 0..9 {
+        node.submit(acquire_in_steps(1, 120));
+        for _ in 0..33 {
             node.process();
             node.now = node.now + Duration::from_millis(step_ms);
         }

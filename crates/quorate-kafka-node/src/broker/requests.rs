@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::{ApiVersionManager, Broker, BrokerInput, BrokerState, RequestTarget};
+use quorate_metadata::AclOperation;
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::connection_pool::OutboundError;
 use quorate_node::io::{AcceptedPeer, ConnId, NodeOutput, Now};
@@ -319,8 +320,10 @@ impl BrokerNode {
         slot: ResponseSlot,
         request: &ClientRequest,
     ) -> Result<(), SessionError> {
+        // `can_replicate` would log a denial for each consumer.
+        let is_from_broker = request.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
         let response: Response = match request.decode()? {
-            Request::Fetch(fetch) if request.can_replicate() => {
+            Request::Fetch(fetch) if is_from_broker => {
                 self.broker.handle_fetch(now.mono, &fetch).into()
             }
             Request::ListOffsets(list) => list_offsets_error_response(&list).into(),

@@ -12,6 +12,7 @@ use super::topic_indexes::broker_key;
 /// removed, and a number has the same meaning in all later versions.
 #[derive(Clone, Default)]
 pub(super) struct DirectoryInterner {
+    /// A new directory copies it, but that is rare, and every unpacked replica reads it.
     by_number: Arc<Vec<DirectoryId>>,
     numbers: OrdMap<DirectoryId, u32>,
     /// The directory of each broker's latest replica, with its number. The next replica mostly has

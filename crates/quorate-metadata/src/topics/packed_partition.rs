@@ -177,7 +177,8 @@ impl PackedPartition {
         Some(packed)
     }
 
-    /// Whether the leaders differ, or the packed forms differ and do not show them.
+    /// Whether the leaders may differ. An out-of-line partition has no leader here, so any
+    /// difference counts.
     #[inline]
     pub(super) fn may_have_other_leader(&self, other: &PackedPartition) -> bool {
         if self.is_out_of_line() || other.is_out_of_line() {
@@ -230,7 +231,7 @@ impl PackedPartition {
         after: &PackedPartition,
     ) -> impl Iterator<Item = (NodeId, [ReplicaRole; 2])> {
         let changed =
-            (self.isr.places() ^ after.isr.places()) | (self.leader.place() ^ after.leader.place());
+            (self.isr.mask() ^ after.isr.mask()) | (self.leader.bit() ^ after.leader.bit());
         set_bits(changed.into()).map(|place| {
             (NodeId(self.replicas[place]), [self.role_at(place), after.role_at(place)])
         })
@@ -246,11 +247,11 @@ impl PackedPartition {
 
     #[inline]
     fn role_at(&self, place: usize) -> ReplicaRole {
-        let has_place = |places: u8| places >> place & 1 == 1;
+        let has_place = |mask: u8| mask >> place & 1 == 1;
         ReplicaRole {
             has_replica: true,
-            leads: has_place(self.leader.place()),
-            in_isr: has_place(self.isr.places()),
+            leads: has_place(self.leader.bit()),
+            in_isr: has_place(self.isr.mask()),
         }
     }
 
@@ -264,11 +265,11 @@ impl PackedPartition {
     }
 
     pub(super) fn is_in_isr(&self, node: NodeId) -> bool {
-        self.isr.places() & self.places_of(node) != 0
+        self.isr.mask() & self.mask_of(node) != 0
     }
 
     pub(super) fn is_in_elr(&self, node: NodeId) -> bool {
-        self.elr.places() & self.places_of(node) != 0
+        self.elr.mask() & self.mask_of(node) != 0
     }
 
     pub(super) fn has_elr(&self) -> bool {
@@ -303,15 +304,15 @@ impl PackedPartition {
 
     /// A bit for each replica that is on this broker.
     #[inline]
-    fn places_of(&self, node: NodeId) -> u8 {
+    fn mask_of(&self, node: NodeId) -> u8 {
         let bit = |place: usize| u8::from(self.replicas[place] == node.0) << place;
         if node.0 == NO_NODE { 0 } else { (0..MAX_REPLICAS).map(bit).sum() }
     }
 
     #[inline]
     fn position(&self, node: NodeId) -> Option<ReplicaPosition> {
-        let places = self.places_of(node);
-        (places != 0).then(|| ReplicaPosition(places.trailing_zeros() as u8 + 1))
+        let mask = self.mask_of(node);
+        (mask != 0).then(|| ReplicaPosition(mask.trailing_zeros() as u8 + 1))
     }
 
     fn positions(&self, nodes: &[NodeId]) -> Option<ReplicaPositions> {
@@ -337,7 +338,7 @@ impl PackedPartition {
 impl ReplicaPosition {
     /// The bit of its replica; 0 for none.
     #[inline]
-    fn place(self) -> u8 {
+    fn bit(self) -> u8 {
         (1u32 << (self.0 & 0xf) >> 1) as u8
     }
 }
@@ -347,9 +348,9 @@ impl ReplicaPositions {
 
     /// A bit for each of the replicas. Unlike a search, this has no branch that depends on their order, which is random.
     #[inline]
-    fn places(self) -> u8 {
-        let place = |index| ReplicaPosition((self.0 >> (4 * index)) as u8 & 0xf).place();
-        (0..ReplicaPositions::MAX).fold(0, |places, index| places | place(index))
+    fn mask(self) -> u8 {
+        let bit = |index| ReplicaPosition((self.0 >> (4 * index)) as u8 & 0xf).bit();
+        (0..ReplicaPositions::MAX).fold(0, |mask, index| mask | bit(index))
     }
 
     fn iter(self) -> impl Iterator<Item = ReplicaPosition> {

@@ -452,7 +452,7 @@ mod tests {
         if let Some(value) = tree.get_mut(1234) {
             *value = 0;
         }
-        assert_eq!(old.unshared_pairs(&tree).count(), FAN_OUT);
+        assert_eq!(old.diff_by(&tree, |_, _| true).count(), FAN_OUT);
         assert_eq!(old.diff(&tree).collect::<Vec<_>>(), [(1234, Some(&1234), Some(&0))]);
     }
 

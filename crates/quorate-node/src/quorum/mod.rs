@@ -275,9 +275,8 @@ impl Quorum {
     }
 
     /// Whether there are outputs to drain.
-    pub(crate) fn has_outputs(&mut self) -> bool {
-        self.pool.drain_outputs(&mut self.outputs);
-        !self.outputs.is_empty()
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty() || self.pool.has_outputs()
     }
 
     /// Moves the outputs to `out`.

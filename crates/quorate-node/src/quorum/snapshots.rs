@@ -47,7 +47,7 @@ impl Quorum {
         self.catch_up.published_end = end;
         self.update_readiness(now.mono);
 
-        if !self.snapshot_scheduler.on_state_published(now.mono, end) {
+        if !self.snapshot_scheduler.on_state_published(now.mono, end, self.raft.log_end()) {
             return;
         }
         let Some(StateSnapshot { state, end: id, last_append_time }) = snapshot else {

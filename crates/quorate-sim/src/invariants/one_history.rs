@@ -179,7 +179,7 @@ mod tests {
     }
 
     fn data(base: i64, epoch: i32, value: &'static str) -> Bytes {
-        encode_data_batch(Offset(base), Epoch(epoch), WallTime(1), &[value.into()]).unwrap()
+        encode_data_batch(Offset(base), Epoch(epoch), WallTime(1), &[value]).unwrap()
     }
 
     fn write(invariant: &mut OneHistory, node: i32, op: DiskWrite) -> CheckResult {
