@@ -19,6 +19,7 @@ use quorate::runtime::Clock;
 use quorate::types::MonoTime;
 use tracing::{Level, enabled, info, warn};
 
+use super::event_log::COLLECT_TIME;
 use super::loggers::{AUDIT, AUTHORIZER, CHANGES, MANAGER, REJECTIONS};
 
 /// The memory for changes that wait for the thread.
@@ -26,9 +27,6 @@ const QUEUED_BYTES_FOR_CHANGES: usize = 64 << 20;
 
 /// The same for denials and failures.
 const QUEUED_BYTES_FOR_REJECTIONS: usize = 8 << 20;
-
-/// The thread collects events for this time after the first one. Meanwhile the event loop need not wake it.
-const COLLECT_TIME: Duration = Duration::from_millis(10);
 
 /// How often the thread checks whether an interval has ended.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context;
-use crossbeam_channel::RecvTimeoutError;
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 use quorate::OnEvent;
 use quorate::kafka_node::events::KafkaEvent;
@@ -25,6 +25,10 @@ const TOPIC_LINES_MAX: usize = 4;
 /// How often the numbers of suppressed events are logged.
 const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A thread that has logged events pauses for this time. Meanwhile the event loop need not wake it. After a longer pause
+/// it would have so many lines that it takes the processor from a request.
+pub(super) const COLLECT_TIME: Duration = Duration::from_millis(1);
+
 /// Returns a function that logs events, and the thread that writes them. The thread ends when the function is
 /// dropped and all events are written.
 pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)> {
@@ -38,7 +42,7 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
         .spawn(move || {
             loop {
                 match events.recv_timeout(SUPPRESSED_EVENTS_INTERVAL) {
-                    Ok(events) => log_event_batch(events),
+                    Ok(first) => log_queued_events(first, &events),
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => break,
                 }
@@ -78,6 +82,15 @@ pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)
         }
     };
     Ok((Box::new(on_event), writer))
+}
+
+#[allow(clippy::disallowed_methods)] // It pauses to collect events.
+fn log_queued_events(first: Vec<KafkaEvent>, queue: &Receiver<Vec<KafkaEvent>>) {
+    // The number is fixed, so that suppressed events are also reported during a flood.
+    for events in [first].into_iter().chain(queue.try_iter().take(queue.len())) {
+        log_event_batch(events);
+    }
+    thread::sleep(COLLECT_TIME);
 }
 
 fn is_topic_event(event: &KafkaEvent) -> bool {
