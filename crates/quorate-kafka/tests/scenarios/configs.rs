@@ -168,6 +168,7 @@ fn topics_with_configurations_of_older_releases_can_be_changed() {
         config.bootstrap_records.push(stored("cleanup.policy", "compact,compact"));
         config.bootstrap_records.push(stored("message.format.version", "2.8"));
     });
+
     let shown = |cluster: &Cluster, name: &str| {
         let all = describe_resource(cluster, TOPIC, "old", None);
         let config = all.configs.iter().find(|config| config.name == name);
@@ -175,16 +176,19 @@ fn topics_with_configurations_of_older_releases_can_be_changed() {
     };
     let gone = shown(&cluster, "message.format.version");
     assert_eq!(gone, Some((None, true, 1)));
+
     let change = (0, "retention.ms", Some(" 7000 "));
     // An unknown key must be removed before anything else can change.
     let refused = cluster.alter_configs((TOPIC, "old"), &[change]);
     assert_eq!(refused, ErrorCode::InvalidConfig);
     let changes = [change, (1, "message.format.version", None)];
     assert_eq!(cluster.alter_configs((TOPIC, "old"), &changes), NoError);
+
     let compact = shown(&cluster, "cleanup.policy");
     assert_eq!(compact, Some((Some("compact".into()), false, 1)));
     let retention = shown(&cluster, "retention.ms");
     assert_eq!(retention, Some((Some("7000".into()), false, 1)));
+
     cluster.set_topic_config("old", "internal.segment.bytes", " 100 ");
     let internal = shown(&cluster, "internal.segment.bytes");
     assert_eq!(internal, Some((Some(" 100 ".into()), false, 1)));
@@ -342,9 +346,11 @@ fn a_topic_is_described_with_values_and_sources() {
     let changes = [(0, "log.roll.ms", Some("20"))];
     assert_eq!(cluster.alter_configs((BROKER, "1"), &changes), NoError);
     assert_eq!(cluster.alter_configs((BROKER, ""), &changes), NoError);
+
     let all = describe_resource(&cluster, TOPIC, "t", None);
     assert_eq!((all.error_code, all.configs.len()), (NoError, 37));
     let find = |name: &str| all.configs.iter().find(|config| config.name == name).expect(name);
+
     let segment = find("segment.ms");
     assert_eq!((segment.value.as_deref(), segment.config_source), (Some("10"), 1));
     let synonyms: Vec<_> = segment
@@ -361,12 +367,14 @@ fn a_topic_is_described_with_values_and_sources() {
             ("log.roll.hours", Some("168"), 5),
         ]
     );
+
     // Minutes take precedence over hours, and both are converted to milliseconds. Kafka reports the
     // source as a default, because the first synonym, `log.retention.ms`, is not set.
     let retention = find("retention.ms");
     assert_eq!((retention.value.as_deref(), retention.config_source), (Some("5400000"), 5));
     assert_eq!(find("min.insync.replicas").config_source, 3);
     assert_eq!(find("cleanup.policy").config_type, 7);
+
     let one = describe_resource(&cluster, TOPIC, "t", Some(&["segment.ms", "no.such"]));
     assert_eq!(one.configs.len(), 1);
     assert_eq!(

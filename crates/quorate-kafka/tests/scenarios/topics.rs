@@ -277,6 +277,7 @@ fn topics_are_deleted_by_name_or_by_id() {
     let a = cluster.create_topic_with_configs("a", &[&[1]], &[("retention.ms", "7")]);
     let b = cluster.create_assigned_topic("b", &[&[1]]);
     let c = cluster.create_assigned_topic("c", &[&[1]]);
+
     let named = |name: &str, code| (Some(name.to_string()), code);
     let responses = deletion_errors(
         &mut cluster,
@@ -302,6 +303,7 @@ fn topics_are_deleted_by_name_or_by_id() {
     );
     assert_eq!(cluster.image().configs().topic_config("a", "retention.ms"), None);
     assert!(cluster.image().topics().by_id(a).is_none());
+
     // The same topic twice by name, twice by id, and once by each.
     for topics in [
         vec![(Some("c"), Uuid::ZERO), (Some("c"), Uuid::ZERO)],
