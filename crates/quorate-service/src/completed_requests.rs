@@ -184,6 +184,7 @@ impl CompletedRequests {
     pub(crate) fn add(&mut self, request: ServiceRequestId, completion: &Completion, at_ms: i64) {
         self.forget_old_requests(at_ms);
 
+        // A copy of the last chunk has no free room, and would be moved several times while it grows.
         let last = Arc::make_mut(&mut self.last_chunk);
         last.entries.reserve_exact(CHUNK_REQUESTS - last.entries.len());
         last.push(request, completion, at_ms);

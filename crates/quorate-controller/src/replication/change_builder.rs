@@ -123,6 +123,8 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Completes the change with the brokers that are active now. Returns its record, or `None` if
     /// nothing differs.
+    ///
+    /// Call it only once. It borrows the builder because a move is costly for millions of partitions.
     pub fn build(
         &mut self,
         active: ActiveBrokers<'_>,

@@ -321,9 +321,9 @@ impl BrokerNode {
         request: &ClientRequest,
     ) -> Result<(), SessionError> {
         // `can_replicate` would log a denial for each consumer.
-        let is_from_broker = request.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
+        let is_from_broker = || request.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
         let response: Response = match request.decode()? {
-            Request::Fetch(fetch) if is_from_broker => {
+            Request::Fetch(fetch) if is_from_broker() => {
                 self.broker.handle_fetch(now.mono, &fetch).into()
             }
             Request::ListOffsets(list) => list_offsets_error_response(&list).into(),

@@ -156,8 +156,8 @@ impl<'a> TopicsDiff<'a> {
                 }
 
                 let is_same_partition =
-                    || one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
-                if one.leader() == two.leader() || !is_same_partition() {
+                    one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
+                if !is_same_partition {
                     return None;
                 }
                 Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))
