@@ -85,6 +85,8 @@ struct RoundProgress<C: CommandHandler> {
     records: usize,
     /// Those of the records that are from tasks which have ended.
     task_records: usize,
+    /// The records of dry runs. They are not appended, but take as long to make.
+    dry_run_records: usize,
     /// The total size of the commands.
     bytes: usize,
 }
@@ -118,6 +120,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             jobs: 0,
             records: 0,
             task_records: 0,
+            dry_run_records: 0,
             bytes: 0,
         };
         let result = self.run_jobs_of_round(&mut round);
@@ -178,7 +181,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // The records of tasks do not count against commands: a task that has much to write in
         // every round would starve them.
         if round.jobs >= self.config.round_commands_max
-            || round.records - round.task_records >= self.config.round_records_max
+            || round.records - round.task_records + round.dry_run_records
+                >= self.config.round_records_max
             || round.bytes >= self.config.round_bytes_max
             || self.pending_responses.len() >= self.config.pending_responses_max
         {
@@ -243,6 +247,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // The records of a dry run were applied when they were pushed.
         if proposal.dry_run && !proposal.records.is_empty() {
             self.undo_proposal(round);
+            round.dry_run_records += proposal.records.len();
             proposal.records.clear();
         }
 

@@ -8,7 +8,7 @@ use quorate_engine::{
 };
 use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
-use crate::lease::{Response, TTL};
+use crate::lease::{Command, Response, TTL};
 use crate::test_node::{TestNode, acquire, acquire_all, look, ok, rejected, stable};
 
 #[test]
@@ -201,6 +201,17 @@ fn a_round_with_many_records_leaves_commands_for_the_next() {
     assert_eq!(node.engine.deadline(), Some(MonoTime::ZERO));
     node.process();
     assert_eq!(node.end(), Offset(20));
+}
+
+#[test]
+fn the_records_of_dry_runs_end_a_round_too() {
+    let mut node =
+        TestNode::with_config(EngineConfig { round_records_max: 2, ..EngineConfig::default() });
+    for owner in 1..=3 {
+        node.submit(Command::Probe { name: "a".into(), owner });
+    }
+    node.process();
+    assert_eq!(node.engine.deadline(), Some(MonoTime::ZERO));
 }
 
 /// Ignores the errors of `push`.
