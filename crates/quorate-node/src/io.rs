@@ -69,6 +69,9 @@ pub enum NodeInput {
         refused: bool,
     },
     /// A frame was received.
+    ///
+    /// A request counts towards the driver's memory limit until its frame and all slices of it are dropped, also after its
+    /// connection has closed. So keep the frame while the request is queued, and copy whatever outlives the response.
     Frame {
         /// Its connection.
         conn: ConnId,
@@ -106,23 +109,30 @@ impl NodeInput {
             NodeInput::Resolved { .. } | NodeInput::Disk(_) | NodeInput::Shutdown => None,
         }
     }
+}
 
-    /// Whether it is a request that elections and replication depend on. A driver passes these on first,
-    /// because a quorum without them looks for another leader.
-    pub fn is_urgent(&self) -> bool {
-        let NodeInput::Frame { frame, .. } = self else {
-            return false;
-        };
-        // A request starts with its API key.
-        let Some(key) = frame.first_chunk() else {
-            return false;
-        };
+/// The API of a request frame, which starts with its key. `None` if the frame is too short.
+pub fn api_of_request(frame: &[u8]) -> Option<ApiKey> {
+    frame.first_chunk().map(|key| ApiKey::from_code(i16::from_be_bytes(*key)))
+}
 
-        matches!(
-            ApiKey::from_code(i16::from_be_bytes(*key)),
-            ApiKey::Fetch | ApiKey::Vote | ApiKey::BeginQuorumEpoch | ApiKey::EndQuorumEpoch
+/// Whether elections, replication or the sessions of brokers depend on a request. A driver passes these on first,
+/// because without them the quorum looks for another leader, and brokers are fenced.
+pub fn is_urgent_request(frame: &[u8]) -> bool {
+    // Any client can send these keys. Real requests are this small, and a larger one would cost much time.
+    const URGENT_BYTES_MAX: usize = 2048;
+
+    frame.len() <= URGENT_BYTES_MAX
+        && matches!(
+            api_of_request(frame),
+            Some(
+                ApiKey::Fetch
+                    | ApiKey::Vote
+                    | ApiKey::BeginQuorumEpoch
+                    | ApiKey::EndQuorumEpoch
+                    | ApiKey::BrokerHeartbeat
+            )
         )
-    }
 }
 
 /// An output of a node: something for the driver to do.

@@ -8,7 +8,8 @@
 //! - The number of connections is always limited by the process's file descriptors, because the node needs some
 //!   for its files.
 //! - If all connections together hold too much memory, those are closed that have held most for longest
-//!   without progress. A peer that reads its responses makes progress.
+//!   without progress. A peer that reads its responses makes progress. One that holds less than an equal share
+//!   is never closed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -155,7 +156,8 @@ impl ConnectionQuotas {
         }
     }
 
-    fn add_connection(
+    /// Adds a connection without waiting.
+    pub(crate) fn add_connection(
         &self,
         listener: usize,
         address: IpAddr,
@@ -238,18 +240,27 @@ impl Drop for ConnectionPermit {
 }
 
 impl SharedQuotas {
-    /// Closes connections until the others hold no more memory than allowed.
+    /// Closes connections until the others hold less memory than allowed.
     fn close_to_free_memory(&self) {
+        // The search takes long with many connections, so it makes room for more than the next read.
+        let target_bytes = self.max_memory_bytes - self.max_memory_bytes / 16;
+
         let state = self.state.lock();
         let now = self.clock.mono();
-        let held = |connection: &&Arc<CountedConnection>| {
-            connection.usage.lock().memory_times_idle_time(now)
+        let usage_of = |connection: &Arc<CountedConnection>| {
+            let usage = connection.usage.lock();
+            (usage.memory_bytes, usage.memory_times_idle_time(now))
         };
-        let mut holding: Vec<_> = state.connections.values().filter(|it| held(it) > 0).collect();
-        holding.sort_by_cached_key(|connection| Reverse(held(connection)));
+        let all = state.connections.values().map(|it| (usage_of(it), it));
+        let mut holding: Vec<_> = all.filter(|((bytes, _), _)| *bytes > 0).collect();
 
-        for connection in holding {
-            if self.memory_bytes.load(Ordering::Relaxed) <= self.max_memory_bytes {
+        // A pending Fetch is idle for long, but closing it frees nothing. All below the share stay within the target.
+        let share_bytes = target_bytes / holding.len().max(1);
+        holding.retain(|((bytes, _), _)| *bytes > share_bytes);
+        holding.sort_by_key(|((_, weight), _)| Reverse(*weight));
+
+        for (_, connection) in holding {
+            if self.memory_bytes.load(Ordering::Relaxed) <= target_bytes {
                 return;
             }
             connection.request_close(ExceededLimit::TooMuchMemory, &self.memory_bytes);
@@ -556,8 +567,10 @@ mod tests {
         let quotas = connection_quotas_with_limits(&limits, &["A"]);
         let stuck = acquire(&quotas, 0, LOCAL_IP).await;
         let active = acquire(&quotas, 0, LOCAL_IP).await;
+        let small = acquire(&quotas, 0, LOCAL_IP).await;
+        small.add_memory(1);
         stuck.add_memory(40);
-        active.add_memory(60);
+        active.add_memory(59);
         tokio::time::sleep(SHORT_TIME).await;
         active.record_activity();
         active.add_memory(1);
@@ -567,7 +580,8 @@ mod tests {
         active.add_memory(39);
         let closed = tokio::time::timeout(SHORT_TIME, active.wait_for_close_request());
         assert!(closed.await.is_err());
-        drop((stuck, active));
+        assert!(!small.connection.is_closing());
+        drop((stuck, active, small));
         assert_eq!(quotas.0.memory_bytes.load(Ordering::Relaxed), 0);
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now, is_urgent_request};
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -160,7 +160,8 @@ impl<N: Node> EventLoop<N> {
     fn accept_input(&mut self, now: Now, input: NodeInput) {
         match input.conn() {
             Some(conn @ ConnId::Accepted(_)) => {
-                let is_urgent = input.is_urgent();
+                let is_urgent =
+                    matches!(&input, NodeInput::Frame { frame, .. } if is_urgent_request(frame));
                 self.input_queue.push(conn, input, is_urgent);
             }
             Some(ConnId::Outbound(_)) | None => self.handle_input(now, input),
@@ -215,7 +216,7 @@ impl<N: Node> EventLoop<N> {
                 // Takes effect before the response is sent that lets the peer continue.
                 NodeOutput::Authenticated { conn } => {
                     if let Some(sender) = self.senders.get(&conn) {
-                        sender.raise_frame_limit();
+                        sender.set_authenticated();
                     }
                 }
                 NodeOutput::Throttle { conn, duration } => {

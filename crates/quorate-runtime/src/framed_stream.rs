@@ -1,13 +1,65 @@
 //! An accepted connection whose frames a task of the user reads and writes, instead of a node.
 
 use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_node::io::api_of_request;
+use quorate_protocol::messages::ApiKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::connection::{EncryptedStream, bytes_to_reserve, next_frame, set_nodelay};
+use crate::clock::Clock;
+use crate::connection::{EncryptedStream, set_nodelay};
+use crate::connection_quotas::{ConnectionPermit, ConnectionQuotas};
+use crate::frame_buffer::{bytes_to_reserve, next_frame, peek_frame};
+use crate::limits::Limits;
+use crate::request_memory::{MemoryPool, SMALL_REQUEST_BYTES_MAX};
 use crate::tls::ServerTls;
+
+/// The memory that the [`FramedStream`]s of a broker share.
+///
+/// - Frames that are being received or sent may hold `max_bytes`. Above that, the streams that have held most for
+///   longest without progress fail.
+/// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped. Produce requests may
+///   hold half of `max_bytes`; Fetch, Metadata and all others a sixteenth each. Further ones wait.
+pub struct StreamMemory {
+    quotas: ConnectionQuotas,
+    // A Produce waits for the next Fetch of the followers, and a forwarded request for the controller. With one pool
+    // they would hold up what they wait for.
+    produce: MemoryPool,
+    fetch: MemoryPool,
+    metadata: MemoryPool,
+    others: MemoryPool,
+}
+
+impl StreamMemory {
+    /// Memory for streams whose frames have at most half of `max_bytes`.
+    pub fn new(clock: Clock, max_bytes: usize) -> StreamMemory {
+        let limits = Limits { max_memory_bytes: max_bytes, ..Limits::default() };
+        StreamMemory {
+            quotas: ConnectionQuotas::new(clock, &limits),
+            produce: MemoryPool::new(max_bytes / 2),
+            fetch: MemoryPool::new(max_bytes / 16),
+            metadata: MemoryPool::new(max_bytes / 16),
+            others: MemoryPool::new(max_bytes / 16),
+        }
+    }
+
+    /// Waits until there is room for a request. A stream has one at a time, so a small one needs none.
+    async fn reserve(&self, request: &[u8]) -> Option<OwnedSemaphorePermit> {
+        let pool = match api_of_request(request) {
+            _ if request.len() <= SMALL_REQUEST_BYTES_MAX => return None,
+            Some(ApiKey::Produce) => &self.produce,
+            Some(ApiKey::Fetch) => &self.fetch,
+            Some(ApiKey::Metadata) => &self.metadata,
+            _ => &self.others,
+        };
+        pool.reserve(request.len()).await
+    }
+}
 
 /// A TCP or TLS stream of frames, each with a length prefix of four bytes.
 ///
@@ -16,6 +68,10 @@ pub struct FramedStream {
     stream: Box<dyn EncryptedStream>,
     buffer: BytesMut,
     certificate_subject: Option<String>,
+    memory: Arc<StreamMemory>,
+    permit: ConnectionPermit,
+    /// The reservation of the request that is being handled.
+    request: Option<OwnedSemaphorePermit>,
 }
 
 impl FramedStream {
@@ -28,13 +84,19 @@ impl FramedStream {
         socket: TcpStream,
         tls: Option<&ServerTls>,
         has_sasl: bool,
+        memory: Arc<StreamMemory>,
     ) -> io::Result<FramedStream> {
         set_nodelay(&socket);
         let (stream, certificate_subject): (Box<dyn EncryptedStream>, _) = match tls {
             Some(tls) => tls.accept(socket, has_sasl).await?,
             None => (Box::new(socket), None),
         };
-        Ok(FramedStream { stream, buffer: BytesMut::new(), certificate_subject })
+
+        // These quotas limit only the memory, so the listener and the address do not matter.
+        let permit = memory.quotas.add_connection(0, Ipv4Addr::UNSPECIFIED.into());
+        let permit = permit.map_err(|_| io::Error::other("there are too many connections"))?;
+        let buffer = BytesMut::new();
+        Ok(FramedStream { stream, buffer, certificate_subject, memory, permit, request: None })
     }
 
     /// The subject of the client's trusted certificate, if it has presented one.
@@ -45,26 +107,68 @@ impl FramedStream {
     /// The next frame without its prefix, or `None` if the peer has closed the connection. It is cancel safe.
     ///
     /// # Errors
-    /// If the connection breaks; `InvalidData` if the frame is longer than `bytes_max`.
+    /// If the connection breaks; `InvalidData` if the frame is longer than `bytes_max`; `OutOfMemory` if the stream
+    /// must be dropped to free [memory](StreamMemory).
     pub async fn read_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        self.request = None;
         loop {
-            if let Some(frame) = next_frame(&mut self.buffer, bytes_max)? {
-                return Ok(Some(frame));
+            if let Some(frame) = peek_frame(&self.buffer, bytes_max)? {
+                let reserving = async { Ok(self.memory.reserve(frame).await) };
+                self.request = unless_closed(&self.permit, reserving).await?;
+                self.permit.release_memory(4 + frame.len());
+                return next_frame(&mut self.buffer, bytes_max);
             }
+
             self.buffer.reserve(bytes_to_reserve(&self.buffer));
-            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+            let reading = self.stream.read_buf(&mut self.buffer);
+            let received = unless_closed(&self.permit, reading).await?;
+            if received == 0 {
                 return Ok(None);
             }
+            self.permit.record_activity();
+            self.permit.add_memory(received);
         }
     }
 
     /// Writes a frame behind its prefix, without copying it.
     ///
     /// # Errors
-    /// If the connection breaks, or the frame has 2 GiB or more.
+    /// If the connection breaks, or the frame has 2 GiB or more; `OutOfMemory` if the stream must be dropped to free
+    /// [memory](StreamMemory).
     pub async fn write_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let prefix = i32::try_from(frame.len()).map_err(io::Error::other)?.to_be_bytes();
-        self.stream.write_all_buf(&mut Buf::chain(&prefix[..], frame)).await?;
-        self.stream.flush().await
+
+        // A peer that does not read must not hold up the requests of others. The caller may still hold its request, so
+        // that counts for the stream again, which can be closed.
+        let bytes = frame.len() + self.request.take().map_or(0, |request| request.num_permits());
+        self.permit.record_activity();
+        self.permit.add_memory(bytes);
+
+        let mut unsent = Buf::chain(&prefix[..], frame);
+        while unsent.has_remaining() {
+            if unless_closed(&self.permit, self.stream.write_buf(&mut unsent)).await? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            self.permit.record_activity();
+        }
+        unless_closed(&self.permit, self.stream.flush()).await?;
+        self.permit.release_memory(bytes);
+        Ok(())
+    }
+}
+
+/// Waits for `work`, but fails as soon as the stream has to free its memory.
+async fn unless_closed<T>(
+    permit: &ConnectionPermit,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        _ = permit.wait_for_close_request() => Err(io::Error::new(
+            io::ErrorKind::OutOfMemory,
+            "requests and responses of all connections take more memory than queued.max.request.bytes allows, and \
+             this one has held most for longest",
+        )),
+        result = work => result,
     }
 }

@@ -98,6 +98,7 @@ mod connector;
 mod disk_thread;
 mod event_loop;
 mod fair_queue;
+mod frame_buffer;
 mod framed_stream;
 #[cfg(feature = "http")]
 pub mod http;
@@ -108,6 +109,7 @@ mod log_directory;
 mod loop_times;
 mod messages;
 mod node_handle;
+mod request_memory;
 mod rng;
 #[cfg(feature = "tls")]
 pub mod tls;
@@ -118,7 +120,7 @@ pub mod tls;
 pub use bind::{SocketOptions, bind_listener};
 pub use clock::Clock;
 pub use connector::ClientSecurity;
-pub use framed_stream::FramedStream;
+pub use framed_stream::{FramedStream, StreamMemory};
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
 pub use loaded_certificates::LoadedCertificates;
 pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};

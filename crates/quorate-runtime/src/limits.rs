@@ -11,7 +11,7 @@ pub struct Limits {
     /// than half of [`max_memory_bytes`](Limits::max_memory_bytes).
     pub max_frame_bytes: usize,
     /// The largest frame that is accepted before the peer has authenticated, on listeners that require SASL
-    /// (Kafka: `sasl.server.max.receive.size`).
+    /// (Kafka: `sasl.server.max.receive.size`, whose default of 512 KiB is meant for Kerberos).
     pub max_login_frame_bytes: usize,
     /// Requests of one connection that may be in flight. A request is in flight until its response is
     /// written.
@@ -19,7 +19,10 @@ pub struct Limits {
     /// Requests of all connections that may wait for the node's response, besides one of each connection.
     pub max_unanswered_requests: usize,
     /// About how many bytes all accepted connections may hold: requests until their responses are written,
-    /// and responses until the peers have read them.
+    /// and responses until the peers have read them. Above it, connections are closed.
+    ///
+    /// The node gets requests of about a fifth of this at a time, and holds them until it drops their frames, also if
+    /// their connections are closed. Further requests wait, except those of Raft and heartbeats.
     pub max_memory_bytes: usize,
     /// The expected size of the first responses of a connection, if any request may have a large one. A request in flight
     /// then counts at least like the recent responses, so a connection with large ones has fewer in flight. With `None`
@@ -49,7 +52,7 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             max_frame_bytes: 100 * 1024 * 1024,
-            max_login_frame_bytes: 512 * 1024,
+            max_login_frame_bytes: 8 * 1024,
             max_in_flight_per_connection: 128,
             max_unanswered_requests: 1024,
             max_memory_bytes: 64 * 1024 * 1024,

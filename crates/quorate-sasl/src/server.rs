@@ -29,6 +29,9 @@ use crate::{Mechanism, Nonces, SaslConfig, ScramHash, plain};
 /// The minimum time between two re-authentications.
 const REAUTHENTICATION_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// The requests of a login have no arrays. While a login is renewed, frames can have any size.
+const ENTRIES_MAX: usize = 100;
+
 /// What to do after a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AuthOutcome {
@@ -213,7 +216,7 @@ impl SaslServer {
 
     /// Processes a frame in the state `Initial`.
     fn handle_initial_frame(&mut self, frame: &Bytes, config: &SaslConfig) -> AuthOutcome {
-        let mut reader = Reader::from_shared(frame);
+        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return close_outcome("a malformed request header");
         };
@@ -241,7 +244,7 @@ impl SaslServer {
             return AuthOutcome::Request;
         };
 
-        let mut reader = Reader::from_shared(frame);
+        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
         let header = RequestHeader::read_from(&mut reader).ok();
         let handshake = header.filter(|it| ApiKey::from_code(it.api_key) == ApiKey::SaslHandshake);
         let may_reauthenticate = self
@@ -460,7 +463,7 @@ fn decode_message(
         return Ok((None, frame.clone()));
     }
 
-    let mut reader = Reader::from_shared(frame);
+    let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
     let Ok(header) = RequestHeader::read_from(&mut reader) else {
         return Err(Box::new(close_outcome("a malformed request header")));
     };

@@ -68,7 +68,8 @@ struct Server {
 
 impl Server {
     async fn serve(self: Arc<Self>, socket: tokio::net::TcpStream) -> anyhow::Result<()> {
-        let mut stream = FramedStream::accept(socket, None, false).await?;
+        let mut stream =
+            FramedStream::accept(socket, None, false, crate::unlimited_memory()).await?;
         while let Some(frame) = stream.read_frame(FRAME_MAX).await? {
             let (header, request) = decode_request(&frame)?;
             let response = match request {

@@ -243,7 +243,7 @@ impl Follower {
             ..Default::default()
         };
         let mut follower = Follower {
-            stream: FramedStream::accept(socket, None, false).await?,
+            stream: FramedStream::accept(socket, None, false, crate::unlimited_memory()).await?,
             request: FetchRequest {
                 cluster_id: Some(quorum.cluster_id().into()),
                 replica_state: ReplicaState { replica_id: id, ..Default::default() },

@@ -13,10 +13,12 @@ mod followers;
 mod loads;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
 use quorate_benches::quorum::Quorum;
+use quorate_runtime::{Clock, StreamMemory};
 use serde::Serialize;
 
 use crate::followers::FollowedQuorum;
@@ -151,4 +153,9 @@ fn measure_floor(directory: &Path, follower_counts: &[usize]) -> anyhow::Result<
 
     println!("{}", serde_json::to_string(&Results { followers, ..Results::default() })?);
     Ok(())
+}
+
+/// The memory of one stream, which the load must never wait for.
+fn unlimited_memory() -> Arc<StreamMemory> {
+    Arc::new(StreamMemory::new(Clock::new(), usize::MAX))
 }

@@ -282,6 +282,9 @@ impl AuditEvent {
         if self.must_list_items_now() {
             self.keep_only_items();
         }
+
+        // The frame counts towards the node's memory limit, which a receiver that keeps events must not use up.
+        self.body = Bytes::copy_from_slice(&self.body);
         true
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_engine::CommandError;
+use quorate_kafka::authorizer::required_cluster_operation;
 use quorate_kafka::{RequestContext, command_api_error};
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::responder::Responder;
@@ -31,6 +32,8 @@ struct PendingAudit {
     event: Box<AuditEvent>,
     /// Whether the client has asked for a response before the commit, as a controller does that adds itself.
     is_acknowledged_early: bool,
+    /// The size of the request, if its permissions are checked for each resource. A rejection counts against a quota then.
+    restricted_bytes: Option<usize>,
 }
 
 /// Whether the handler of a read checks permissions, so that its response can contain denials.
@@ -65,14 +68,29 @@ impl ControllerNode {
         }
         let is_acknowledged_early =
             matches!(request, Request::AddRaftVoter(request) if !request.ack_when_committed);
-        let pending = PendingAudit { event, is_acknowledged_early };
+        let is_restricted =
+            required_cluster_operation(api).is_none() && !self.is_allowed_as_a_whole(api, context);
+        let restricted_bytes = is_restricted.then_some(body.len());
+        let pending = PendingAudit { event, is_acknowledged_early, restricted_bytes };
         self.audits.waiting_for_response.insert(to.slot(), pending);
     }
 
     /// Reports the outcome of a request. Only the first call for a request has an effect.
     pub(super) fn finish_audit(&mut self, to: &Responder, outcome: RequestOutcome) {
-        if let Some(pending) = self.take_audit(to) {
-            self.report_audit(pending.event, outcome);
+        let Some(PendingAudit { mut event, restricted_bytes, .. }) = self.take_audit(to) else {
+            return;
+        };
+        let is_reported = event.set_outcome(outcome);
+
+        // A caller without permissions can also get other errors than denials, such as for duplicates or a timeout.
+        let is_rejected =
+            event.has_denials() || (is_administrative(event.api) && !event.has_changes());
+        if let Some(bytes) = restricted_bytes.filter(|_| is_rejected) {
+            self.rejection_quota.add_rejection(&event.client.principal, bytes);
+        }
+
+        if is_reported {
+            self.push_event(KafkaEvent::Audit(event));
         }
     }
 
@@ -95,7 +113,13 @@ impl ControllerNode {
     /// Reports a command that got no response from the engine.
     pub(super) fn audit_command_error(&mut self, to: &Responder, error: CommandError) {
         match error {
-            CommandError::NotActive => drop(self.take_audit(to)),
+            CommandError::NotActive => {
+                if let Some(PendingAudit { event, restricted_bytes: Some(bytes), .. }) =
+                    self.take_audit(to)
+                {
+                    self.rejection_quota.add_rejection(&event.client.principal, bytes);
+                }
+            }
             CommandError::OutcomeUnknown => self.finish_audit(to, RequestOutcome::Unknown),
             _ => self.finish_audit(to, RequestOutcome::Failed(command_api_error(error, None).code)),
         }
@@ -103,7 +127,7 @@ impl ControllerNode {
 
     /// Reports a request to which Raft has responded.
     pub(super) fn audit_quorum_response(&mut self, to: &Responder, response: Response) {
-        let Some(PendingAudit { event, is_acknowledged_early }) = self.take_audit(to) else {
+        let Some(PendingAudit { event, is_acknowledged_early, .. }) = self.take_audit(to) else {
             return;
         };
 

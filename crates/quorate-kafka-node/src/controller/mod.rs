@@ -10,6 +10,7 @@ mod kraft_version;
 mod metrics;
 mod recovered_brokers;
 mod registration;
+pub(crate) mod request_limits;
 mod requests;
 pub(crate) mod scram_users;
 mod tables_feature;
@@ -46,6 +47,7 @@ use self::health_checks::HealthChecks;
 use self::kraft_version::KRaftVersionUpgrades;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
+use self::request_limits::RejectionQuota;
 use crate::audit::RequestOutcome;
 use crate::codec::KafkaCodec;
 use crate::delta_events::{ReplayFilter, delta_events};
@@ -72,7 +74,8 @@ pub struct ControllerNodeConfig {
 /// A command that waits for the engine's response.
 struct PendingCommand {
     to: Responder,
-    /// The request without its header, from which an error response is built.
+    /// The request without its header, from which an error response is built. While it is held, the request counts towards
+    /// the driver's memory limit.
     request_body: Bytes,
 }
 
@@ -89,6 +92,7 @@ pub struct ControllerNode {
     resolving_commands: BTreeMap<CommandId, Command>,
     kraft_version_upgrades: KRaftVersionUpgrades,
     audits: PendingAudits,
+    rejection_quota: RejectionQuota,
     /// The pending command that finalizes the feature for users' tables.
     tables_upgrade: Option<CommandId>,
     /// The last id of a request to the quorum or the engine.
@@ -145,6 +149,7 @@ impl ControllerNode {
             resolving_commands: BTreeMap::new(),
             kraft_version_upgrades: KRaftVersionUpgrades::default(),
             audits: PendingAudits::default(),
+            rejection_quota: RejectionQuota::default(),
             tables_upgrade: None,
             last_request_id: 0,
             published_image: MetadataImage::default(),
@@ -416,6 +421,7 @@ impl Node for ControllerNode {
 
     fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
+        self.rejection_quota.set_time(now.mono);
 
         match input {
             NodeInput::Accepted { conn, peer } => {

@@ -17,7 +17,7 @@ use quorate_node::founding::{NodeStatus, StatusRequest};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
-use quorate_protocol::codec::Reader;
+use quorate_protocol::codec::{Message, Reader};
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest,
     DescribeClusterResponse, DescribeConfigsRequest, DescribeConfigsResponse, EnvelopeRequest,
@@ -28,24 +28,10 @@ use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::error_response;
 use super::caller;
+use super::request_limits::ENTRIES_MAX;
 use super::{ControllerNode, PendingCommand, api_versions};
 use crate::audit::{Caller, RequestOutcome};
 use crate::health::HealthRequest;
-
-/// The maximum size of a request in bytes. A request is handled in one piece on the thread that Raft needs
-/// too, so a larger one would delay the quorum.
-fn max_request_bytes(api: ApiKey) -> usize {
-    match api {
-        // A broker may lead any number of partitions. The request inside an Envelope has its own limit.
-        ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs | ApiKey::Envelope => usize::MAX,
-        // These may contain long texts, of which at max 8 MiB can be written.
-        ApiKey::CreateTopics
-        | ApiKey::AlterConfigs
-        | ApiKey::IncrementalAlterConfigs
-        | ApiKey::AlterPartitionReassignments => 10 << 20,
-        _ => 2 << 20,
-    }
-}
 
 impl ControllerNode {
     /// Handles a request. One that cannot be decoded closes its connection, as in Kafka.
@@ -83,36 +69,22 @@ impl ControllerNode {
             };
         }
 
-        let (bytes, max) = (frame.len(), max_request_bytes(api));
-        if bytes > max {
-            let what = format!("{api} of {bytes} bytes exceeds the limit of {max}");
-            return self.close_on_invalid_request(conn, &what);
+        let Some(context) = self.request_context(now, conn, &header) else {
+            return;
+        };
+        let body = frame.slice(reader.position()..);
+        if api == ApiKey::Envelope {
+            return self.handle_envelope(now, &to, &body, context);
         }
 
-        let body = frame.slice(reader.position()..);
-        let decode = |_: &mut Self| Request::decode(api, header.api_version, &mut reader);
-        let Ok(decoded) = self.catch_panic(api, decode) else {
-            return self.connections.close_connection(conn);
-        };
-
-        match decoded {
-            Ok(request) => {
-                let Some(context) = self.request_context(now, conn, &header) else {
-                    return;
-                };
-                match request {
-                    Request::Envelope(envelope) => {
-                        self.handle_envelope(now, &to, &envelope, context)
-                    }
-                    request => self.handle_request(now, to, body, request, context, None),
-                }
-            }
-            Err(error) => self.close_on_invalid_request(conn, &format!("malformed {api}: {error}")),
+        match self.decode_body(&to, frame.len(), &body, &context) {
+            Ok(request) => self.handle_request(now, to, body, request, context, None),
+            Err((_, reason)) => self.close_on_invalid_request(conn, &reason),
         }
     }
 
     /// Runs a part of a request that changes no state; a panic fails this request only.
-    fn catch_panic<T>(
+    pub(super) fn catch_panic<T>(
         &mut self,
         api: ApiKey,
         work: impl FnOnce(&mut Self) -> T,
@@ -165,21 +137,32 @@ impl ControllerNode {
     }
 
     /// Unwraps a request that a broker forwards.
-    fn handle_envelope(
-        &mut self,
-        now: Now,
-        to: &Responder,
-        envelope: &EnvelopeRequest,
-        broker: RequestContext,
-    ) {
+    fn handle_envelope(&mut self, now: Now, to: &Responder, body: &Bytes, broker: RequestContext) {
+        // The inner request shares the frame, so that it counts towards the memory limit while it is queued.
+        let mut reader = Reader::from_shared(body).share_all_bytes().with_entries_max(ENTRIES_MAX);
+        let envelope = match EnvelopeRequest::decode(to.api_version(), &mut reader) {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                let reason = format!("malformed Envelope: {error}");
+                return self.close_on_invalid_request(to.conn(), &reason);
+            }
+        };
+
         let forwarder = Caller::from(&broker);
         let unwrapped = self.catch_panic(ApiKey::Envelope, |node| {
             node.authorize_and_audit(to, &broker, None)?;
-            Ok(unwrap_envelope(to, envelope, broker)?)
+            let (inner, inner_body, client) = unwrap_envelope(to, &envelope, broker)?;
+
+            // An Envelope must not bypass the limits of its client.
+            let decoded =
+                node.decode_body(&inner, envelope.request_data.len(), &inner_body, &client);
+            let request = decoded.map_err(|(code, _)| code)?;
+            Ok((inner, inner_body, request, client))
         });
+
         match unwrapped.flatten() {
-            Ok((inner, body, request, client)) => {
-                self.handle_request(now, inner, body, request, client, Some(forwarder))
+            Ok((inner, inner_body, request, client)) => {
+                self.handle_request(now, inner, inner_body, request, client, Some(forwarder))
             }
             Err(error) => {
                 let to = to.for_invalid_envelope();
@@ -219,7 +202,10 @@ impl ControllerNode {
                 self.reject_request(&to, request, &ErrorCode::StaleBrokerEpoch.into());
             }
             Ok(()) => self.dispatch_request(now, to, body, request, context),
-            Err(error) => self.reject_request(&to, request, &error),
+            Err(error) => {
+                self.rejection_quota.add_rejection(&context.principal, body.len());
+                self.reject_request(&to, request, &error);
+            }
         }
     }
 
@@ -512,7 +498,7 @@ impl ControllerNode {
     }
 }
 
-/// Decodes the request in an Envelope of `broker`, and the context of its client.
+/// The body of the request in an Envelope of `broker`, and the context of its client.
 ///
 /// # Errors
 /// The error code of the Envelope itself.
@@ -520,7 +506,7 @@ fn unwrap_envelope(
     to: &Responder,
     envelope: &EnvelopeRequest,
     broker: RequestContext,
-) -> Result<(Responder, Bytes, Request, RequestContext), ErrorCode> {
+) -> Result<(Responder, Bytes, RequestContext), ErrorCode> {
     let sent = envelope.request_principal.as_ref();
     let identity = sent
         .and_then(caller::decode_principal)
@@ -532,14 +518,11 @@ fn unwrap_envelope(
     let mut reader = Reader::from_shared(data);
     let header =
         RequestHeader::read_from(&mut reader).map_err(|_| ErrorCode::UnsupportedVersion)?;
-    let api = ApiKey::from_code(header.api_key);
-    // An Envelope must not bypass the size limit, or reach an API that brokers do not forward.
-    if !FORWARDABLE_API_KEYS.contains(&header.api_key) || data.len() > max_request_bytes(api) {
+    // An Envelope must not reach an API that brokers do not forward.
+    if !FORWARDABLE_API_KEYS.contains(&header.api_key) {
         return Err(ErrorCode::InvalidRequest);
     }
     let body = data.slice(reader.position()..);
-    let request = Request::decode(api, header.api_version, &mut reader)
-        .map_err(|_| ErrorCode::UnsupportedVersion)?;
 
     let client = RequestContext {
         principal: identity.principal,
@@ -550,7 +533,7 @@ fn unwrap_envelope(
         api_version: header.api_version,
         ..broker
     };
-    Ok((to.for_enveloped_request(&header), body, request, client))
+    Ok((to.for_enveloped_request(&header), body, client))
 }
 
 /// Whether the quorum is known to be dynamic. A static one would count an empty directory as the voter with its id.

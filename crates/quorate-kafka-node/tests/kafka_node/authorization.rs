@@ -352,7 +352,7 @@ fn topics_and_other_resources_are_authorized_individually() {
 }
 
 /// A request in the Envelope of a broker.
-fn envelope(user: &str, host: [u8; 4], request: &Request) -> EnvelopeRequest {
+pub fn envelope(user: &str, host: [u8; 4], request: &Request) -> EnvelopeRequest {
     let principal = DefaultPrincipalData {
         principal_type: "User".into(),
         name: user.into(),

@@ -17,6 +17,7 @@ mod metrics;
 mod peer_contacts;
 mod recordings;
 mod recovery;
+mod request_limits;
 mod shutdown;
 mod single_controller;
 mod snapshots;

@@ -103,6 +103,12 @@ pub enum DecodeErrorKind {
         /// The largest possible count.
         max: usize,
     },
+    /// The frame has more entries than the [reader's limit](super::Reader::with_entries_max).
+    #[error("more than {max} entries")]
+    TooManyEntries {
+        /// The limit.
+        max: usize,
+    },
     /// The allocations exceed the limit for the frame's size.
     #[error(
         "an allocation of {needed} bytes exceeds the limit of this frame, {left} bytes are left"

@@ -40,6 +40,8 @@ pub struct Reader<'a> {
     position: usize,
     end: usize,
     budget: usize,
+    entry_count: usize,
+    entries_max: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -52,6 +54,8 @@ impl<'a> Reader<'a> {
             position: 0,
             end: frame.len(),
             budget: frame.len().saturating_mul(MAX_AMPLIFICATION).saturating_add(BASE_BUDGET),
+            entry_count: 0,
+            entries_max: usize::MAX,
         }
     }
 
@@ -65,6 +69,13 @@ impl<'a> Reader<'a> {
     #[must_use]
     pub fn share_all_bytes(self) -> Reader<'a> {
         Reader { min_shared_length: 1, ..self }
+    }
+
+    /// Limits the entries of the frame: the strings and structs in its arrays, and its unknown tagged fields. The time
+    /// and the memory that a request costs follow from their number rather than from its size.
+    #[must_use]
+    pub fn with_entries_max(self, entries_max: usize) -> Reader<'a> {
+        Reader { entries_max, ..self }
     }
 
     /// The number of remaining bytes.
@@ -255,7 +266,12 @@ impl<'a> Reader<'a> {
         if count > max {
             return Err(self.error(DecodeErrorKind::TooManyElements { count, max }));
         }
+        // Numbers and ids own no memory, and are no entries.
+        if std::mem::needs_drop::<T>() {
+            self.count_entries(count)?;
+        }
         self.charge_allocation(count.saturating_mul(size_of::<T>()))?;
+
         let mut values = Vec::with_capacity(count);
         for _ in 0..count {
             values.push(T::read(format, self)?);
@@ -284,6 +300,7 @@ impl<'a> Reader<'a> {
             let outer = self.end;
             self.end = self.position + size;
             if !known(tag, self)? {
+                self.count_entries(1)?;
                 self.charge_allocation(unknown.allocation_size())?;
                 let data = self.take_bytes(size)?;
                 unknown.push(RawTaggedField { tag, data });
@@ -297,6 +314,15 @@ impl<'a> Reader<'a> {
 
         unknown.sort().map_err(|tag| self.error(DecodeErrorKind::DuplicateTag { tag }))?;
         Ok(unknown)
+    }
+
+    #[inline]
+    fn count_entries(&mut self, count: usize) -> Result<(), DecodeError> {
+        self.entry_count = self.entry_count.saturating_add(count);
+        if self.entry_count > self.entries_max {
+            return Err(self.error(DecodeErrorKind::TooManyEntries { max: self.entries_max }));
+        }
+        Ok(())
     }
 
     /// Deducts an allocation from the frame's limit.

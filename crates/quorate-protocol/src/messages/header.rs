@@ -2,8 +2,11 @@
 
 use super::ApiKey;
 use crate::codec::{
-    DecodeError, EncodeError, Message, Reader, Sink, UnknownTags, Wire, WireFormat,
+    DecodeError, DecodeErrorKind, EncodeError, Message, Reader, Sink, UnknownTags, Wire, WireFormat,
 };
+
+/// Kafka defines no tagged field of a header. Headers are decoded before any permission is checked, so that must be fast.
+const HEADER_TAGS_MAX: usize = 100;
 
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
@@ -30,7 +33,7 @@ impl RequestHeader {
 
     /// Decodes a header. The API key and version at its start determine the header's version, so
     /// the reader is then at the body, for every API of Kafka 4.4. For other keys the version is 1,
-    /// so that an error can name the request.
+    /// so that an error can name the request. More than 100 tagged fields are an error.
     pub fn read_from(reader: &mut Reader<'_>) -> Result<RequestHeader, DecodeError> {
         let format = WireFormat::new(1, false);
         let mut header = RequestHeader {
@@ -42,7 +45,15 @@ impl RequestHeader {
             unknown_tags: UnknownTags::default(),
         };
         if header.header_version() >= 2 {
-            header.unknown_tags = reader.read_tags(|_, _| Ok(false))?;
+            let mut count = 0;
+            header.unknown_tags = reader.read_tags(|_, reader| {
+                count += 1;
+                if count > HEADER_TAGS_MAX {
+                    let kind = DecodeErrorKind::TooManyEntries { max: HEADER_TAGS_MAX };
+                    return Err(reader.error(kind).in_field("RequestHeader.unknown_tags"));
+                }
+                Ok(false)
+            })?;
         }
         Ok(header)
     }

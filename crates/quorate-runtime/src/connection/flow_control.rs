@@ -13,14 +13,15 @@
 //!    which all connections share. So a flood on some connections does not make the others wait for long.
 //!
 //! These limits only delay requests. `connection_quotas.rs` closes connections if all of them together hold too much
-//! memory, and [`FlowControl`] tells it how much this one holds.
+//! memory, and [`FlowControl`] tells it how much this one holds. `request_memory.rs` limits the requests in the node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_node::io::api_of_request;
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -29,12 +30,17 @@ use crate::clock::Clock;
 use crate::connection_quotas::ConnectionPermit;
 use crate::limits::Limits;
 
+/// A connection counts like this much memory until its peer has logged in. That limits the number of such connections,
+/// which anybody can open.
+const LOGIN_BYTES: usize = 16 * 1024;
+
 pub(crate) struct FlowControl {
     clock: Clock,
     permit: ConnectionPermit,
-    /// The largest frame that is accepted now, and once the peer has authenticated.
-    max_frame_bytes: AtomicUsize,
-    max_authenticated_frame_bytes: usize,
+    /// Whether the peer has logged in, or need not.
+    is_authenticated: AtomicBool,
+    max_frame_bytes: usize,
+    max_login_frame_bytes: usize,
     /// The maximum total cost of the requests in flight, and the minimum cost of one.
     max_in_flight_cost: usize,
     min_request_cost: usize,
@@ -74,19 +80,19 @@ impl FlowControl {
         permit: ConnectionPermit,
         requires_authentication: bool,
     ) -> FlowControl {
-        let max_frame_bytes = if requires_authentication {
-            limits.max_login_frame_bytes.min(limits.max_frame_bytes)
-        } else {
-            limits.max_frame_bytes
-        };
+        if requires_authentication {
+            permit.add_memory(LOGIN_BYTES);
+        }
+
         let max_in_flight = limits.max_in_flight_per_connection.max(1);
         let min_cost = (limits.max_memory_bytes / 4 / max_in_flight).max(1);
 
         FlowControl {
             clock,
             permit,
-            max_frame_bytes: AtomicUsize::new(max_frame_bytes),
-            max_authenticated_frame_bytes: limits.max_frame_bytes,
+            is_authenticated: AtomicBool::new(!requires_authentication),
+            max_frame_bytes: limits.max_frame_bytes,
+            max_login_frame_bytes: limits.max_login_frame_bytes.min(limits.max_frame_bytes),
             max_in_flight_cost: min_cost.saturating_mul(max_in_flight),
             min_request_cost: min_cost,
             shared_request_permits: shared_requests,
@@ -100,13 +106,19 @@ impl FlowControl {
 
     /// The largest frame that is accepted now.
     pub(crate) fn max_frame_bytes(&self) -> usize {
-        self.max_frame_bytes.load(Ordering::Acquire)
+        if self.is_authenticated.load(Ordering::Acquire) {
+            self.max_frame_bytes
+        } else {
+            self.max_login_frame_bytes
+        }
     }
 
     /// Accepts frames of any allowed size, since the peer has authenticated.
-    pub(crate) fn raise_frame_limit(&self) {
-        let max = self.max_authenticated_frame_bytes;
-        self.max_frame_bytes.store(max, Ordering::Release);
+    pub(crate) fn set_authenticated(&self) {
+        // A login can be renewed.
+        if !self.is_authenticated.swap(true, Ordering::AcqRel) {
+            self.permit.release_memory(LOGIN_BYTES);
+        }
     }
 
     /// Passes no request to the node for a while.
@@ -249,8 +261,7 @@ impl FlowControl {
 
 /// Whether the response may be far larger than the request: megabytes of the log or of a snapshot.
 fn has_large_response(request: &[u8]) -> bool {
-    let api = request.first_chunk().map(|key| i16::from_be_bytes(*key));
-    api.is_some_and(|api| [ApiKey::Fetch.code(), ApiKey::FetchSnapshot.code()].contains(&api))
+    matches!(api_of_request(request), Some(ApiKey::Fetch | ApiKey::FetchSnapshot))
 }
 
 #[cfg(test)]
@@ -295,7 +306,7 @@ mod tests {
         let flow = flow_control_with_permits(1).await;
         let limits = Limits::default();
         assert_eq!(flow.max_frame_bytes(), limits.max_login_frame_bytes);
-        flow.raise_frame_limit();
+        flow.set_authenticated();
         assert_eq!(flow.max_frame_bytes(), limits.max_frame_bytes);
     }
 

@@ -4,8 +4,6 @@
 //! connection, when the peer does, when an accepted connection is idle for too long, and when a
 //! quota is exceeded (`connection_quotas.rs`). Frames that the node has sent before are still
 //! written if the peer reads them.
-//!
-//! Memory is allocated for received bytes, not for the frame length that a peer announces.
 
 mod flow_control;
 mod writer;
@@ -19,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::BytesMut;
 use parking_lot::Mutex;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{ConnId, NodeInput};
@@ -35,8 +33,10 @@ pub(crate) use self::writer::FrameSender;
 use self::writer::{FrameWriter, WriteStream};
 use crate::clock::Clock;
 use crate::connection_quotas::{ConnectionQuotas, ExceededLimit};
+use crate::frame_buffer::{bytes_to_reserve, next_frame};
 use crate::inbox::{EventLoopMessage, Inbox};
 use crate::limits::Limits;
+use crate::request_memory::RequestMemory;
 
 /// The timeout for writing the last frames to a peer that does not read, when the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,6 +58,8 @@ pub(crate) struct ConnectionContext {
     pub(crate) shutdown: ShutdownTokens,
     /// The quotas of accepted connections.
     pub(crate) quotas: ConnectionQuotas,
+    /// The memory of the requests that the node holds.
+    request_memory: RequestMemory,
     /// Permits for unanswered requests of all accepted connections. The first request of each connection
     /// needs none.
     pub(crate) shared_request_permits: Arc<Semaphore>,
@@ -149,6 +151,7 @@ impl ConnectionContext {
             clock,
             shutdown: ShutdownTokens::new(),
             quotas: ConnectionQuotas::new(clock, &limits),
+            request_memory: RequestMemory::new(limits.max_memory_bytes),
             shared_request_permits: Arc::new(Semaphore::new(limits.max_unanswered_requests)),
             next_connection_id: Arc::default(),
             last_warning_times: Arc::default(),
@@ -297,9 +300,10 @@ impl Connection {
     async fn pass_frames_to_node(&self, buffer: &mut BytesMut) -> io::Result<()> {
         let admitted = Mutex::new(Vec::new());
         let mut admit_all = pin!(async {
-            while let Some(frame) = next_frame(buffer, self.max_frame_bytes())? {
+            while let Some(mut frame) = next_frame(buffer, self.max_frame_bytes())? {
                 if let Some(flow) = &self.flow {
                     flow.admit_request(&frame).await;
+                    frame = self.context.request_memory.admit(frame).await;
                 }
                 admitted.lock().push(frame);
             }
@@ -349,64 +353,9 @@ impl Connection {
     }
 }
 
-/// The buffer size to reserve for the next read: the rest of the current frame, but at most three times the
-/// received part.
-pub(crate) fn bytes_to_reserve(buffer: &BytesMut) -> usize {
-    const MIN: usize = 4096;
-    let announced = buffer
-        .first_chunk::<4>()
-        .map_or(0, |prefix| usize::try_from(i32::from_be_bytes(*prefix)).unwrap_or(0));
-    let missing = (4 + announced).saturating_sub(buffer.len());
-    missing.min(3 * buffer.len()).max(MIN)
-}
-
-/// Removes the next frame from the buffer if all of it was received.
-pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<Option<Bytes>> {
-    let Some(prefix) = buffer.first_chunk::<4>() else {
-        return Ok(None);
-    };
-
-    // The length is checked before the frame is complete, so a peer cannot fill the buffer.
-    let announced = i32::from_be_bytes(*prefix);
-    let length = usize::try_from(announced).ok();
-    let Some(length) = length.filter(|length| *length <= max_bytes) else {
-        let what =
-            format!("the peer announced a frame of {announced} bytes; the limit is {max_bytes}");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    };
-
-    if buffer.len() < 4 + length {
-        return Ok(None);
-    }
-    buffer.advance(4);
-    Ok(Some(buffer.split_to(length).freeze()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_whole_frames_are_returned() {
-        let mut buffer = BytesMut::from(&b"\0\0\0\x02ab\0\0\0\0\0\0\0\x03c"[..]);
-        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "ab");
-        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "");
-        assert_eq!(next_frame(&mut buffer, 100).unwrap(), None);
-        buffer.extend_from_slice(b"de");
-        assert_eq!(next_frame(&mut buffer, 100).unwrap().unwrap(), "cde");
-    }
-
-    #[test]
-    fn memory_is_reserved_in_proportion_to_received_bytes() {
-        assert_eq!(bytes_to_reserve(&BytesMut::new()), 4096);
-        let mut buffer = BytesMut::from(&10_000_000_i32.to_be_bytes()[..]);
-        assert_eq!(bytes_to_reserve(&buffer), 4096);
-        buffer.resize(100_000, 0);
-        assert_eq!(bytes_to_reserve(&buffer), 300_000);
-        buffer.resize(10_000_000, 0);
-        assert_eq!(bytes_to_reserve(&buffer), 4096);
-        assert_eq!(bytes_to_reserve(&BytesMut::from(&[0xff; 4][..])), 4096);
-    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn closing_a_connection_reports_its_end() {
@@ -431,13 +380,5 @@ mod tests {
         assert!(
             matches!(next(), EventLoopMessage::Input(NodeInput::Closed { conn: closed }) if closed == conn)
         );
-    }
-
-    #[test]
-    fn an_invalid_length_is_rejected_before_the_frame_arrives() {
-        for prefix in [i32::MIN, -1, 101, i32::MAX] {
-            let mut buffer = BytesMut::from(&prefix.to_be_bytes()[..]);
-            assert!(next_frame(&mut buffer, 100).is_err(), "{prefix}");
-        }
     }
 }

@@ -99,9 +99,9 @@ impl Drop for FrameSender {
 
 impl FrameSender {
     /// Accepts larger frames, since the peer has authenticated.
-    pub(crate) fn raise_frame_limit(&self) {
+    pub(crate) fn set_authenticated(&self) {
         if let Some(flow) = &self.flow {
-            flow.raise_frame_limit();
+            flow.set_authenticated();
         }
     }
 

@@ -17,12 +17,8 @@ use crate::{BrokerListener, BrokerSpec, ListenerSpec};
 const AUTO_CREATION_KEYS: [&str; 2] = ["num.partitions", "default.replication.factor"];
 
 /// Keys that an operator may rely on, and that the broker's listeners do not obey.
-const QUOTA_KEYS: [&str; 4] = [
-    "max.connections",
-    "max.connections.per.ip",
-    "max.connection.creation.rate",
-    "queued.max.request.bytes",
-];
+const QUOTA_KEYS: [&str; 3] =
+    ["max.connections", "max.connections.per.ip", "max.connection.creation.rate"];
 
 impl BrokerSpec {
     /// Reads a broker's properties file with Kafka's keys, and opens its listeners. It logs unknown keys as warnings.

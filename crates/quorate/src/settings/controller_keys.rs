@@ -96,7 +96,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             ignored_key("sasl.jaas.config", "as in Kafka, it must be set for a mechanism: `listener.name.<listener>.<mechanism>.sasl.jaas.config`"),
             supported_key("connections.max.reauth.ms", "also for one mechanism: `listener.name.<listener>.<mechanism>.connections.max.reauth.ms`"),
             supported_key("connection.failed.authentication.delay.ms", "also after failed TLS handshakes"),
-            supported_key("sasl.server.max.receive.size", ""),
+            supported_key("sasl.server.max.receive.size", "if it is not set, the limit is 8192"),
             unsupported_key("sasl.server.callback.handler.class", "JVM classes are not supported"),
             unsupported_key("sasl.client.callback.handler.class", "JVM classes are not supported"),
             unsupported_key("sasl.login.callback.handler.class", "JVM classes are not supported"),

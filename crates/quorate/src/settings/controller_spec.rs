@@ -109,8 +109,12 @@ pub fn connection_limits(
         &mut limits.max_memory_bytes,
         memory.map(|bytes: usize| bytes.max(QUEUED_REQUEST_BYTES_MIN)),
     );
-    let login = settings.integer_value("sasl.server.max.receive.size");
-    set_if_some(&mut limits.max_login_frame_bytes, login);
+
+    // Kafka's default is meant for the tickets of Kerberos. It would let anybody cause much work without a login.
+    let login = "sasl.server.max.receive.size";
+    if settings.is_set(login) {
+        set_if_some(&mut limits.max_login_frame_bytes, settings.integer_value(login));
+    }
     Ok(limits)
 }
 

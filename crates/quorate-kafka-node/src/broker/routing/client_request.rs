@@ -13,6 +13,7 @@ use quorate_types::MonoTime;
 
 use super::RequestRouter;
 use crate::audit::MissingPermission;
+use crate::controller::request_limits::ENTRIES_MAX;
 
 /// The client of a connection.
 #[derive(Debug, Clone)]
@@ -70,9 +71,18 @@ impl ClientRequest {
     /// Decodes the body. Its records are slices of the frame.
     ///
     /// # Errors
-    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. Close the connection then.
+    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. If it has more than 100,000
+    /// topics, partitions and other entries, unless it is a follower's Fetch. Close the connection then.
     pub fn decode(&self) -> Result<Request, DecodeError> {
-        Request::decode(self.api(), self.version(), &mut Reader::from_shared(&self.body()))
+        // A follower may have any number of partitions. A small request has few entries, whoever sends it.
+        let is_of_follower = self.api() == ApiKey::Fetch
+            && self.frame.len() > ENTRIES_MAX
+            && self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
+        let entries_max = if is_of_follower { usize::MAX } else { ENTRIES_MAX };
+
+        let body = self.body();
+        let mut reader = Reader::from_shared(&body).with_entries_max(entries_max);
+        Request::decode(self.api(), self.version(), &mut reader)
     }
 
     /// The frame of a response to this request, without the length prefix.

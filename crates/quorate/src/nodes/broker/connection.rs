@@ -137,8 +137,8 @@ impl ClientConnection {
 
     async fn open(&self, socket: TcpStream) -> io::Result<(FramedStream, Session)> {
         let ListenerSpec { endpoint, security } = &*self.listener;
-        let accepting =
-            FramedStream::accept(socket, security.tls.as_ref(), security.sasl.is_some());
+        let (tls, memory) = (security.tls.as_ref(), self.broker.memory.clone());
+        let accepting = FramedStream::accept(socket, tls, security.sasl.is_some(), memory);
         let stream =
             with_timeout(Some(self.broker.limits.tls_handshake_timeout), accepting).await?;
 
@@ -148,15 +148,16 @@ impl ClientConnection {
     }
 
     fn log_error(&self, error: &BoxError) {
-        let (node, peer, listener) = (self.broker.node, self.peer, &self.listener.endpoint.name);
-        let text = format!("broker {node}: closed the connection of {peer} on {listener}: {error}");
+        let (peer, listener) = (self.peer, &self.listener.endpoint.name);
+        let text = format!("closed the connection of {peer} on {listener}: {error}");
 
         // Clients disappear and go idle all the time. Invalid data needs somebody's attention.
         match error.downcast_ref::<io::Error>().map(io::Error::kind) {
-            None | Some(io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
-                tracing::info!("{text}")
-            }
-            Some(_) => tracing::debug!("{text}"),
+            None
+            | Some(
+                io::ErrorKind::InvalidData | io::ErrorKind::OutOfMemory | io::ErrorKind::Other,
+            ) => self.broker.connection_log.log(&text),
+            Some(_) => tracing::debug!("broker {}: {text}", self.broker.node),
         }
     }
 }

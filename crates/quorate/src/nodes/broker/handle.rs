@@ -18,11 +18,13 @@ use quorate_node::io::Address;
 use quorate_protocol::messages::{AllocateProducerIdsRequest, Request, Response};
 use quorate_runtime::{
     ClientSecurity, Clock, Limits, MessageSender, MetricsReader, NodeError, NodeHandle,
+    StreamMemory,
 };
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::connection_log::ConnectionLog;
 use super::hosted_node::{BrokerMessage, BrokerStatus};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
@@ -50,6 +52,9 @@ pub(super) struct SharedBroker {
     pub(super) messages: MessageSender<BrokerMessage>,
     pub(super) clock: Clock,
     pub(super) limits: Limits,
+    /// The memory of all client connections.
+    pub(super) memory: Arc<StreamMemory>,
+    pub(super) connection_log: ConnectionLog,
     pub(super) stop_token: CancellationToken,
     /// The state of the token, which takes a lock.
     is_stopped: AtomicBool,
@@ -66,6 +71,10 @@ impl SharedBroker {
         listeners: Listeners,
         messages: MessageSender<BrokerMessage>,
     ) -> SharedBroker {
+        // The limit of frames is that of Produce requests, so it is not lowered to fit the memory.
+        let Limits { max_memory_bytes, max_frame_bytes, .. } = spec.limits;
+        let memory_bytes = max_memory_bytes.max(max_frame_bytes.saturating_mul(2));
+
         SharedBroker {
             node: spec.node,
             router: ArcSwap::new(node.router().clone()),
@@ -73,6 +82,8 @@ impl SharedBroker {
             messages,
             clock: spec.clock,
             limits: spec.limits.clone(),
+            memory: Arc::new(StreamMemory::new(spec.clock, memory_bytes)),
+            connection_log: ConnectionLog::new(spec.node, spec.clock),
             stop_token: CancellationToken::new(),
             is_stopped: AtomicBool::new(false),
             listeners,

@@ -11,6 +11,7 @@
 //! only for what needs the active controller.
 
 mod connection;
+mod connection_log;
 mod handle;
 mod hosted_node;
 mod listeners;

@@ -101,8 +101,9 @@ impl Session {
             Route::Login(frame) => Ok(Routed::Answered(frame)),
             Route::LoginFailed { response, delay, reason } => {
                 let (from, listener) = (self.client.host(), self.client.listener());
-                let node = broker.node;
-                tracing::info!("broker {node}: login from {from} on {listener} failed: {reason:?}");
+                broker
+                    .connection_log
+                    .log(&format!("login from {from} on {listener} failed: {reason:?}"));
                 tokio::time::sleep(delay).await;
                 response.map(Routed::Rejected).ok_or(SessionError::NotAuthenticated(reason))
             }

@@ -112,8 +112,9 @@ pub struct BrokerSpec {
     /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`. `num.partitions` and
     /// `default.replication.factor` apply to topics that are created automatically.
     pub settings: BTreeMap<String, String>,
-    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames and the
-    /// timeouts, but not the quotas: the number of connections is up to your accept loop.
+    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames, the
+    /// timeouts and the memory, which is at least twice the largest frame. It does not obey the quotas: the number of
+    /// connections is up to your accept loop.
     pub limits: Limits,
     /// The clock, which all nodes of a process share.
     pub clock: Clock,

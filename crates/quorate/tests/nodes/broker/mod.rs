@@ -2,6 +2,7 @@
 
 mod founding;
 mod lifecycle;
+mod memory;
 mod properties;
 mod requests;
 mod security;

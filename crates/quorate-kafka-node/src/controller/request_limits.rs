@@ -1,0 +1,138 @@
+//! Limits what a request may cost before it is decoded.
+//!
+//! A request is handled in one piece on the thread that Raft and the heartbeats need too. Its time and its memory follow
+//! from its entries, such as topics, and each entry of a denied request gets an error of its own. So:
+//!
+//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries.
+//! 2. A principal with restricted permissions has a quota for requests that were denied or changed nothing. Beyond it,
+//!    only its small requests are decoded, and those that a permission on the cluster allows as a whole.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_kafka::authorizer::required_cluster_operation;
+use quorate_kafka::{Principal, RequestContext};
+use quorate_node::responder::Responder;
+use quorate_protocol::codec::{DecodeErrorKind, Reader};
+use quorate_protocol::messages::{ApiKey, Request};
+use quorate_types::{ErrorCode, MonoTime};
+
+use super::ControllerNode;
+
+/// The most topics, partitions, configurations and other entries in a request. One batch has a tenth as many records.
+pub(crate) const ENTRIES_MAX: usize = 100_000;
+
+/// The bytes of rejected requests that a principal may send in an interval.
+const REJECTED_BYTES_MAX: usize = 2 << 20;
+const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A request up to this size is always decoded, so that its sender learns why it is denied.
+const ALWAYS_DECODED_BYTES_MAX: usize = 1024;
+
+/// The maximum size of a request in bytes.
+fn max_request_bytes(api: ApiKey) -> usize {
+    match api {
+        // A broker may lead any number of partitions.
+        ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs => usize::MAX,
+        // These may contain long texts, of which at max 8 MiB can be written.
+        ApiKey::CreateTopics
+        | ApiKey::AlterConfigs
+        | ApiKey::IncrementalAlterConfigs
+        | ApiKey::AlterPartitionReassignments => 10 << 20,
+        _ => 2 << 20,
+    }
+}
+
+/// The bytes of rejected requests in the current interval, by principal.
+#[derive(Debug, Default)]
+pub(super) struct RejectionQuota {
+    interval_start: MonoTime,
+    rejected_bytes: BTreeMap<Principal, usize>,
+}
+
+impl RejectionQuota {
+    /// Starts the next interval if it is due.
+    pub(super) fn set_time(&mut self, now: MonoTime) {
+        if now.since(self.interval_start) >= QUOTA_INTERVAL {
+            *self = RejectionQuota { interval_start: now, ..RejectionQuota::default() };
+        }
+    }
+
+    pub(super) fn add_rejection(&mut self, principal: &Principal, request_bytes: usize) {
+        let bytes = self.rejected_bytes.entry(principal.clone()).or_default();
+        *bytes = bytes.saturating_add(request_bytes);
+    }
+
+    fn is_exceeded(&self, principal: &Principal) -> bool {
+        self.rejected_bytes.get(principal).is_some_and(|bytes| *bytes > REJECTED_BYTES_MAX)
+    }
+}
+
+impl ControllerNode {
+    /// Whether the caller is allowed every request of an API, whatever resources it names.
+    pub(super) fn is_allowed_as_a_whole(&self, api: ApiKey, context: &RequestContext) -> bool {
+        let controller = self.replica.engine.controller();
+        controller.authorizer_for(&self.published_image, context).is_unrestricted()
+            || (required_cluster_operation(api).is_some() && self.authorize(api, context).is_ok())
+    }
+
+    /// Decodes the `body` of a request of `frame_bytes`, if it is within the limits of its caller.
+    ///
+    /// # Errors
+    /// The error code for the Envelope of a forwarded request, and the reason.
+    pub(super) fn decode_body(
+        &mut self,
+        to: &Responder,
+        frame_bytes: usize,
+        body: &[u8],
+        context: &RequestContext,
+    ) -> Result<Request, (ErrorCode, String)> {
+        let api = to.api();
+        self.check_request_size(api, frame_bytes, context)
+            .map_err(|reason| (ErrorCode::InvalidRequest, reason))?;
+
+        let is_of_broker = matches!(api, ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs)
+            && self.is_allowed_as_a_whole(api, context);
+        let entries_max = if is_of_broker { usize::MAX } else { ENTRIES_MAX };
+
+        // This reader copies. A value that shared the frame would hold it for as long as it stays in the metadata.
+        let mut reader = Reader::new(body).with_entries_max(entries_max);
+        let decoded = self
+            .catch_panic(api, |_| Request::decode(api, to.api_version(), &mut reader))
+            .map_err(|error| (error.code, format!("{api} cannot be decoded")))?;
+
+        decoded.map_err(|error| {
+            self.rejection_quota.add_rejection(&context.principal, frame_bytes);
+            match error.kind() {
+                DecodeErrorKind::TooManyEntries { .. } => {
+                    (ErrorCode::InvalidRequest, format!("{api} has {}; split it", error.kind()))
+                }
+                _ => (ErrorCode::UnsupportedVersion, format!("malformed {api}: {error}")),
+            }
+        })
+    }
+
+    fn check_request_size(
+        &self,
+        api: ApiKey,
+        frame_bytes: usize,
+        context: &RequestContext,
+    ) -> Result<(), String> {
+        let bytes_max = max_request_bytes(api);
+        if frame_bytes > bytes_max {
+            return Err(format!("{api} of {frame_bytes} bytes exceeds the limit of {bytes_max}"));
+        }
+
+        if frame_bytes > ALWAYS_DECODED_BYTES_MAX
+            && self.rejection_quota.is_exceeded(&context.principal)
+            && !self.is_allowed_as_a_whole(api, context)
+        {
+            let (principal, seconds) = (context.principal.to_string(), QUOTA_INTERVAL.as_secs());
+            return Err(format!(
+                "{api} of {frame_bytes} bytes is not decoded, because more than {REJECTED_BYTES_MAX} bytes of requests \
+                 of {principal:.200} were rejected within {seconds} s; check its ACLs"
+            ));
+        }
+        Ok(())
+    }
+}
