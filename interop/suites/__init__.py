@@ -1,5 +1,6 @@
 """One module for each suite."""
 
+from .attack import AttackSuite
 from .broker import BrokerSuite
 from .clients import ClientsSuite
 from .containers import ContainersSuite
@@ -25,4 +26,5 @@ SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
+    AttackSuite,
 ]  # fmt: skip
