@@ -615,14 +615,15 @@ impl<P> Raft<P> {
         self.voters().ids().filter(|id| Some(*id) != own).collect()
     }
 
-    /// Whether this node is in the previous voter set, and the last one is not known to be committed.
+    /// Whether this node was removed from the voters, and that is not known to be committed.
     ///
     /// A removed node must still campaign then. Voters that lack the last set may need its vote,
     /// which it denies because their logs are behind. It leads until the removal is committed
-    /// (Ongaro's thesis, 4.2.2; in Kafka it waits as an observer).
+    /// (Ongaro's thesis, 4.2.2; in Kafka it waits as an observer). The removal need not be the last
+    /// voter set: a new leader appends its own endpoints before it has committed anything.
     fn is_being_removed(&self) -> bool {
-        let is_committed = self.voter_set_history.last_voters_offset() < self.high_watermark;
-        !is_committed && self.voter_set_history.previous_voters().contains(self.config.local)
+        let removal = self.voter_set_history.last_removal_of(self.config.local);
+        removal.is_some_and(|at| Some(at) >= self.high_watermark)
     }
 
     pub(crate) fn can_campaign(&self) -> bool {

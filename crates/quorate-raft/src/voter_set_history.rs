@@ -79,10 +79,12 @@ impl VoterSetHistory {
         self.voters.last().map_or(&self.static_voters, |(_, set)| set)
     }
 
-    /// The voter set that was in force before the last one.
-    pub(crate) fn previous_voters(&self) -> &VoterSet {
-        let before = self.voters.len().checked_sub(2);
-        before.map_or(&self.static_voters, |at| &self.voters[at].1)
+    /// The offset of the record that has removed this replica, if that is the last change of the voters. Later
+    /// records may have updated the endpoints of the remaining ones.
+    pub(crate) fn last_removal_of(&self, replica: ReplicaKey) -> Option<Offset> {
+        let mut pairs = self.voters.windows(2).map(|pair| (&pair[0], &pair[1]));
+        let ((_, before), (at, after)) = pairs.rfind(|(old, new)| !old.1.ids().eq(new.1.ids()))?;
+        (before.contains(replica) && !after.contains_id(replica.id)).then_some(*at)
     }
 
     /// The version and the voter set in force for a log that ends at `end`. A snapshot stores these,

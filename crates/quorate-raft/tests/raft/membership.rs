@@ -174,3 +174,45 @@ fn an_observer_finds_the_next_leader_through_bootstrap_servers() {
     assert_eq!(cluster.raft(NodeId(4)).leader(), Some(next));
     assert_eq!(cluster.raft(NodeId(4)).leader_endpoints(), vec![endpoint(next.0)]);
 }
+
+/// Node 1 has led, and appended its own removal. Node 2 has succeeded it, appended a new address of its own, and failed.
+/// Nodes 3 and 4 have neither record, so they need the vote of node 1, which denies it to their shorter logs.
+#[test]
+fn a_removed_voter_campaigns_although_a_voter_update_follows_its_uncommitted_removal() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::dynamic(seed, 4, NetworkConditions::reliable());
+        cluster.start_all();
+        let removed = cluster.wait_for_leader();
+        let [successor, third, fourth] = followers(&cluster, removed)[..] else { panic!() };
+
+        let remove = rpc::RemoveVoterRequest { voter: replica_key(removed.0) };
+        cluster.send_request(removed, rpc::Request::RemoveVoter(remove));
+        cluster.wait_for_voter_count(removed, 3);
+        for id in [third, fourth] {
+            cluster.crash(id, false);
+        }
+        cluster.run(ms(100));
+        assert_eq!(cluster.raft(successor).voters().len(), 3, "seed {seed}");
+
+        // The successor restarts at another port, and wins without the removed node.
+        cluster.isolate(removed);
+        cluster.crash(successor, false);
+        cluster.nodes.get_mut(&successor).unwrap().config.endpoints[0].port += 1;
+        for id in [successor, third, fourth] {
+            cluster.start(id);
+        }
+        assert!(cluster.run_until(SECOND * 20, |it| it.raft(successor).role() == Role::Leader));
+
+        // Only the removed node gets the records of its epoch.
+        cluster.partitioned_pairs.clear();
+        cluster.partitioned_pairs.extend([(successor, third), (successor, fourth)]);
+        let end = cluster.raft(successor).end_offset_and_epoch();
+        let has_update = |it: &Cluster| it.raft(removed).end_offset_and_epoch() == end;
+        assert!(cluster.run_until(SECOND * 3, has_update), "seed {seed}");
+        cluster.crash(successor, false);
+        assert_eq!([third, fourth].map(|id| cluster.raft(id).voters().len()), [4, 4]);
+
+        let is_led = |it: &Cluster| it.leader().is_some_and(|id| id != removed);
+        assert!(cluster.run_until(SECOND * 30, is_led), "seed {seed}: two of three voters run");
+    }
+}
