@@ -2,13 +2,14 @@
 //!
 //! The client tries the controller that was active last, then its bootstrap servers, then those that were active before:
 //!
-//! 1. It checks that the server responds, so that no request is lost in a frozen one.
+//! 1. It checks that the server responds, so that no request is lost in a frozen one. Steps 1 and 2 have no effect, so
+//!    they run at several servers if the first is slow (`server_search.rs`).
 //! 2. Unless it has a reason to take the server for the active one, it asks DescribeCluster which one is. That needs
 //!    ALTER on the cluster. After a refusal it never asks again, and tries each server in turn.
 //! 3. It sends the request. Only a response that says "not the active controller" makes it go on to the next server.
 //!    CreateDelegationToken must not run twice, so a request without an effect gets that response in its place.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_protocol::messages::{
@@ -16,9 +17,12 @@ use quorate_protocol::messages::{
     Response,
 };
 use quorate_types::{Address, ErrorCode};
+use tokio::time::{Instant, timeout};
 
 use super::client::ClientInner;
-use super::probe::{PROBE_TIMEOUT, frozen_error, unless_frozen};
+use super::connection::connect_timeout_error;
+use super::probe::{PROBE_INTERVAL, PROBE_TIMEOUT, unless_frozen};
+use super::server_search::ServerSearch;
 use super::{ClientError, Connection};
 
 /// What a client knows about the controllers.
@@ -45,82 +49,79 @@ impl ClientInner {
         let remembered = self.controllers.lock().active.clone();
         let is_token_creation = request.api() == ApiKey::CreateDelegationToken;
 
-        // Each server with whether it is taken for the active controller.
-        let mut others = self.metadata().servers();
-        let once_active = self.controllers.lock().once_active.clone();
-        others.extend(
-            once_active.into_iter().filter(|server| !others.contains(server)).collect::<Vec<_>>(),
-        );
-        let others = others.into_iter().map(|server| (server, false));
-        let mut candidates: VecDeque<_> =
-            remembered.map(|server| (server, !is_voter_change)).into_iter().chain(others).collect();
-        let mut unusable = BTreeSet::new();
-        let mut outcome = Err(ClientError::NoMetadata);
-
-        while let Some((address, is_presumed_active)) = candidates.pop_front() {
-            if unusable.contains(&address) {
-                continue;
-            }
-            let server = match self.connect_to_live_server(&address).await {
-                Ok(server) => server,
-                Err(error) => {
-                    self.forget_active_controller(&address);
-                    unusable.insert(address);
-                    outcome = outcome.or(Err(error));
-                    continue;
-                }
+        let mut search = ServerSearch::new(self, self.controller_candidates());
+        let mut named = BTreeSet::new();
+        let mut refusal = None;
+        loop {
+            let check = |address: Address| {
+                let is_remembered = remembered.as_ref() == Some(&address) && !is_voter_change;
+                self.check_candidate(is_remembered || named.contains(&address), address)
+            };
+            let Some((address, (server, described))) = search.next_response(check).await else {
+                return refusal.ok_or_else(|| search.into_error());
             };
 
-            if !is_presumed_active {
-                match self.describe_active_controller(&server).await {
-                    Ok(None) => {}
-                    Ok(Some(active)) => {
-                        candidates.push_front((active, true));
-                        continue;
-                    }
-                    Err(error) => {
-                        outcome = outcome.or(Err(error));
-                        continue;
-                    }
+            // Each named controller is tried once, so servers that name each other cause no loop.
+            if let Some(active) = described {
+                if named.insert(active.clone()) {
+                    search.prefer(active);
                 }
+                continue;
             }
 
-            let is_refused = is_token_creation
-                && self
-                    .refuses_tokens(&server)
-                    .await
-                    .inspect_err(|_| self.forget_active_controller(&address))?;
-            if is_refused {
+            if is_token_creation && self.refuses_tokens(&server).await? {
                 let reason = "it is not the active controller".to_owned();
-                outcome = Err(ClientError::NoController { server: address.clone(), reason });
+                search.record_error(ClientError::NoController { server: address.clone(), reason });
             } else {
-                let response = self
-                    .send_unless_frozen(&server, request)
-                    .await
-                    .inspect_err(|_| self.forget_active_controller(&address))?;
+                let response = self.send_unless_frozen(&server, request).await?;
                 if !is_not_controller_response(&response) {
                     let mut known = self.controllers.lock();
                     known.once_active.insert(address.clone());
                     known.active = Some(address);
                     return server.convert_response::<R>(response);
                 }
-                outcome = Ok(server.convert_response::<R>(response)?);
+
+                // The server has resigned meanwhile, and its successor may commit the token.
+                if is_token_creation {
+                    self.forget_active_controller(&address);
+                    return server.convert_response::<R>(response);
+                }
+                refusal = Some(server.convert_response::<R>(response)?);
             }
             self.forget_active_controller(&address);
-
-            // The server has resigned meanwhile, and its successor may commit the token.
-            if is_token_creation && !is_refused {
-                return outcome;
-            }
+            named.insert(address);
 
             // A former leader probably knows its successor, and may be the only server that can be reached.
-            if is_presumed_active && !self.controllers.lock().is_describe_refused {
-                let active = self.describe_active_controller(&server).await;
-                candidates.extend(active.ok().flatten().map(|active| (active, true)));
+            if let Ok(Some(active)) = self.describe_active_controller(&server).await
+                && named.insert(active.clone())
+            {
+                search.prefer(active);
             }
-            unusable.insert(address);
         }
-        outcome
+    }
+
+    /// All servers that may be the active controller, the most likely one first.
+    fn controller_candidates(&self) -> Vec<Address> {
+        let bootstrap = self.metadata().servers();
+        let known = self.controllers.lock();
+        let all = known.active.iter().chain(&bootstrap).chain(&known.once_active);
+
+        let mut seen = BTreeSet::new();
+        all.filter(|server| seen.insert(*server)).cloned().collect()
+    }
+
+    /// Steps 1 and 2: a connection to a live server, and the active controller if the server was asked for it.
+    async fn check_candidate(
+        &self,
+        is_presumed_active: bool,
+        address: Address,
+    ) -> Result<(Arc<Connection>, Option<Address>), ClientError> {
+        let server = self.connect_to_live_server(&address).await?;
+        if is_presumed_active {
+            return Ok((server, None));
+        }
+        let active = self.describe_active_controller(&server).await?;
+        Ok((server, active))
     }
 
     /// Whether any request has reached an active controller directly.
@@ -146,20 +147,18 @@ impl ClientInner {
         address: &Address,
     ) -> Result<Arc<Connection>, ClientError> {
         if let Some(open) = self.existing_connection(address) {
-            let request = ApiVersionsRequest::from_quorate();
-            match unless_frozen(address, &self.config, open.send(&request)).await {
-                Some(Ok(_)) => return Ok(open),
+            let (request, sent_at) = (ApiVersionsRequest::from_quorate(), Instant::now());
+            match timeout(PROBE_INTERVAL, open.send(&request)).await {
+                Ok(Ok(_)) => return Ok(open),
                 // The server may have restarted.
-                Some(Err(_)) => open.close(),
-                None => {
-                    open.close();
-                    return Err(frozen_error(address));
-                }
+                Ok(Err(_)) => open.close(),
+                // A new connection shows whether the server is silent, or only this connection.
+                Err(_) => self.discard_connection_if_silent(address, sent_at),
             }
         }
 
         let opened = unless_frozen(address, &self.config, self.connect_to(address)).await;
-        opened.unwrap_or_else(|| Err(frozen_error(address)))
+        opened.unwrap_or_else(|| Err(connect_timeout_error(address, PROBE_TIMEOUT)))
     }
 
     async fn send_unless_frozen<R: ApiRequest>(
@@ -167,15 +166,18 @@ impl ClientInner {
         server: &Connection,
         request: &R,
     ) -> Result<Response, ClientError> {
-        let sending = server.send_any(request, self.config.request_timeout);
-        match unless_frozen(server.server(), &self.config, sending).await {
-            Some(result) => result.map(|(_version, response)| response),
-            None => {
-                server.close();
-                let (server, api) = (server.server().clone(), request.api());
-                Err(ClientError::TimedOut { server, api, timeout: PROBE_TIMEOUT })
+        let exchange = async {
+            let sending = server.send_any(request, self.config.request_timeout);
+            match unless_frozen(server.server(), &self.config, sending).await {
+                Some(result) => result.map(|(_version, response)| response),
+                None => {
+                    server.close();
+                    let (server, api) = (server.server().clone(), request.api());
+                    Err(ClientError::TimedOut { server, api, timeout: PROBE_TIMEOUT })
+                }
             }
-        }
+        };
+        self.track_response(server.server(), exchange).await
     }
 
     /// The address of the active controller, which every controller knows. `None` if this client cannot ask for it.

@@ -7,10 +7,12 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::messages::{ApiKey, ApiRequest};
 use quorate_types::{Address, Backoff, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
-use super::probe::unless_frozen;
+use super::connection::connect_timeout_error;
+use super::server_search::{FailedServers, ServerSearch};
 use super::{ClientError, Connection, ConnectionConfig};
 use crate::{
     ClientMetadata, ClientMetadataConfig, ClusterSnapshot, MetadataRequestId, MissingMetadata,
@@ -41,6 +43,9 @@ pub struct PartitionLeader {
 ///
 /// It connects to servers when they are needed, and again after a connection broke or its login expired. A request is
 /// sent only once, since the client cannot know whether it is safe to repeat. Clones share connections and metadata.
+///
+/// A server that does not accept a connection delays the next one by at most 250 ms. A server that leaves a request
+/// unanswered is tried last afterwards, also if the caller has dropped that request.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
@@ -53,7 +58,9 @@ pub(super) struct ClientInner {
     metadata: Mutex<ClientMetadata>,
     /// Held while metadata is requested, so that concurrent callers share one request.
     update_lock: tokio::sync::Mutex<()>,
-    connections: Mutex<BTreeMap<Address, Arc<Connection>>>,
+    /// The first caller that needs a connection opens it for all.
+    connections: Mutex<BTreeMap<Address, Arc<OnceCell<Arc<Connection>>>>>,
+    pub(super) failed_servers: Mutex<FailedServers>,
     pub(super) controllers: Mutex<KnownControllers>,
 }
 
@@ -101,6 +108,7 @@ impl Client {
                 metadata: Mutex::new(ClientMetadata::new(metadata, Rng::new(seed))),
                 update_lock: tokio::sync::Mutex::default(),
                 connections: Mutex::default(),
+                failed_servers: Mutex::default(),
                 controllers: Mutex::default(),
             }),
         })
@@ -188,7 +196,7 @@ impl Client {
     /// The client remembers the active controller, and needs no other permission than the request does. Without ALTER
     /// on the cluster it cannot ask for the active controller and tries its servers in turn, so list all of them.
     ///
-    /// A controller that does not answer a probe within two seconds is left. The request is sent to another one only
+    /// A controller that becomes silent during the request is left when a probe has had no response for two seconds. The request is sent to another one only
     /// if it has not been sent yet, or if the response says that the receiver is not the active controller. If all say
     /// so, that response is returned. A slow request to a live controller is never repeated. CreateDelegationToken and
     /// changes of the voters are not repeated after any response, because a leader that resigns may have begun them.
@@ -324,7 +332,8 @@ impl ClientInner {
                 let server = self.connect_to_any().await?;
                 // If it does not respond, there is time to try another one.
                 let timeout = deadline.since(self.now()) / 2;
-                server.send_with_timeout(&next.request, timeout).await
+                let response = server.send_with_timeout(&next.request, timeout);
+                self.track_response(server.server(), response).await
             };
             let response = timeout(deadline.since(now), attempt).await;
 
@@ -349,7 +358,7 @@ impl ClientInner {
         server: &Connection,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        let response = server.send(request).await;
+        let response = self.track_response(server.server(), server.send(request)).await;
         if matches!(response, Err(ClientError::Disconnected { .. } | ClientError::TimedOut { .. }))
         {
             self.metadata().request_update_on_error(ErrorCode::NetworkException);
@@ -377,7 +386,7 @@ impl ClientInner {
         }
     }
 
-    /// A connection to one of the servers, if possible an open one. Returns the last error if there is none.
+    /// A connection to one of the servers, if possible an open one.
     async fn connect_to_first_reachable(
         &self,
         servers: &[Address],
@@ -385,30 +394,29 @@ impl ClientInner {
         if let Some(open) = servers.iter().find_map(|server| self.existing_connection(server)) {
             return Ok(open);
         }
-        let mut last_error = ClientError::NoMetadata;
-        let mut frozen = Vec::new();
-        for server in servers {
-            match unless_frozen(server, &self.config, self.connect_to(server)).await {
-                Some(Ok(connection)) => return Ok(connection),
-                Some(Err(error)) => last_error = error,
-                None => frozen.push(server),
-            }
-        }
 
-        // No other server is usable, so those that seemed frozen get the whole timeout.
-        for server in frozen {
-            match self.connect_to(server).await {
-                Ok(connection) => return Ok(connection),
-                Err(error) => last_error = error,
-            }
+        let mut search = ServerSearch::new(self, servers.to_vec());
+        let connect = |server| async move { self.connect_to(&server).await };
+        match search.next_response(connect).await {
+            Some((_, connection)) => Ok(connection),
+            None => Err(search.into_error()),
         }
-        Err(last_error)
     }
 
     pub(super) fn existing_connection(&self, server: &Address) -> Option<Arc<Connection>> {
         let connections = self.connections.lock();
-        let connection = connections.get(server)?;
+        let connection = connections.get(server)?.get()?;
         connection.is_usable().then(|| connection.clone())
+    }
+
+    /// Lets later requests open a new connection, unless this one has responded since that time. The requests on it
+    /// continue.
+    pub(super) fn discard_connection_if_silent(&self, server: &Address, since: Instant) {
+        let mut connections = self.connections.lock();
+        let connection = connections.get(server).and_then(|shared| shared.get());
+        if connection.is_some_and(|connection| !connection.has_responded_since(since)) {
+            connections.remove(server);
+        }
     }
 
     /// The connection to a server, which is opened if necessary.
@@ -416,12 +424,22 @@ impl ClientInner {
         &self,
         server: &Address,
     ) -> Result<Arc<Connection>, ClientError> {
-        if let Some(open) = self.existing_connection(server) {
-            return Ok(open);
+        let shared = {
+            let mut connections = self.connections.lock();
+            let shared = connections.entry(server.clone()).or_default();
+            if shared.get().is_some_and(|connection| !connection.is_usable()) {
+                *shared = Arc::default();
+            }
+            shared.clone()
+        };
+
+        // The timeout includes the wait for the attempts of other callers.
+        let open = || async { Connection::open_address(server, &self.config).await.map(Arc::new) };
+        let time_limit = self.config.connect_timeout;
+        match timeout(time_limit, shared.get_or_try_init(open)).await {
+            Ok(opened) => opened.cloned(),
+            Err(_) => Err(connect_timeout_error(server, time_limit)),
         }
-        let opened = Arc::new(Connection::open_address(server, &self.config).await?);
-        self.connections.lock().insert(server.clone(), opened.clone());
-        Ok(opened)
     }
 }
 

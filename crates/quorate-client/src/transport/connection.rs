@@ -37,6 +37,8 @@ pub struct Connection {
     requests: mpsc::UnboundedSender<(Bytes, oneshot::Sender<ResponseResult>)>,
     /// When the SASL session is about to expire.
     login_expires_at: Option<Instant>,
+    /// When the last frame arrived.
+    last_response_at: Arc<Mutex<Instant>>,
     task: AbortHandle,
     /// Set at once when the task is aborted, which takes a moment.
     is_closed: AtomicBool,
@@ -56,10 +58,7 @@ impl Connection {
         config: &ConnectionConfig,
     ) -> Result<Connection, ClientError> {
         let opened = timeout(config.connect_timeout, Connection::connect(server, config));
-        opened.await.unwrap_or_else(|_| {
-            let reason = format!("no response within {:?}", config.connect_timeout);
-            Err(connect_error(server, timeout_error(reason)))
-        })
+        opened.await.unwrap_or_else(|_| Err(connect_timeout_error(server, config.connect_timeout)))
     }
 
     async fn connect(
@@ -88,13 +87,16 @@ impl Connection {
 
         let protocol = Arc::new(Mutex::new(protocol));
         let (requests, queue) = mpsc::unbounded_channel();
-        let task = tokio::spawn(run_connection(stream, queue, protocol.clone()));
+        let last_response_at = Arc::new(Mutex::new(Instant::now()));
+        let task =
+            tokio::spawn(run_connection(stream, queue, protocol.clone(), last_response_at.clone()));
         Ok(Connection {
             server: server.clone(),
             request_timeout: config.request_timeout,
             protocol,
             requests,
             login_expires_at: renew_after.map(|after| Instant::now() + after),
+            last_response_at,
             task: task.abort_handle(),
             is_closed: AtomicBool::new(false),
         })
@@ -142,6 +144,11 @@ impl Connection {
     ) -> Result<R::Response, ClientError> {
         R::Response::try_from(response)
             .map_err(|_| ClientError::from_protocol_error(&self.server, ProtocolError::Unrequested))
+    }
+
+    /// Whether anything has arrived after that time.
+    pub(super) fn has_responded_since(&self, time: Instant) -> bool {
+        *self.last_response_at.lock() > time
     }
 
     /// Closes the connection. Its pending requests fail.
@@ -202,6 +209,7 @@ async fn run_connection(
     stream: Box<dyn AsyncReadWrite>,
     mut queue: mpsc::UnboundedReceiver<(Bytes, oneshot::Sender<ResponseResult>)>,
     protocol: Arc<Mutex<ConnectionProtocol>>,
+    last_response_at: Arc<Mutex<Instant>>,
 ) {
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader);
@@ -230,6 +238,7 @@ async fn run_connection(
     let read = async {
         // It also reads without a pending request, to notice that the server has closed the connection.
         while let Ok(frame) = read_frame(&mut reader).await {
+            *last_response_at.lock() = Instant::now();
             let received = protocol.lock().handle_frame(&frame);
             let reply = received.and_then(|received| match received {
                 ProtocolEvent::Response { version, response } => Ok((version, response)),
@@ -258,8 +267,10 @@ fn connect_error(server: &Address, source: io::Error) -> ClientError {
     ClientError::Connect { server, source }
 }
 
-fn timeout_error(reason: String) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, reason)
+/// The error for a silent server to which no request was sent.
+pub(super) fn connect_timeout_error(server: &Address, waited: Duration) -> ClientError {
+    let reason = format!("no response within {waited:?}");
+    connect_error(server, io::Error::new(io::ErrorKind::TimedOut, reason))
 }
 
 fn random_nonces() -> io::Result<Nonces> {

@@ -6,6 +6,7 @@ mod client;
 mod connection;
 mod error;
 mod probe;
+mod server_search;
 mod stream;
 mod tcp;
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{ClientError, Connection, ConnectionConfig};
 
 /// The time without a response after which a server is probed, and the time between two probes.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A server that does not answer a probe within this time counts as frozen.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,13 +28,6 @@ pub(super) async fn unless_frozen<T>(
         result = work => Some(result),
         () = wait_until_frozen(server, config) => None,
     }
-}
-
-/// The error for a frozen server to which no request was sent.
-pub(super) fn frozen_error(server: &Address) -> ClientError {
-    let reason = format!("no response within {PROBE_TIMEOUT:?}");
-    let source = io::Error::new(io::ErrorKind::TimedOut, reason);
-    ClientError::Connect { server: server.clone(), source }
 }
 
 async fn wait_until_frozen(server: &Address, config: &ConnectionConfig) {

@@ -87,9 +87,16 @@ struct Proxy {
 
 impl Proxy {
     fn start(server: SocketAddr) -> (Arc<Proxy>, String) {
-        let (proxy, listener) = (Arc::new(Proxy::default()), bind_free_port());
+        let proxy = Arc::new(Proxy::default());
+        let address = proxy.listen(server);
+        (proxy, address)
+    }
+
+    /// Opens one more address.
+    fn listen(self: &Arc<Proxy>, server: SocketAddr) -> String {
+        let listener = bind_free_port();
         let address = listener.local_addr().unwrap().to_string();
-        let shared = proxy.clone();
+        let shared = self.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect(server) else { return };
@@ -99,7 +106,7 @@ impl Proxy {
                 thread::spawn(move || proxy.pass_requests(client, server));
             }
         });
-        (proxy, address)
+        address
     }
 
     fn pass_requests(&self, mut client: TcpStream, mut server: TcpStream) -> std::io::Result<()> {
@@ -160,10 +167,11 @@ fn a_frozen_controller_is_left_before_and_after_it_was_used() {
 fn a_slow_request_to_a_live_controller_is_not_repeated() {
     let (_cluster, nodes) = start_restricted_controllers(1);
     let (proxy, through_proxy) = Proxy::start(nodes[0].1.parse().unwrap());
-    let client = connect_client(&[through_proxy, nodes[0].1.clone()]);
+    let client = connect_client(&[through_proxy, proxy.listen(nodes[0].1.parse().unwrap())]);
     assert_reaches_active_controller(&client);
     let count = |counter: &AtomicUsize| counter.load(Ordering::SeqCst);
     let (sent, probes) = (count(&proxy.allocations), count(&proxy.probes));
+    let descriptions = count(&proxy.descriptions);
 
     proxy.is_slow.store(true, Ordering::SeqCst);
     thread::scope(|scope| {
@@ -175,7 +183,7 @@ fn a_slow_request_to_a_live_controller_is_not_repeated() {
         assert!(is_probed && has_waited);
         assert!(request.join().unwrap().unwrap());
     });
-    assert_eq!((count(&proxy.allocations), count(&proxy.descriptions)), (sent + 1, 1));
+    assert_eq!((count(&proxy.allocations), count(&proxy.descriptions)), (sent + 1, descriptions));
 }
 
 #[test]
