@@ -294,8 +294,6 @@ async fn run_controller(controllers: &str, id: i32, directory: PathBuf) -> anyho
     spec.settings.plugins = Plugins::default().with_manager(Search);
     spec.settings.broker_session_timeout = SESSION_TIMEOUT;
     spec.settings.broker_heartbeat_interval = HEARTBEAT_INTERVAL;
-    // A worker applies a whole fetch between two heartbeats, so a fetch must be small.
-    spec.raft.max_fetch_bytes = 128 * 1024;
     let controller = spec.found_or_join().await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
@@ -311,8 +309,6 @@ async fn run_worker(controllers: &str, id: i32, directory: PathBuf) -> anyhow::R
     let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, controllers)?;
     spec.heartbeat_interval = HEARTBEAT_INTERVAL;
     spec.shutdown_timeout = Duration::from_secs(60);
-    // Hundreds of workers must not flood controllers that restart.
-    spec.raft.retry_backoff = Duration::from_millis(200);
     let worker = spec.storage(shards.clone()).start().await?;
 
     let mut terminate = signal(SignalKind::terminate())?;

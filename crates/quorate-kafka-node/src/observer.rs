@@ -30,6 +30,9 @@ const LOAD_BYTES: usize = 4 * 1024 * 1024;
 /// The time limit for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How often the controllers are asked for the successor of a silent leader, unless the configuration says otherwise.
+pub(crate) const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+
 /// When the first image is published.
 #[derive(Clone, Copy)]
 enum FirstImage {
@@ -73,12 +76,13 @@ impl ObserverNode {
 
     /// The same as a part of a node with other outbound connections.
     pub(crate) fn with_conn_ids(
-        config: QuorumConfig,
+        mut config: QuorumConfig,
         recovered: PersistentState,
         rng: Rng,
         now: Now,
         conn_ids: ConnIdAllocator,
     ) -> Result<ObserverNode, RecoveryError> {
+        config.raft.leader_search_interval.get_or_insert(LEADER_SEARCH_INTERVAL);
         Ok(ObserverNode {
             quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,
             loader: Loader::new(),

@@ -43,6 +43,10 @@ pub struct Config {
     /// Once the process of the leader is known to be gone, a follower waits this long for each
     /// voter with a smaller id.
     pub failover_election_delay: Duration,
+    /// How often a node without the controller role asks all controllers for the leader while it has none that responds.
+    /// Its backoff then grows up to this time. With `None` it asks one at a time after its fetch has timed out, as in
+    /// Kafka.
+    pub leader_search_interval: Option<Duration>,
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,
     /// While more replicas than this fetch from a leader, it serves its observers after the commit and in small
@@ -79,6 +83,7 @@ impl Config {
             max_election_backoff: Duration::from_millis(1000),
             fetch_max_wait: Duration::from_millis(500),
             failover_election_delay: Duration::from_millis(50),
+            leader_search_interval: None,
             observer_session_timeout: Duration::from_secs(300),
             max_unpaced_replicas: 16,
             max_unflushed_appends: 1024,

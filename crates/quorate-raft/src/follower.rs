@@ -35,7 +35,7 @@ impl<P> Raft<P> {
 
     /// The peers to request the leader from: the bootstrap servers. An observer, or a node without
     /// bootstrap servers, also uses the voters.
-    fn discovery_peers(&self) -> Vec<Peer> {
+    pub(crate) fn discovery_peers(&self) -> Vec<Peer> {
         let servers = self.config.bootstrap_server_count;
         let mut peers: Vec<Peer> = (0..servers).map(Peer::Bootstrap).collect();
         if servers == 0 || !self.is_voter() {
@@ -197,6 +197,7 @@ impl<P> Raft<P> {
     /// The leader has responded, which renews its lease.
     pub(crate) fn on_leader_contact(&mut self) {
         self.restart_fetch_timer();
+        self.postpone_leader_search();
         self.gone_leader_epoch = None;
         if let RoleState::Follower(follower) = &mut self.role {
             follower.lease_until = self.now + self.config.election_timeout;

@@ -192,6 +192,7 @@ mod identity;
 mod in_memory_cluster;
 mod io;
 mod leader;
+mod leader_search;
 mod leader_state;
 mod leader_transfer;
 mod linearizable_reads;

@@ -15,6 +15,7 @@ use quorate_types::{
 use crate::disk_queue::DiskQueue;
 use crate::explain::explain;
 use crate::identity::IdentityState;
+use crate::leader_search::LeaderSearch;
 use crate::log::Log;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
@@ -53,6 +54,7 @@ pub struct Raft<P> {
     pub(crate) has_fetched_since_join_request: bool,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
+    pub(crate) leader_search: Option<LeaderSearch>,
     pub(crate) pending_fetches: PendingFetches,
     pub(crate) high_watermark: Option<Offset>,
     /// The epoch whose leader is known to be gone or to have resigned.
@@ -94,6 +96,7 @@ impl<P> Raft<P> {
         let mut raft = Raft {
             disk_replacement: config.disk_replacement,
             has_fetched_since_join_request: true,
+            leader_search: LeaderSearch::new(&config, now),
             config,
             rng,
             now,
@@ -389,6 +392,10 @@ impl<P> Raft<P> {
             }
             RoleState::Follower(_) => self.fetch_from_leader(),
         }
+
+        if !is_stopping {
+            self.search_leader();
+        }
     }
 
     /// Whether the timeout of the role can have an effect.
@@ -601,7 +608,7 @@ impl<P> Raft<P> {
 
     /// Sends no requests to a peer for the retry backoff.
     pub(crate) fn back_off(&mut self, peer: Peer) {
-        self.requests.back_off(peer, self.now + self.config.retry_backoff);
+        self.requests.back_off(peer, self.now + self.retry_backoff());
     }
 
     pub(crate) fn schedule_tick(&mut self, at: MonoTime) {

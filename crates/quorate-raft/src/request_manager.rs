@@ -44,6 +44,8 @@ pub(crate) enum RequestKind {
         id: OffsetAndEpoch,
         position: u64,
     },
+    /// A fetch that only asks for the leader.
+    LeaderSearch,
     AddVoter,
     RemoveVoter,
     UpdateVoter,

@@ -38,6 +38,10 @@ impl<P> Raft<P> {
             return self.on_address_probe_result(result);
         }
 
+        if pending.kind == RequestKind::LeaderSearch && pending.is_from_current_role {
+            return self.on_leader_search_result(pending.peer, result);
+        }
+
         // A response to an earlier role is stale: a vote would count for another campaign, and
         // records could come from a deposed leader. Only a larger epoch in it is still news.
         if !pending.is_from_current_role {

@@ -79,6 +79,8 @@ pub(super) struct RequestForwarder {
     last_request_id: u64,
     /// The last known leader of the quorum. Its address changes within an epoch if it was forged.
     leader: Option<(Epoch, Address)>,
+    /// The timeout of one attempt of a heartbeat.
+    pub(super) heartbeat_timeout: Duration,
 }
 
 impl RequestForwarder {
@@ -99,6 +101,7 @@ impl RequestForwarder {
             requests: BTreeMap::new(),
             last_request_id: 0,
             leader: None,
+            heartbeat_timeout: ATTEMPT_TIMEOUT,
         }
     }
 
@@ -150,10 +153,15 @@ impl RequestForwarder {
         if self.leader.as_ref().is_some_and(|known| known.0 == epoch && known.1 == *address) {
             return;
         }
-        self.leader = Some((epoch, address.clone()));
+        let previous = self.leader.replace((epoch, address.clone()));
+        let has_moved = previous.is_some_and(|(_, previous)| previous != *address);
+
         for (channel, pool) in &mut self.channels {
-            if *channel != OutboundChannel::ReplicaFetch {
-                pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT);
+            match channel {
+                OutboundChannel::ReplicaFetch => {}
+                // The session at the new leader is already running, and a heartbeat is safe to repeat.
+                OutboundChannel::Lifecycle if has_moved => pool.shorten_timeouts(now),
+                _ => pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT),
             }
         }
     }
@@ -180,9 +188,11 @@ impl RequestForwarder {
             };
 
             pending.due = None;
-            let timeout = pending
-                .expires
-                .map_or(ATTEMPT_TIMEOUT, |expires| expires.since(now).min(ATTEMPT_TIMEOUT));
+            let limit = match pending.request {
+                Request::BrokerHeartbeat(_) => self.heartbeat_timeout,
+                _ => ATTEMPT_TIMEOUT,
+            };
+            let timeout = pending.expires.map_or(limit, |expires| expires.since(now).min(limit));
             if let Some(pool) = self.channels.get_mut(&pending.channel) {
                 pool.send_request(now, &address, *id, pending.request.clone(), timeout);
             }

@@ -10,6 +10,7 @@
 mod forwarder;
 mod requests;
 pub mod routing;
+mod session_timing;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -33,6 +34,7 @@ use quorate_types::{MonoTime, Rng};
 use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
 use self::requests::BrokerClients;
 pub use self::requests::dataless_apis;
+use self::session_timing::{fit_to_heartbeat_interval, heartbeat_timeout};
 use crate::events::KafkaEvent;
 use crate::metrics::KafkaMetrics;
 use crate::observer::ObserverNode;
@@ -94,7 +96,7 @@ impl BrokerNode {
     }
 
     fn create(
-        config: BrokerNodeConfig,
+        mut config: BrokerNodeConfig,
         storage: Option<ReplicaStorageConfig>,
         recovered: PersistentState,
         mut rng: Rng,
@@ -105,8 +107,10 @@ impl BrokerNode {
         let listener = lifecycle.listeners.first().map(|listener| listener.name.clone());
         let node = lifecycle.node_id;
 
+        fit_to_heartbeat_interval(&mut config.quorum.raft, lifecycle.heartbeat_interval);
         let conn_ids = ConnIdAllocator::default();
-        let forwarder = RequestForwarder::new(node, &conn_ids);
+        let mut forwarder = RequestForwarder::new(node, &conn_ids);
+        forwarder.heartbeat_timeout = heartbeat_timeout(lifecycle.heartbeat_interval);
         let observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
 

@@ -154,10 +154,10 @@ impl ControllerNode {
     }
 
     /// The leadership has changed, so the pending upgrades may or may not be committed.
-    pub(super) fn fail_kraft_version_upgrades(&mut self) {
+    pub(super) fn fail_kraft_version_upgrades(&mut self, now: Now) {
         for pending in std::mem::take(&mut self.kraft_version_upgrades.waiting_for_commit) {
             let operation = ControllerRequest::from(UpdateFeaturesRequest::default());
-            let error = not_controller_error(self.replica.quorum.raft().leader());
+            let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
             let response = Response::from(operation.error_response(&error));
             pending.to.send_not_controller(&response, &mut self.connections);
             self.finish_audit(&pending.to, RequestOutcome::Unknown);

@@ -236,7 +236,7 @@ impl ControllerNode {
                 }
 
                 ReplicaEvent::Leader { epoch, leader } => {
-                    self.fail_kraft_version_upgrades();
+                    self.fail_kraft_version_upgrades(now);
                     self.fail_health_confirmations();
                     self.audit_uncommitted_requests();
                     self.registration.on_leader_changed(now.mono);
@@ -372,22 +372,20 @@ impl ControllerNode {
             Err(error) => {
                 self.cancel_kraft_version_upgrade(id);
                 self.audit_command_error(&to, error);
-                self.respond_with_error(&to, &body, error);
+                self.respond_with_error(now, &to, &body, error);
             }
         }
     }
 
     /// Responds to a command that the engine has rejected.
-    fn respond_with_error(&mut self, to: &Responder, body: &Bytes, error: CommandError) {
+    fn respond_with_error(&mut self, now: Now, to: &Responder, body: &Bytes, error: CommandError) {
         let operation =
             to.decode_request(body).and_then(|request| ControllerRequest::try_from(request).ok());
         let Some(operation) = operation else {
             return self.connections.close_connection(to.conn());
         };
-        let response = Response::from(
-            operation
-                .error_response(&command_api_error(error, self.replica.quorum.raft().leader())),
-        );
+        let leader = self.replica.quorum.live_leader(now.mono);
+        let response = Response::from(operation.error_response(&command_api_error(error, leader)));
         match error {
             CommandError::NotActive | CommandError::OutcomeUnknown => {
                 to.send_not_controller(&response, &mut self.connections);

@@ -243,13 +243,15 @@ impl ControllerNode {
                 self.respond_with(&to, &body, |node| node.api_versions(&request, &context));
             }
             Request::DescribeCluster(request) => {
-                self.respond_with(&to, &body, |node| node.describe_cluster(&request, &context));
+                self.respond_with(&to, &body, |node| {
+                    node.describe_cluster(now, &request, &context)
+                });
             }
             Request::DescribeConfigs(request) => {
                 self.respond_with(&to, &body, |node| node.describe_configs(&request, &context));
             }
             Request::ListPartitionReassignments(request) => {
-                self.respond_with(&to, &body, |node| node.list_reassignments(request));
+                self.respond_with(&to, &body, |node| node.list_reassignments(now, request));
             }
             Request::DescribeAcls(request) if has_authorizer => {
                 self.respond_with(&to, &body, |node| {
@@ -448,6 +450,7 @@ impl ControllerNode {
 
     fn describe_cluster(
         &self,
+        now: Now,
         request: &DescribeClusterRequest,
         context: &RequestContext,
     ) -> DescribeClusterResponse {
@@ -456,7 +459,7 @@ impl ControllerNode {
             image,
             cluster_id: &self.config().cluster_id,
             listener: &context.listener,
-            leader: self.replica.quorum.raft().leader(),
+            leader: self.replica.quorum.live_leader(now.mono),
             authorizer: self.replica.engine.controller().authorizer_for(image, context),
         };
         describe_cluster(&describe, request, context.api_version)
@@ -481,7 +484,7 @@ impl ControllerNode {
     }
 
     /// Only the active controller lists reassignments, although any could.
-    fn list_reassignments(&self, request: ListPartitionReassignmentsRequest) -> Response {
+    fn list_reassignments(&self, now: Now, request: ListPartitionReassignmentsRequest) -> Response {
         let operation = ControllerRequest::from(request);
         if let Some(response) = operation.response_if_empty() {
             return response.into();
@@ -491,7 +494,7 @@ impl ControllerNode {
                 list_reassignments(&self.published_image, request).into()
             }
             _ => {
-                let error = not_controller_error(self.replica.quorum.raft().leader());
+                let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
                 operation.error_response(&error).into()
             }
         }

@@ -19,6 +19,7 @@ mod recordings;
 mod recovery;
 mod request_limits;
 mod shutdown;
+mod silent_controllers;
 mod single_controller;
 mod snapshots;
 mod startup;

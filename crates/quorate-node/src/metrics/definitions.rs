@@ -79,7 +79,7 @@ use MetricValue::{Label, Number, OptionalNumber, Samples};
 #[rustfmt::skip]
 pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
     MetricDefinition::new("kafka.server:type=raft-metrics, current-state", "kafka_server_raftmetrics_current_state", Gauge, "The state in the quorum, as a label: leader, candidate, prospective, prospective-voted, follower, observer, unattached, unattached-voted.", Label("current_state", |m| m.quorum.state.to_owned())),
-    MetricDefinition::new("kafka.server:type=raft-metrics, current-leader", "kafka_server_raftmetrics_current_leader", Gauge, "The id of the leader; -1 if it is not known.", Number(|m| node_id_to_f64(m.quorum.leader))),
+    MetricDefinition::new("kafka.server:type=raft-metrics, current-leader", "kafka_server_raftmetrics_current_leader", Gauge, "The id of the leader; -1 if this node has no live leader.", Number(|m| node_id_to_f64(m.quorum.leader))),
     MetricDefinition::new("kafka.server:type=raft-metrics, current-vote", "kafka_server_raftmetrics_current_vote", Gauge, "The id of the candidate that this node voted for in the epoch; -1 for none.", Number(|m| node_id_to_f64(m.quorum.vote.map(|voted| voted.id)))),
     MetricDefinition::new("kafka.server:type=raft-metrics, current-vote-directory-id", "kafka_server_raftmetrics_current_vote_directory_id", Gauge, "The directory id of the candidate that this node voted for, as a label.", Label("current_vote_directory_id", voted_directory_id)),
     MetricDefinition::new("kafka.server:type=raft-metrics, current-epoch", "kafka_server_raftmetrics_current_epoch", Gauge, "The epoch of the quorum.", Number(|m| f64::from(m.quorum.epoch.0))),

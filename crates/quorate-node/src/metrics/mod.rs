@@ -90,7 +90,7 @@ pub struct Latency {
 pub struct QuorumMetrics {
     /// The state, with Kafka's name.
     pub state: &'static str,
-    /// The leader of the epoch, if known. It may be dead; see [`readiness`](Self::readiness).
+    /// The leader, unless the [`readiness`](Self::readiness) is [`Readiness::NoLeader`].
     pub leader: Option<NodeId>,
     /// The candidate that it voted for: itself if it leads or campaigns.
     pub vote: Option<ReplicaKey>,

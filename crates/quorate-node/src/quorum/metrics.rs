@@ -42,7 +42,7 @@ impl Quorum {
 
         QuorumMetrics {
             state: self.raft_state_name(),
-            leader: raft.leader(),
+            leader: self.live_leader(now),
             vote,
             epoch: raft.epoch(),
             high_watermark: raft.high_watermark(),

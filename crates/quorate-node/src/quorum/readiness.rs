@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use quorate_raft::{Role, rpc};
-use quorate_types::{Epoch, MonoTime, Offset};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 
 use super::Quorum;
 use crate::metrics::Readiness;
@@ -76,6 +76,12 @@ impl Quorum {
             Some(_) if self.raft.is_joining() => Readiness::Joining,
             Some(_) => Readiness::Ready,
         }
+    }
+
+    /// The leader, if it is live. Operators and clients get this one: [`Raft::leader`](quorate_raft::Raft::leader) stays
+    /// the same until the next election, also if that leader is dead or has resigned.
+    pub fn live_leader(&self, now: MonoTime) -> Option<NodeId> {
+        self.live_high_watermark(now).and(self.raft.leader())
     }
 
     /// The high watermark of the leader, if there is a live one.

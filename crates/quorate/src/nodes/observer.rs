@@ -32,6 +32,7 @@ use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
 use quorate_types::{DirectoryId, ErrorCode, NodeId, Offset, ReplicaKey};
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use super::{FormatOptions, connection_config, run_blocking};
 
@@ -43,6 +44,9 @@ const DIRECTORY_NODE_ID: NodeId = NodeId(i32::MAX);
 
 /// The timeout of each request before the observer starts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time without a response after which the next controller is asked too.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(100);
 
 /// The pause before the controllers are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -237,11 +241,20 @@ impl ObserverSpec {
             request_timeout: REQUEST_TIMEOUT,
             ..connection_config(&self.security)
         };
+
+        // A silent server keeps its chance, but does not hold up the next one.
         let mut errors = Vec::new();
-        for address in &self.bootstrap_servers {
-            match self.check_bootstrap_server(address, &config).await {
-                Ok(cluster_id) => return Ok(cluster_id),
-                Err(error) => errors.push(error),
+        let mut checks = JoinSet::new();
+        let mut servers = self.bootstrap_servers.iter().cloned();
+        while servers.len() > 0 || !checks.is_empty() {
+            if let Some(address) = servers.next() {
+                let (spec, config) = (self.clone(), config.clone());
+                checks.spawn(async move { spec.check_bootstrap_server(&address, &config).await });
+            }
+            match tokio::time::timeout(NEXT_SERVER_DELAY, checks.join_next()).await {
+                Ok(Some(Ok(Ok(cluster_id)))) => return Ok(cluster_id),
+                Ok(Some(Ok(Err(error)))) => errors.push(error),
+                _ => {}
             }
         }
 

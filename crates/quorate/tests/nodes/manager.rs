@@ -18,7 +18,7 @@ use crate::common::*;
 const OWNERS: Table<String, String> = Table::new("owners");
 
 /// Gives a name to the first principal that claims it, and responds with its owner.
-struct Claims;
+pub struct Claims;
 
 impl Manager for Claims {
     type Request = String;

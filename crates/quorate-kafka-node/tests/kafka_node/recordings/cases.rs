@@ -43,6 +43,12 @@ impl Case {
     pub fn expected(&self, state: &str, leader: NodeId) -> String {
         let stock = self.stock[state];
         let expected = self.ours.get(state).copied().unwrap_or(stock);
+
+        // Kafka names the last leader although it is dead.
+        if state == "leaderless" {
+            let named = "The active controller appears to be node {leader}.";
+            return expected.replace(named, "No controller appears to be active.");
+        }
         expected.replace("{leader}", &leader.to_string())
     }
 }

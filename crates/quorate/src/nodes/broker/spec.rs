@@ -99,7 +99,8 @@ pub struct BrokerSpec {
     pub log: LogConfig,
     /// When snapshots are written and deleted.
     pub snapshots: SnapshotConfig,
-    /// `broker.heartbeat.interval.ms`
+    /// `broker.heartbeat.interval.ms`: at most a third of the controllers' session timeout. A short interval also makes the
+    /// broker look for a new active controller more often, and fetch less metadata at a time.
     pub heartbeat_interval: Duration,
     /// How long a controlled shutdown may take before the broker stops anyway. The storage has as long to close.
     pub shutdown_timeout: Duration,

@@ -10,7 +10,7 @@ use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, HealthReport, HealthRequest, Problem,
 };
 use quorate_node::io::Address;
-use quorate_node::metrics::{QuorumMetrics, Readiness};
+use quorate_node::metrics::QuorumMetrics;
 use quorate_protocol::messages::describe_quorum::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use quorate_runtime::ClientSecurity;
@@ -70,7 +70,7 @@ impl LeaderClient {
         node: NodeId,
         quorum: &QuorumMetrics,
     ) -> Option<DescribeQuorumResponse> {
-        let leader = live_leader(quorum).filter(|leader| *leader != node)?;
+        let leader = quorum.leader.filter(|leader| *leader != node)?;
         let address = quorum.voters.iter().find(|voter| voter.id == leader)?.address.as_ref()?;
 
         let request = async { tokio::time::timeout(TIMEOUT, self.describe_quorum(address)).await };
@@ -100,9 +100,4 @@ impl LeaderClient {
         *self.connection.lock() = Some(connection);
         Some(response)
     }
-}
-
-/// The leader, unless it is silent. A node keeps the id of a dead leader until the next epoch.
-pub(super) fn live_leader(quorum: &QuorumMetrics) -> Option<NodeId> {
-    quorum.leader.filter(|_| quorum.readiness != Readiness::NoLeader)
 }

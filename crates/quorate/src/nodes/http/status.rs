@@ -13,7 +13,7 @@ use quorate_types::{NodeId, WallTime};
 use serde_json::{Value, json};
 
 use super::changes::LoggedChange;
-use super::leader_view::{LeaderView, live_leader};
+use super::leader_view::LeaderView;
 
 /// The number of brokers that are listed. Those that are not active come first.
 const BROKERS_MAX: usize = 1_000;
@@ -77,7 +77,7 @@ impl Status<'_> {
         };
 
         // The others may have a leader. Only `quorate health` asks them.
-        if live_leader(self.quorum).is_none() {
+        if self.quorum.leader.is_none() {
             let mut summary = "This controller reaches no leader".to_owned();
             if self.quorum.is_unauthorized {
                 summary += &format!(": {UNAUTHORIZED_HINT}");
@@ -116,7 +116,7 @@ impl Status<'_> {
             })
         };
 
-        let leader = live_leader(self.quorum);
+        let leader = self.quorum.leader;
         json!({
             "leader": leader.map(|leader| leader.0),
             "epoch": self.quorum.epoch.0,
