@@ -148,6 +148,47 @@ fn three_controllers_start_from_variables_and_one_with_an_empty_disk_becomes_a_v
 }
 
 #[test]
+fn controllers_from_variables_with_tls_and_sasl_replace_a_disk_and_transfer_the_leadership() {
+    const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/tls");
+    const LOGIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required \
+                         username=\"node\" password=\"secret\" user_node=\"secret\";";
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let start = |id| {
+        let mut command = cluster.command(id, &["start"]);
+        command
+            .env("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "CONTROLLER:SASL_SSL")
+            .env("KAFKA_SSL_TRUSTSTORE_TYPE", "PEM")
+            .env("KAFKA_SSL_TRUSTSTORE_LOCATION", format!("{TLS_DIR}/ca.pem"))
+            .env("KAFKA_SSL_KEYSTORE_TYPE", "PEM")
+            .env("KAFKA_SSL_KEYSTORE_LOCATION", format!("{TLS_DIR}/server.pem"))
+            .env("KAFKA_SASL_ENABLED_MECHANISMS", "PLAIN")
+            .env("KAFKA_SASL_MECHANISM_CONTROLLER_PROTOCOL", "PLAIN")
+            .env("KAFKA_LISTENER_NAME_CONTROLLER_PLAIN_SASL_JAAS_CONFIG", LOGIN);
+        cluster.spawn(id, &mut command)
+    };
+
+    let config = directory.path().join("admin.properties");
+    let text = format!(
+        "security.protocol=SASL_SSL\nssl.truststore.type=PEM\nssl.truststore.location={TLS_DIR}/ca.pem\n\
+         sasl.mechanism=PLAIN\nsasl.jaas.config={LOGIN}\n"
+    );
+    fs::write(&config, text).unwrap();
+    let transfer_to = |id| {
+        let arguments =
+            ["transfer-leader", "--to", id, "--command-config", config.to_str().unwrap()];
+        let has_succeeded = wait_until(|| cluster.quorum(1, &arguments).status.success());
+        assert!(has_succeeded, "{:?}", cluster.quorum(1, &arguments));
+    };
+
+    let [_first, _second, mut third] = [1, 2, 3].map(start);
+    transfer_to("3");
+    cluster.lose_disk(3, &mut third);
+    let _third = start(3);
+    transfer_to("3");
+}
+
+#[test]
 fn the_cluster_is_not_healthy_until_a_new_disk_is_a_voter() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);
