@@ -253,6 +253,22 @@ fn a_controller_joins_automatically_if_it_is_enabled() {
 }
 
 #[test]
+fn a_command_with_a_short_timeout_passes_a_frozen_controller() {
+    let mut cluster = ProcessCluster::new(false);
+    (1..=3).for_each(|id| cluster.start(id));
+    let status = || cluster.run(&["quorum", "status", "--json", "--timeout", "1"]);
+    assert!(wait_until(|| status().0 == Some(0)), "{}", cluster.logs());
+
+    // It is the first in the list.
+    cluster.process(1).signal("STOP");
+    let names_other_leader = || {
+        let status: Value = serde_json::from_str(&status().1).unwrap_or_default();
+        status["leaderId"] == 2 || status["leaderId"] == 3
+    };
+    assert!(wait_until(names_other_leader), "{:?}", status());
+}
+
+#[test]
 fn a_static_quorum_starts() {
     let mut cluster = ProcessCluster::new(true);
     (1..=3).for_each(|id| cluster.start(id));
