@@ -214,7 +214,7 @@ impl BrokerSpec {
     /// starts before the broker and stops after it, and logs its events with `tracing`.
     ///
     /// The two may share their id and their directories. The metadata log on disk is the controller's; the broker
-    /// keeps its copy in memory.
+    /// keeps its copy in memory. The controller needs its cluster id and a formatted directory.
     pub fn controller(mut self, spec: ControllerSpec, sockets: Vec<TcpListener>) -> BrokerSpec {
         self.controller = Some((spec, sockets));
         self

@@ -62,6 +62,7 @@ impl BrokerSpec {
     /// If there is no storage, if a directory belongs to another node or is in use, or if the broker stops before it is
     /// unfenced, for example because all its directories have failed.
     pub async fn start(mut self) -> Result<RunningBroker, StartError> {
+        self.take_cluster_id_of_controller()?;
         if self.is_from_addresses && self.cluster_id.is_empty() {
             self.cluster_id = self.find_cluster_id().await?;
         }
@@ -86,6 +87,24 @@ impl BrokerSpec {
             Err(error) => StartError::other(error),
             Ok(()) => StartError::other("the broker has stopped before it was unfenced"),
         })
+    }
+
+    /// A combined node must not ask the controllers for the cluster's id, because its own has not started yet.
+    fn take_cluster_id_of_controller(&mut self) -> Result<(), StartError> {
+        let Some((controller, _)) = &self.controller else {
+            return Ok(());
+        };
+        if controller.cluster_id.is_empty() {
+            return Err(StartError::other(
+                "the controller of BrokerSpec::controller needs a cluster id and a formatted directory; start one from \
+                 addresses with ControllerSpec::found_or_join, and give the broker a directory of its own",
+            ));
+        }
+
+        if self.cluster_id.is_empty() {
+            self.cluster_id.clone_from(&controller.cluster_id);
+        }
+        Ok(())
     }
 
     fn start_threads(mut self, tokio: &Handle) -> Result<RunningBroker, StartError> {
