@@ -23,7 +23,7 @@ pub struct DescribeClusterContext<'a> {
     pub listener: &'a str,
     /// The leader of the quorum, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The client's permissions. The request needs ALTER on the cluster.
+    /// The client's permissions. The request needs ALTER on the cluster, or the permission of an observer.
     pub authorizer: ClientAuthorizer<'a>,
 }
 
@@ -46,7 +46,8 @@ pub fn describe_cluster(
         );
     }
 
-    if !authorizer.allows_cluster(AclOperation::ALTER) {
+    // Observers and workers need the cluster's id, and can read the rest in the log.
+    if !authorizer.allows_cluster(AclOperation::ALTER) && !authorizer.allows_observer() {
         let ApiError { code, message } = cluster_authorization_error(AclOperation::ALTER);
         return describe_cluster_error_response(code, &message.unwrap_or_default());
     }

@@ -69,7 +69,10 @@ impl Plugins {
     }
 
     /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the cluster, which makes
-    /// them administrators. The topic need not exist. ACLs for all topics, or for a prefix of the name, count too.
+    /// them administrators. The topic need not exist.
+    ///
+    /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other, ACLs for all topics and
+    /// `allow.everyone.if.no.acl.found` admit clients too.
     #[must_use]
     pub fn with_manager_acl_topic(self, topic: impl Into<String>) -> Plugins {
         Plugins { manager_acl_topic: Some(topic.into()), ..self }

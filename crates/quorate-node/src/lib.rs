@@ -15,6 +15,7 @@
 //! - [`snapshots`] schedules the snapshots that a node writes.
 //! - [`connection_pool::ConnectionPool`] has the connections to other nodes,
 //!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
+//! - [`sasl_logins::SaslLogins`] authenticates the accepted connections.
 //! - [`events`] and [`metrics`] are those that all nodes have.
 //! - [`certificates`] describes the certificates that a node has loaded.
 //! - [`founding`] decides whether a node with an empty directory founds a cluster, joins one, or waits.
@@ -79,6 +80,7 @@ mod quorum_log;
 pub mod recovery;
 pub mod replica;
 pub mod responder;
+pub mod sasl_logins;
 mod snapshot_files;
 mod snapshot_trigger;
 pub mod snapshots;

@@ -5,7 +5,7 @@
 //! 1. It checks that the server responds, so that no request is lost in a frozen one. Steps 1 and 2 have no effect, so
 //!    they run at several servers if the first is slow (`server_search.rs`).
 //! 2. Unless it has a reason to take the server for the active one, it asks DescribeCluster which one is. That needs
-//!    ALTER on the cluster. After a refusal it never asks again, and tries each server in turn.
+//!    ALTER on the cluster, or the permission of an observer. After a refusal it never asks again, and tries each server in turn.
 //! 3. It sends the request. Only a response that says "not the active controller" makes it go on to the next server.
 //!    CreateDelegationToken must not run twice, so a request without an effect gets that response in its place.
 

@@ -29,7 +29,7 @@ use quorate_node::io::{Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
 use quorate_raft::{PersistentState, RecoveryError};
-use quorate_types::{MonoTime, Rng};
+use quorate_types::{ErrorCode, MonoTime, Rng};
 
 use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
 use self::requests::BrokerClients;
@@ -211,9 +211,12 @@ impl BrokerNode {
     fn process_lifecycle_output(&mut self, now: Now, output: LifecycleOutput) {
         match output {
             LifecycleOutput::RegistrationRejected(error) => {
-                let text = format!(
+                let mut text = format!(
                     "the controller rejected the registration with {error}; the broker retries"
                 );
+                if error == ErrorCode::ClusterAuthorizationFailed {
+                    text += ". It needs Write on the topic quorate:worker:ID with its own id, or ClusterAction";
+                }
                 self.push_event(NodeEvent::Warning(text));
             }
             LifecycleOutput::Stopped(reason) => {

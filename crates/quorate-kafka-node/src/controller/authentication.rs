@@ -1,16 +1,13 @@
 //! The listeners of a controller, and authentication on those with SASL.
-//!
-//! The response to a failed login is delayed; until then the connection is not read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kafka::Principal;
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::io::{AcceptedPeer, ConnId, Now};
-use quorate_sasl::server::{AuthOutcome, SaslServer};
+use quorate_node::sasl_logins::{LoginOutcome, SaslLogins};
 use quorate_sasl::{Credentials, Nonces, SaslConfig};
-use quorate_types::MonoTime;
 
 use super::ControllerNode;
 use super::scram_users::{MetadataScramUsers, TokenCredentialCache};
@@ -51,23 +48,9 @@ pub(super) struct ClientIdentity {
 #[derive(Debug)]
 pub(super) struct Authenticator {
     listeners: Vec<ListenerConfig>,
-    nonces: Nonces,
     token_credentials: TokenCredentialCache,
     identities: BTreeMap<ConnId, ClientIdentity>,
-    logins: BTreeMap<ConnId, SaslLogin>,
-    /// Failed logins by the time of their response.
-    failed_logins: BTreeSet<(MonoTime, ConnId)>,
-}
-
-#[derive(Debug)]
-enum SaslLogin {
-    InProgress(SaslServer),
-    /// The response, if there is one, is sent at this time.
-    Failed {
-        at: MonoTime,
-        slot: ResponseSlot,
-        response: Option<Bytes>,
-    },
+    pub(super) logins: SaslLogins,
 }
 
 impl Authenticator {
@@ -75,10 +58,8 @@ impl Authenticator {
         Authenticator {
             listeners,
             token_credentials: TokenCredentialCache::new(nonces.fork()),
-            nonces,
             identities: BTreeMap::new(),
-            logins: BTreeMap::new(),
-            failed_logins: BTreeSet::new(),
+            logins: SaslLogins::new(nonces),
         }
     }
 
@@ -90,7 +71,7 @@ impl Authenticator {
         self.identities.insert(conn, identity);
         let config = self.listeners.get(peer.listener_index);
         if config.is_some_and(|config| config.sasl.is_some()) {
-            self.logins.insert(conn, SaslLogin::InProgress(SaslServer::new()));
+            self.logins.add_connection(conn);
         }
     }
 
@@ -102,14 +83,7 @@ impl Authenticator {
     /// A connection was closed.
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.identities.remove(&conn);
-        if let Some(SaslLogin::Failed { at, .. }) = self.logins.remove(&conn) {
-            self.failed_logins.remove(&(at, conn));
-        }
-    }
-
-    /// When the next response to a failed login is due.
-    pub(super) fn deadline(&self) -> Option<MonoTime> {
-        self.failed_logins.first().map(|(at, _)| *at)
+        self.logins.remove_connection(conn);
     }
 
     /// The name of a listener.
@@ -129,16 +103,9 @@ impl ControllerNode {
     ) -> bool {
         let conn = slot.conn();
         let listener = self.connections.listener_index(conn);
-        let Some(login) = self.authenticator.logins.get_mut(&conn) else {
-            return true;
-        };
-        let SaslLogin::InProgress(server) = login else {
-            return false;
-        };
-
         let listener = self.authenticator.listeners.get(listener);
         let Some(config) = listener.and_then(|listener| listener.sasl.as_ref()) else {
-            return false;
+            return true;
         };
 
         let tokens = self.replica.engine.controller().config().delegation_tokens.as_ref();
@@ -148,49 +115,24 @@ impl ControllerNode {
             now: now.wall,
             token_credentials: &mut self.authenticator.token_credentials,
         };
-        let nonces = &mut self.authenticator.nonces;
+        let (logins, connections) = (&mut self.authenticator.logins, &mut self.connections);
 
-        match server.handle_frame(now.mono, frame, config, &mut users, nonces) {
-            AuthOutcome::Request => return true,
-            AuthOutcome::Respond(response) => self.connections.respond(slot, response),
-            AuthOutcome::Authenticated { user, token_authenticated, response } => {
-                let identity = ClientIdentity {
-                    principal: Principal::user(user),
-                    is_token_authenticated: token_authenticated,
-                };
+        match logins.handle_frame(now.mono, slot, frame, config, &mut users, connections) {
+            LoginOutcome::Request => return true,
+            LoginOutcome::Handled => {}
+            LoginOutcome::Authenticated { user, is_token_authenticated } => {
+                let principal = Principal::user(user);
+                let identity = ClientIdentity { principal, is_token_authenticated };
                 self.authenticator.identities.insert(conn, identity);
-                self.connections.set_authenticated(conn);
-                self.connections.respond(slot, response);
             }
-            AuthOutcome::Failed { response, reason } => {
-                // The response is delayed, which slows down the guessing of passwords.
-                let at = now.mono + config.failure_delay;
-                *login = SaslLogin::Failed { at, slot, response };
-                self.authenticator.failed_logins.insert((at, conn));
-                self.report_failed_login(conn, reason);
-            }
-            AuthOutcome::Close { reason } => {
+            LoginOutcome::Failed(reason) => self.report_failed_login(conn, reason),
+            LoginOutcome::Close(reason) => {
                 self.report_failed_login(conn, reason);
                 self.authenticator.on_closed(conn);
                 self.connections.close_connection(conn);
             }
         }
         false
-    }
-
-    /// Sends the due responses to failed logins and closes their connections.
-    pub(super) fn respond_to_failed_logins(&mut self, now: MonoTime) {
-        while let Some((at, conn)) = self.authenticator.failed_logins.first().copied()
-            && at <= now
-        {
-            self.authenticator.failed_logins.remove(&(at, conn));
-            if let Some(SaslLogin::Failed { slot, response: Some(response), .. }) =
-                self.authenticator.logins.remove(&conn)
-            {
-                self.connections.respond(slot, response);
-            }
-            self.connections.close_connection(conn);
-        }
     }
 
     fn report_failed_login(&mut self, conn: ConnId, reason: String) {

@@ -1,6 +1,7 @@
 //! Authorization of requests on the cluster as a whole, by the published metadata.
 //!
-//! Permissions on single topics and other resources are checked where the request is handled.
+//! Permissions on single topics and other resources are checked where the request is handled, and the ids in the
+//! requests of observers and workers in `node_permissions.rs`.
 //!
 //! Until this node has published what was committed before it started, only super users are served: an ACL
 //! that denies the request may not be loaded yet.
@@ -10,11 +11,13 @@ use quorate_kafka::authorizer::{
 };
 use quorate_kafka::{ApiError, ControllerRequest, RequestContext};
 use quorate_metadata::AclOperation;
+use quorate_node::io::ConnId;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
 
 use super::ControllerNode;
+use super::node_permissions::NodePermission;
 
 /// Why a request is denied as a whole.
 pub(super) struct Denial {
@@ -42,6 +45,11 @@ impl ControllerNode {
             let Some(operation) = operation.filter(|it| !authorizer.allows_cluster(*it)) else {
                 return Ok(());
             };
+            let alternative = NodePermission::for_api(api);
+            if alternative.is_some_and(|permission| permission.is_granted(&authorizer)) {
+                return Ok(());
+            }
+
             let needed = acl_operation_name(operation);
             let error = cluster_authorization_error(operation);
 
@@ -53,7 +61,11 @@ impl ControllerNode {
                     );
                     (ApiError::new(error.code, &reason), reason)
                 }
-                None => (error, format!("it requires {needed} on the cluster")),
+                None => {
+                    let other = alternative.map(|it| format!(", or {}", it.acl_text()));
+                    let other = other.unwrap_or_default();
+                    (error, format!("it requires {needed} on the cluster{other}"))
+                }
             }
         } else {
             let reason = "only super users are allowed until the metadata is loaded";
@@ -65,6 +77,13 @@ impl ControllerNode {
             (code.into(), reason.to_owned())
         };
         Err(Denial { error, reason })
+    }
+
+    /// Whether the client may learn the cluster's id and its voters from ApiVersions, which itself needs no login.
+    pub(super) fn can_read_status(&self, conn: ConnId, context: &RequestContext) -> bool {
+        let is_allowed = |api| self.authorize(api, context).is_ok();
+        !self.authenticator.logins.is_pending(conn)
+            && (is_allowed(ApiKey::Fetch) || is_allowed(ApiKey::DescribeQuorum))
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod caller;
 mod health_checks;
 mod kraft_version;
 mod metrics;
+mod node_permissions;
 mod recovered_brokers;
 mod registration;
 pub(crate) mod request_limits;
@@ -451,7 +452,7 @@ impl Node for ControllerNode {
     fn drive(&mut self, now: Now) {
         self.connections.set_time(now.mono);
         self.replica.begin_round(now);
-        self.respond_to_failed_logins(now.mono);
+        self.authenticator.logins.respond_to_failed_logins(now.mono, &mut self.connections);
         while self.replica.continue_round(now) {
             self.process_replica_events(now);
         }
@@ -475,7 +476,7 @@ impl Node for ControllerNode {
         [
             self.replica.deadline(),
             self.registration.deadline(),
-            self.authenticator.deadline(),
+            self.authenticator.logins.deadline(),
             self.health_checks.deadline(),
         ]
         .into_iter()

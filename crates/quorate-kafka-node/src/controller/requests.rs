@@ -190,14 +190,20 @@ impl ControllerNode {
         now: Now,
         to: Responder,
         body: Bytes,
-        request: Request,
+        mut request: Request,
         context: RequestContext,
         broker: Option<Caller>,
     ) {
         self.begin_audit(&to, &request, &body, &context, broker.as_ref());
 
-        let authorize = |node: &mut Self| node.authorize_and_audit(&to, &context, broker);
-        match self.catch_panic(request.key(), authorize).flatten() {
+        let authorize = |node: &mut Self| {
+            node.authorize_and_audit(&to, &context, broker.clone())?;
+            node.authorize_sender(&mut request, &context).map_err(|denial| {
+                node.audit_denial(&to, &context, broker, &denial);
+                denial.error
+            })
+        };
+        match self.catch_panic(to.api(), authorize).flatten() {
             Ok(()) if self.is_from_broker_before_backup(&request) => {
                 self.reject_request(&to, request, &ErrorCode::StaleBrokerEpoch.into());
             }
@@ -240,7 +246,9 @@ impl ControllerNode {
 
             // Reads of the published metadata, on any controller.
             Request::ApiVersions(request) => {
-                self.respond_with(&to, &body, |node| node.api_versions(&request, &context));
+                self.respond_with(&to, &body, |node| {
+                    node.api_versions(to.conn(), &request, &context)
+                });
             }
             Request::DescribeCluster(request) => {
                 self.respond_with(&to, &body, |node| {
@@ -426,6 +434,7 @@ impl ControllerNode {
 
     fn api_versions(
         &self,
+        conn: ConnId,
         request: &ApiVersionsRequest,
         context: &RequestContext,
     ) -> ApiVersionsResponse {
@@ -441,6 +450,7 @@ impl ControllerNode {
         if let Some((status, listener)) = &self.status
             && *listener == *context.listener
             && StatusRequest::from_request(request).is_some()
+            && self.can_read_status(conn, context)
             && can_be_joined(status, self.replica.quorum.raft().kraft_version())
         {
             status.add_to_response(&mut response);

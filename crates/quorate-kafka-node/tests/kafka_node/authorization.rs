@@ -21,7 +21,7 @@ const DESCRIBE_CONFIGS: i8 = 10;
 const ALTER_CONFIGS: i8 = 11;
 
 /// Configures an authorizer for the next start of a controller.
-fn set_authorizer(cluster: &mut TestCluster, id: NodeId, super_users: &[&str]) {
+pub fn set_authorizer(cluster: &mut TestCluster, id: NodeId, super_users: &[&str]) {
     let super_users = super_users.iter().map(|user| user.parse().unwrap());
     let config = AuthorizerConfig {
         super_users: super_users.collect(),
@@ -88,7 +88,7 @@ pub fn cluster_that_allows(operation: Option<i8>) -> (TestCluster, NodeId) {
 }
 
 /// All error codes in a response.
-fn error_codes(response: &Response) -> Vec<ErrorCode> {
+pub fn error_codes(response: &Response) -> Vec<ErrorCode> {
     macro_rules! error_codes {
         (top: $($top:ident)*; each: $($name:ident $items:ident)*) => {
             match response {
@@ -114,7 +114,7 @@ fn error_codes(response: &Response) -> Vec<ErrorCode> {
 }
 
 /// A request of each API that needs an operation on the cluster, and that operation.
-fn cluster_requests() -> Vec<(i8, Request)> {
+pub fn cluster_requests() -> Vec<(i8, Request)> {
     let mut requests = forwarded_requests();
     requests.extend([
         (CLUSTER_ACTION, FetchRequest::default().into()),

@@ -14,6 +14,7 @@ mod malformed_requests;
 mod manager;
 mod membership;
 mod metrics;
+mod node_permissions;
 mod peer_contacts;
 mod recordings;
 mod recovery;

@@ -10,6 +10,9 @@ use quorate_types::ErrorCode;
 ///
 /// `None` for APIs that anyone may use (versions, authentication), and for APIs that check each
 /// named resource. DescribeCluster checks its permission itself, after the metadata.version.
+///
+/// For some requests of nodes, a controller also accepts the permission of an
+/// [observer](quorate_metadata::authorizer::ClientAuthorizer::allows_observer) or a worker.
 pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
     Some(match api {
         // The requests that nodes send to controllers.

@@ -32,17 +32,17 @@ pub struct AuthorizerConfig {
 /// Checks the permissions of one client.
 #[derive(Debug, Clone)]
 pub struct ClientAuthorizer<'a> {
-    restricted_client: Option<RestrictedClient<'a>>,
+    pub(super) restricted_client: Option<RestrictedClient<'a>>,
 }
 
 /// The rules for a client that may not do everything.
 #[derive(Debug, Clone)]
-struct RestrictedClient<'a> {
+pub(super) struct RestrictedClient<'a> {
     config: &'a AuthorizerConfig,
-    acls: Acls,
+    pub(super) acls: Acls,
     /// Whether ACLs can have a network as host.
     has_network_acls: bool,
-    principal: String,
+    pub(super) principal: String,
     host: &'a str,
 }
 

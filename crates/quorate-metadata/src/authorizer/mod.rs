@@ -21,6 +21,7 @@
 
 mod cidr_range;
 mod client_authorizer;
+mod node_permissions;
 mod principal;
 mod standard_authorizer;
 #[cfg(test)]
@@ -28,4 +29,6 @@ mod tests;
 
 pub use cidr_range::CidrRange;
 pub use client_authorizer::{AuthorizerConfig, CLUSTER_NAME, ClientAuthorizer};
+pub(crate) use node_permissions::is_reserved_resource;
+pub use node_permissions::{OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
 pub use principal::{ParsePrincipalError, Principal};

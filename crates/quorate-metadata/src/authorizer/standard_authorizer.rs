@@ -11,17 +11,21 @@
 //!    nothing else.
 //! 3. Otherwise it is denied, unless no ACL matches the resource, for any principal. Then
 //!    `allow.everyone.if.no.acl.found` decides.
+//!
+//! Unlike in Kafka, a topic name that begins with `quorate:` is allowed only by an ACL whose name
+//! begins so too. No real topic has such a name; see `node_permissions.rs`.
 
 use std::iter;
 
 use super::cidr_range::CidrRange;
+use super::node_permissions::is_reserved_resource;
 use crate::{Acl, AclOperation, AclPermission, Acls, PatternType, ResourceType};
 
 /// The wildcard for hosts and resource names.
 const WILDCARD: &str = "*";
 
 /// The wildcard for principals.
-const WILDCARD_PRINCIPAL: &str = "User:*";
+pub(super) const WILDCARD_PRINCIPAL: &str = "User:*";
 
 /// An operation that a client requests.
 #[derive(Debug, Clone, Copy)]
@@ -58,13 +62,16 @@ pub(super) fn authorize(
     let prefixes =
         acls.matching_prefixes(resource_type, name).map(|prefix| (PatternType::PREFIXED, prefix));
 
+    let is_reserved = is_reserved_resource(resource_type, name);
+
     // A denial wins, so the search goes on after an ACL that allows.
     let (mut is_allowed, mut has_acls) = (false, false);
     for (pattern_type, name) in literals.chain(prefixes) {
+        let can_allow = !is_reserved || is_reserved_resource(resource_type, name);
         for principal in [principal, WILDCARD_PRINCIPAL] {
             for acl in acls.for_principal(resource_type, pattern_type, name, principal) {
                 match matching_permission(acl, has_network_acls, action) {
-                    Some(AclPermission::ALLOW) => is_allowed = true,
+                    Some(AclPermission::ALLOW) => is_allowed |= can_allow,
                     Some(_) => return AuthorizationResult::Denied,
                     None => {}
                 }
@@ -74,7 +81,7 @@ pub(super) fn authorize(
         has_acls = has_acls || entries.next().is_some();
     }
 
-    match (is_allowed, has_acls) {
+    match (is_allowed, has_acls || is_reserved) {
         (true, _) => AuthorizationResult::Allowed,
         (false, true) => AuthorizationResult::Denied,
         (false, false) => AuthorizationResult::NoMatchingAcl,

@@ -8,6 +8,8 @@
 //!   name in this order is either a prefix of it, or has a common beginning with it that no longer
 //!   prefix can exceed. So there are at most two steps for each letter of the name, for any number of
 //!   entries.
+//!
+//! The entries of quorate's own permissions are also indexed by their principal, because a fetch need not name a worker.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -15,15 +17,18 @@ use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use im::OrdSet;
+use im::{OrdMap, OrdSet};
 use quorate_types::Uuid;
 
 use super::acls::{Acl, AclId, AclOperation, AclPermission, Acls, PatternType, ResourceType};
+use crate::authorizer::is_reserved_resource;
 
 /// The entries in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct AclIndex {
     entries: OrdSet<AclEntry>,
+    /// The entries of quorate's own permissions, by their principal. No set is empty.
+    reserved_entries: OrdMap<Arc<str>, OrdSet<AclEntry>>,
 }
 
 /// One entry.
@@ -162,11 +167,26 @@ impl Ord for AclEntry {
 
 impl AclIndex {
     pub(super) fn insert(&mut self, id: AclId, acl: Arc<Acl>) {
-        self.entries.insert(AclEntry { acl, id });
+        let entry = AclEntry { acl, id };
+        if is_reserved_resource(entry.acl.resource_type, &entry.acl.resource_name) {
+            self.reserved_entries
+                .entry(entry.acl.principal.clone())
+                .or_default()
+                .insert(entry.clone());
+        }
+        self.entries.insert(entry);
     }
 
     pub(super) fn remove(&mut self, id: AclId, acl: Arc<Acl>) {
-        self.entries.remove(&AclEntry { acl, id });
+        let entry = AclEntry { acl, id };
+        self.entries.remove(&entry);
+
+        if let Some(entries) = self.reserved_entries.get_mut(&*entry.acl.principal) {
+            entries.remove(&entry);
+            if entries.is_empty() {
+                self.reserved_entries.remove(&*entry.acl.principal);
+            }
+        }
     }
 
     fn iter_from(&self, place: AclPosition<'_>) -> impl Iterator<Item = &AclEntry> {
@@ -215,6 +235,11 @@ impl Acls {
         self.index.iter_from(place).map(|entry| &*entry.acl).take_while(move |acl| {
             acl.has_pattern(resource_type, pattern_type, name) && *acl.principal == *principal
         })
+    }
+
+    /// The entries of quorate's own permissions with exactly that principal.
+    pub(crate) fn reserved_for_principal(&self, principal: &str) -> impl Iterator<Item = &Acl> {
+        self.index.reserved_entries.get(principal).into_iter().flatten().map(|entry| &*entry.acl)
     }
 
     /// The prefix patterns of a name, from the longest to the shortest.

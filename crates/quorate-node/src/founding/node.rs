@@ -1,6 +1,6 @@
 //! Connects a [`Discovery`] to the peers and the disk.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
@@ -10,16 +10,18 @@ use quorate_protocol::messages::{
     ApiKey, ApiVersionsResponse, EnvelopeResponse, Request, RequestHeader, Response,
 };
 use quorate_raft::DiskSeq;
+use quorate_sasl::{Credentials, Mechanism, Nonces, SaslConfig};
 use quorate_types::{ErrorCode, MonoTime};
 
 use super::{Answer, Discovery, DiscoveryOutput, NodeStatus, StatusRequest};
-use crate::accepted_connections::AcceptedConnections;
+use crate::accepted_connections::{AcceptedConnections, ResponseSlot};
 use crate::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use crate::disk::{DiskDone, DiskJob, DiskWrite};
 use crate::events::NodeEvent;
 use crate::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use crate::metrics::{EventLoopMetrics, NodeMetrics};
 use crate::responder::Responder;
+use crate::sasl_logins::{LoginOutcome, SaslLogins};
 
 /// After this time a peer counts as silent for one round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +38,8 @@ pub struct DiscoveryNode {
     api_versions: ApiVersionsResponse,
     conn_ids: ConnIdAllocator,
     connections: AcceptedConnections,
+    /// The configuration and the logins of the peers' listener, if it requires SASL.
+    sasl: Option<(SaslConfig, SaslLogins)>,
     pool: ConnectionPool,
     events: VecDeque<NodeEvent>,
     outputs: VecDeque<NodeOutput>,
@@ -69,9 +73,21 @@ impl DiscoveryNode {
             pool: ConnectionPool::new(client_id, backoff, conn_ids.clone()),
             conn_ids,
             connections: AcceptedConnections::default(),
+            sasl: None,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Requires a login on the peers' listener before the status is told. Only the users of PLAIN can log in, because
+    /// those of SCRAM are in the log.
+    pub fn require_login(&mut self, config: SaslConfig, nonces: Nonces) {
+        self.sasl = Some((config, SaslLogins::new(nonces)));
+    }
+
+    /// Sets the credentials with which this node logs in to its peers.
+    pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
+        self.pool.set_credentials(credentials, nonces);
     }
 
     /// The status of this node.
@@ -81,6 +97,10 @@ impl DiscoveryNode {
 
     /// Passes the answers of the peers to the discovery, and executes its outputs.
     pub fn discover(&mut self, now: Now) {
+        if let Some((_, logins)) = &mut self.sasl {
+            logins.respond_to_failed_logins(now.mono, &mut self.connections);
+        }
+
         self.pool.tick(now.mono);
         self.discovery.tick(now.mono);
         loop {
@@ -95,6 +115,10 @@ impl DiscoveryNode {
                         _ => Answer::Silent,
                     };
                     self.discovery.on_answer(now.mono, id, answer);
+                }
+                Some(PoolEvent::LoginFailed { address, reason }) => {
+                    let text = format!("cannot log in to {address}: {reason}");
+                    self.events.push_back(NodeEvent::Warning(text));
                 }
                 Some(_) => {}
                 None => return self.collect_outputs(),
@@ -123,6 +147,10 @@ impl DiscoveryNode {
         let Some(slot) = self.connections.begin_request(conn) else {
             return;
         };
+        if !self.authenticate_frame(now, slot, frame) {
+            return;
+        }
+
         let mut reader = Reader::from_shared(frame);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
@@ -136,7 +164,8 @@ impl DiscoveryNode {
                 };
 
                 let mut response = self.api_versions.clone();
-                let is_peer = self.connections.listener_index(conn) == PEER_LISTENER_INDEX;
+                let is_peer = self.connections.listener_index(conn) == PEER_LISTENER_INDEX
+                    && !self.sasl.as_ref().is_some_and(|(_, logins)| logins.is_pending(conn));
                 if is_peer && let Some(request) = StatusRequest::from_request(&request) {
                     self.discovery.on_request(now, request).add_to_response(&mut response);
                 }
@@ -151,6 +180,29 @@ impl DiscoveryNode {
             _ => return self.connections.close_connection(conn),
         };
         Responder::new(slot, &header).send_response(&response, &mut self.connections);
+    }
+
+    /// Whether a frame is a request. Otherwise it belongs to a login and is processed here.
+    fn authenticate_frame(&mut self, now: MonoTime, slot: ResponseSlot, frame: &Bytes) -> bool {
+        let conn = slot.conn();
+        let is_peer_listener = self.connections.listener_index(conn) == PEER_LISTENER_INDEX;
+        let Some((config, logins)) = self.sasl.as_mut().filter(|_| is_peer_listener) else {
+            return true;
+        };
+
+        // A client gives up after a refused login, but retries after a closed connection. The member knows its user.
+        if is_scram_handshake(frame) {
+            self.connections.close_connection(conn);
+            return false;
+        }
+
+        let users = &mut BTreeMap::new();
+        let outcome = logins.handle_frame(now, slot, frame, config, users, &mut self.connections);
+        if let LoginOutcome::Close(_) = outcome {
+            logins.remove_connection(conn);
+            self.connections.close_connection(conn);
+        }
+        outcome == LoginOutcome::Request
     }
 
     fn execute(&mut self, now: Now, output: DiscoveryOutput) {
@@ -177,6 +229,18 @@ impl DiscoveryNode {
     }
 }
 
+fn is_scram_handshake(frame: &Bytes) -> bool {
+    let mut reader = Reader::from_shared(frame);
+    let header = RequestHeader::read_from(&mut reader).ok();
+    let Some(header) = header.filter(|it| it.api_key == ApiKey::SaslHandshake.code()) else {
+        return false;
+    };
+
+    let request = Request::decode(ApiKey::SaslHandshake, header.api_version, &mut reader);
+    matches!(request, Ok(Request::SaslHandshake(request))
+        if matches!(Mechanism::from_name(&request.mechanism), Some(Mechanism::Scram(_))))
+}
+
 impl Node for DiscoveryNode {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
@@ -184,12 +248,22 @@ impl Node for DiscoveryNode {
     fn handle(&mut self, now: Now, input: NodeInput) {
         self.connections.set_time(now.mono);
         match input {
-            NodeInput::Accepted { conn, peer } => self.connections.add_connection(conn, peer),
+            NodeInput::Accepted { conn, peer } => {
+                if let (Some((_, logins)), PEER_LISTENER_INDEX) =
+                    (&mut self.sasl, peer.listener_index)
+                {
+                    logins.add_connection(conn);
+                }
+                self.connections.add_connection(conn, peer);
+            }
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request(now.mono, conn, &frame)
             }
             NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
-                self.connections.remove_connection(conn)
+                if let Some((_, logins)) = &mut self.sasl {
+                    logins.remove_connection(conn);
+                }
+                self.connections.remove_connection(conn);
             }
             // The founding is the only write before Raft starts.
             NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
@@ -217,7 +291,8 @@ impl Node for DiscoveryNode {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        [self.pool.deadline(), self.discovery.deadline()].into_iter().flatten().min()
+        let logins = self.sasl.as_ref().and_then(|(_, logins)| logins.deadline());
+        [self.pool.deadline(), self.discovery.deadline(), logins].into_iter().flatten().min()
     }
 
     fn metrics(&self, _: Now, _: EventLoopMetrics) -> Option<NodeMetrics> {

@@ -79,7 +79,7 @@ fn check_answer<'a>(
     match answer {
         Answer::Silent => Err("does not respond".to_owned()),
         Answer::Unsupported => {
-            Err("does not report its state: it is another program, an earlier version, or was started in another way".into())
+            Err("does not report its state: it is another program, an earlier version, or was started in another way; or this node lacks a login or ClusterAction there".into())
         }
         Answer::Status(peer) if peer.name != own.name => {
             Err(format!("belongs to {:?}, not to {:?}", peer.name, own.name))

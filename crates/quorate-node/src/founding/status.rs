@@ -1,7 +1,8 @@
 //! The founding of a cluster as a file, and the status of a node as a message.
 //!
 //! The request and the status are tagged fields of ApiVersions. Every node handles that request before it knows its
-//! cluster, and Kafka's own nodes ignore the field.
+//! cluster, and Kafka's own nodes ignore the field. ApiVersions needs no login, so a listener with SASL adds the status
+//! only after one.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -51,8 +51,9 @@ fn rejection_reason(error: ErrorCode, cluster_id: &str) -> Option<String> {
              the peer is cluster.id in its meta.properties; correct the address, or stop the wrong node"
         )),
         ErrorCode::ClusterAuthorizationFailed => Some(
-            "the principal of this node is not authorized there; add it to super.users, or \
-             allow it ClusterAction on the cluster"
+            "the principal of this node is not authorized there; for a controller or a broker, add it to super.users, or \
+             allow it ClusterAction on the cluster; allow an observer Read on the topic quorate:observer, and a \
+             worker Write on quorate:worker:ID"
                 .to_owned(),
         ),
         _ => None,

@@ -8,6 +8,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
+use quorate_metadata::authorizer::WORKER_RESOURCE_PREFIX;
 use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{DirectoryState, Discovery, DiscoveryNode, Founding, NodeStatus};
@@ -17,8 +18,9 @@ use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{ApiKey, ApiVersionsResponse};
 use quorate_runtime::{
     Clock, Limits, LogDirectory, NodeError, NodeHandle, RuntimeConfig, SocketOptions, StartError,
-    bind_listener, os_seeded_rng,
+    bind_listener, os_random_bytes, os_seeded_rng,
 };
+use quorate_sasl::Nonces;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{MetaProperties, RecoveredVote, StorageError};
 use quorate_types::{DirectoryId, Endpoint, NodeId};
@@ -27,7 +29,8 @@ use tokio::sync::watch;
 
 use super::running_node::log_events;
 use super::{
-    BrokerSpec, ControllerSpec, FormatOptions, ObserverSpec, OnEvent, RunningNode, run_blocking,
+    BrokerSpec, ControllerSpec, FormatOptions, ObserverError, ObserverSpec, OnEvent, RunningNode,
+    run_blocking,
 };
 
 /// The cluster id of a directory that belongs to no cluster yet.
@@ -96,8 +99,8 @@ impl ControllerSpec {
     /// | is empty | do not all respond | waits without a time limit, and logs for whom |
     /// | belongs to a cluster | | starts at once |
     ///
-    /// Anybody who can connect to the first listener can learn the cluster's id and the addresses of the founders,
-    /// also before a SASL login. Only TLS authenticates the peers during the founding.
+    /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL they need PLAIN,
+    /// and with an authorizer they must be super users: a new cluster has neither SCRAM users nor ACLs.
     ///
     /// # Errors
     /// If its files, sockets or threads cannot be used, if the directory was formatted in another way, or if there is
@@ -185,7 +188,7 @@ impl ControllerSpec {
         };
         let discovery =
             Discovery::new(self.read_status()?, Some(new_cluster_id), runtime.clock.mono());
-        let discovery = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
+        let discovery = self.discovery_node(discovery);
         let (running, ended) = watch::channel(());
         let on_event = Box::new(move |event: NodeEvent| {
             let _held = &running;
@@ -198,6 +201,19 @@ impl ControllerSpec {
         let name = format!("controller-{node}");
         let node = NodeHandle::start(&name, discovery, worker, sockets, runtime, on_event)?;
         Ok(Some(RunningDiscovery { node, ended }))
+    }
+
+    /// A node for the discovery, with the logins of this controller.
+    fn discovery_node(&self, discovery: Discovery) -> DiscoveryNode {
+        let mut node = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
+        let mut nonces = Nonces::new(os_random_bytes());
+        if let Some(sasl) = self.listeners.first().and_then(|it| it.security.sasl.clone()) {
+            node.require_login(sasl, nonces.fork());
+        }
+        if let Some(credentials) = self.client_security.credentials.clone() {
+            node.set_credentials(credentials, nonces);
+        }
+        node
     }
 
     /// The second step, after the [discovery](Self::start_discovery) has ended: starts the controller like
@@ -299,8 +315,8 @@ impl ControllerSpec {
 
 impl BrokerSpec {
     /// A broker of the controllers at these addresses: `host:port`, separated by commas. If its directory is empty,
-    /// [`start`](Self::start) asks a controller for the cluster's id, and formats the directory. With an authorizer
-    /// that needs Alter on the cluster.
+    /// [`start`](Self::start) asks a controller for the cluster's id, and formats the directory. If you set
+    /// [`cluster_id`](Self::cluster_id), the broker starts only in that cluster.
     ///
     /// The broker may have the id of a controller. For that it fetches the metadata log without an id, so
     /// DescribeQuorum does not list it.
@@ -317,7 +333,7 @@ impl BrokerSpec {
         Ok(spec)
     }
 
-    /// The cluster id in the directory. Empty directories are formatted with that of the controllers.
+    /// The configured cluster id, or else the one in the directory. Empty directories are formatted with that of the controllers.
     pub(super) fn find_cluster_id(
         &self,
     ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
@@ -326,17 +342,17 @@ impl BrokerSpec {
             ..ObserverSpec::new(self.bootstrap_servers.clone())
         };
         let (node, clock) = (self.node, self.clock);
+        let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
         let (log_dirs, metadata_dir) = (self.log_dirs.clone(), self.metadata_log_dir.clone());
 
         async move {
             let path = metadata_dir.clone();
             if let Some(cluster_id) = run_blocking(move || read_broker_cluster_id(&path)).await?? {
-                return Ok(cluster_id);
+                return Ok(configured.unwrap_or(cluster_id));
             }
 
-            let waiter = format!("broker {node}");
-            let cluster_id =
-                observer.wait_for_cluster_id(&waiter).await.map_err(StartError::other)?;
+            let reported = observer.wait_for_cluster_id(&format!("broker {node}")).await;
+            let cluster_id = choose_cluster_id(node, configured, reported)?;
             run_blocking(move || {
                 // The directory of the metadata is the last, so an interrupted start is repeated.
                 let others = log_dirs.iter().filter(|path| **path != metadata_dir);
@@ -347,6 +363,34 @@ impl BrokerSpec {
             })
             .await?
         }
+    }
+}
+
+/// The cluster id for an empty directory. The controllers are asked also if one is configured, because a wrong id would
+/// stay in the directory.
+fn choose_cluster_id(
+    node: NodeId,
+    configured: Option<String>,
+    reported: Result<String, ObserverError>,
+) -> Result<String, StartError> {
+    match (configured, reported) {
+        (Some(configured), Ok(reported)) if configured != reported => {
+            Err(StartError::other(format!(
+                "broker {node} has the cluster_id {configured:?}, but its controllers belong to {reported:?}; \
+             correct the id or their addresses"
+            )))
+        }
+        (_, Ok(reported)) => Ok(reported),
+        // ClusterAction alone does not allow the question.
+        (Some(configured), Err(ObserverError::ClusterId { .. })) => Ok(configured),
+        (None, Err(ObserverError::ClusterId { address, error })) => {
+            Err(StartError::other(format!(
+                "{address} does not return the cluster's id ({error}); allow this worker Write on the topic \
+             {WORKER_RESOURCE_PREFIX}{node}. A broker with ClusterAction needs BrokerSpec::cluster_id, or Alter \
+             on the cluster"
+            )))
+        }
+        (_, Err(error)) => Err(StartError::other(error)),
     }
 }
 

@@ -69,11 +69,11 @@ pub struct ObserverSpec {
     /// Addresses of controllers. One is enough, since they know each other.
     pub bootstrap_servers: Vec<Address>,
     /// How the controllers' connections are encrypted and authenticated. With an authorizer, the principal
-    /// needs ClusterAction on the cluster.
+    /// needs Read on the topic `quorate:observer`. Kafka's controllers require ClusterAction on the cluster.
     pub security: ClientSecurity,
     /// The name of the listener to use if the controllers have several.
     pub controller_listener: String,
-    /// The cluster's id. If it is `None`, a controller is asked, which needs Alter on the cluster.
+    /// The cluster's id. If it is `None`, a controller is asked. Kafka's controllers require Alter on the cluster for that.
     pub cluster_id: Option<String>,
     /// An empty directory, or the one of an earlier observer: after a restart, only new records are fetched.
     /// If it is `None`, the log is kept in memory.
@@ -369,8 +369,8 @@ pub enum ObserverError {
     },
     /// The controller did not return the cluster's id.
     #[error(
-        "{address} does not return the cluster's id ({error}); set it in ObserverSpec::cluster_id, or allow \
-         this client Alter on the cluster"
+        "{address} does not return the cluster's id ({error}); allow this client Read on the topic \
+         quorate:observer. With ClusterAction, set ObserverSpec::cluster_id, or allow Alter on the cluster"
     )]
     ClusterId {
         /// The controller.

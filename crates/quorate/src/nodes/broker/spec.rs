@@ -86,8 +86,9 @@ pub struct BrokerSpec {
     pub bootstrap_servers: Vec<Address>,
     /// `controller.quorum.voters`, if the quorum is static.
     pub static_voters: Option<VoterSet>,
-    /// How connections to controllers are encrypted and authenticated. If they have an authorizer, this principal
-    /// needs ClusterAction on the cluster.
+    /// How connections to controllers are encrypted and authenticated. If they have an authorizer, a worker needs
+    /// Write on the topic `quorate:worker:ID`. A broker that forwards requests needs ClusterAction on the cluster, which
+    /// equals a super user.
     pub controller_security: ClientSecurity,
     /// How connections to other brokers are encrypted and authenticated.
     pub inter_broker_security: ClientSecurity,

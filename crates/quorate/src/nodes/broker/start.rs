@@ -63,7 +63,7 @@ impl BrokerSpec {
     /// unfenced, for example because all its directories have failed.
     pub async fn start(mut self) -> Result<RunningBroker, StartError> {
         self.take_cluster_id_of_controller()?;
-        if self.is_from_addresses && self.cluster_id.is_empty() {
+        if self.is_from_addresses && self.controller.is_none() {
             self.cluster_id = self.find_cluster_id().await?;
         }
 

@@ -1,7 +1,12 @@
 //! Controllers and brokers that start with empty directories.
 
 use quorate::ControllerSpec;
+use quorate::client::blocking::Connection;
+use quorate::client::{ClientError, ConnectionConfig};
+use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::node::founding::{Answer, StatusRequest};
 use quorate::runtime::StartError;
+use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret};
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use tokio::runtime::Runtime;
@@ -97,4 +102,91 @@ fn a_controller_refuses_wrong_addresses_and_a_directory_that_was_formatted_in_an
     format_directory(log_dir(data.path(), 2), 2);
     let refused = wait_for_start(&runtime, start(&runtime, &addresses, 2, data.path()));
     assert!(refused.err().unwrap().to_string().contains("Use an empty directory"));
+}
+
+#[test]
+fn a_new_worker_with_a_cluster_id_starts_only_in_that_cluster() {
+    let (runtime, addresses) = (Runtime::new().unwrap(), free_addresses());
+    let data = tempfile::tempdir().unwrap();
+    let starting = [1, 2, 3].map(|id| start(&runtime, &addresses, id, data.path()));
+    let _controllers = starting.map(|it| wait_for_start(&runtime, it).unwrap());
+
+    let directory = data.path().join("worker");
+    let start_worker = |cluster_id: &str| {
+        let mut spec = BrokerSpec::from_addresses(NodeId(1), &directory, &addresses).unwrap();
+        spec.cluster_id = cluster_id.to_owned();
+        spec.heartbeat_interval = Duration::from_millis(50);
+        wait_for_start(&runtime, runtime.spawn(spec.storage(TestStorage::default()).start()))
+    };
+
+    // A typing error must not format the directory.
+    let real = cluster_id(&log_dir(data.path(), 1));
+    let error = start_worker("mistyped").err().unwrap().to_string();
+    assert!(error.contains("mistyped") && error.contains(&real), "{error}");
+    assert!(!directory.exists());
+
+    start_worker(&real).unwrap();
+    assert_eq!(cluster_id(&directory), real);
+}
+
+/// A controller whose listener requires a login. The user `controller` is a super user, and `guest` has no permission.
+fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
+    let users = ["controller", "guest"].map(|user| (user.to_owned(), Secret::new("secret")));
+    let plain = MechanismConfig { users: users.into(), session_lifetime: None };
+    let scram = MechanismConfig { users: [].into(), session_lifetime: None };
+    let mechanisms = [(Mechanism::Plain, plain), (Mechanism::Scram(ScramHash::Sha256), scram)];
+
+    let mut spec =
+        ControllerSpec::from_addresses(NodeId(id), log_dir(parent, id), addresses).unwrap();
+    spec.listeners[0].security.sasl =
+        Some(SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO });
+    spec.client_security.credentials =
+        Some(Credentials::new(Mechanism::Plain, "controller", "secret"));
+    let super_users = [Principal::user("controller")].into();
+    spec.settings.authorizer = Some(AuthorizerConfig { super_users, ..Default::default() });
+    spec
+}
+
+/// Whether the node at that address tells its status to a client with these credentials.
+fn tells_status(address: &str, credentials: Option<Credentials>) -> Result<bool, ClientError> {
+    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(TIMEOUT) };
+    let request = StatusRequest { is_confirmation: false }.to_request();
+    let response = Connection::open(address, &config)?.send(&request)?;
+    Ok(matches!(Answer::from_response(&response), Answer::Status(_)))
+}
+
+#[test]
+fn a_cluster_starts_under_sasl_and_tells_its_status_only_after_the_login() {
+    let (runtime, addresses) = (Runtime::new().unwrap(), free_addresses());
+    let data = tempfile::tempdir().unwrap();
+    let start = |id| runtime.spawn(sasl_controller(&addresses, id, data.path()).found_or_join());
+    let address = addresses.split(',').next().unwrap();
+    let log_in = |mechanism, user, password| {
+        tells_status(address, Some(Credentials::new(mechanism, user, password)))
+    };
+
+    // The first controller waits for the others.
+    let first = start(1);
+    assert!(eventually(|| tells_status(address, None).is_ok()));
+    assert!(!tells_status(address, None).unwrap());
+    assert!(log_in(Mechanism::Plain, "controller", "secret").unwrap());
+    let wrong = log_in(Mechanism::Plain, "controller", "wrong");
+    assert!(matches!(wrong, Err(ClientError::Authentication { .. })), "{wrong:?}");
+
+    // It cannot know the users of SCRAM yet, so their clients have to retry.
+    let early = log_in(Mechanism::Scram(ScramHash::Sha256), "worker", "secret");
+    assert!(early.as_ref().is_err_and(ClientError::is_retriable), "{early:?}");
+
+    let [first, _second, third] =
+        [first, start(2), start(3)].map(|it| wait_for_start(&runtime, it).unwrap());
+    assert!(eventually(|| first.published().get().is_some()));
+    assert!(!tells_status(address, None).unwrap());
+    assert!(!log_in(Mechanism::Plain, "guest", "secret").unwrap());
+    assert!(log_in(Mechanism::Plain, "controller", "secret").unwrap());
+
+    // A controller that has lost its disk logs in to find the cluster.
+    third.crash();
+    std::fs::remove_dir_all(log_dir(data.path(), 3)).unwrap();
+    let _third = wait_for_start(&runtime, start(3)).unwrap();
+    assert_eq!(cluster_id(&log_dir(data.path(), 3)), cluster_id(&log_dir(data.path(), 1)));
 }

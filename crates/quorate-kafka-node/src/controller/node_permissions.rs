@@ -1,0 +1,156 @@
+//! What observers and workers may do without CLUSTER_ACTION.
+//!
+//! | Permission | APIs | In whose name |
+//! |---|---|---|
+//! | observer | Fetch, FetchSnapshot | none |
+//! | worker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
+//! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id |
+//!
+//! Both may also send DescribeCluster, whose handler checks that. Everything in the log is known to them, including
+//! the epochs of other workers, so only the ACL shows who a request is from.
+
+use quorate_kafka::RequestContext;
+use quorate_kafka::authorizer::{ClientAuthorizer, cluster_authorization_error};
+use quorate_metadata::AclOperation;
+use quorate_metadata::authorizer::{OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
+use quorate_raft::Role;
+use quorate_types::{ErrorCode, NodeId, Uuid};
+
+use super::ControllerNode;
+use super::authorization::Denial;
+
+/// The permission that is enough for an API in place of CLUSTER_ACTION.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NodePermission {
+    Observer,
+    Worker,
+}
+
+impl NodePermission {
+    pub(super) fn for_api(api: ApiKey) -> Option<NodePermission> {
+        match api {
+            ApiKey::Fetch | ApiKey::FetchSnapshot => Some(NodePermission::Observer),
+            ApiKey::BrokerRegistration
+            | ApiKey::BrokerHeartbeat
+            | ApiKey::AlterPartition
+            | ApiKey::AssignReplicasToDirs
+            | ApiKey::AllocateProducerIds => Some(NodePermission::Worker),
+            _ => None,
+        }
+    }
+
+    /// Whether the client has it for any id. [`ControllerNode::authorize_sender`] checks the id.
+    pub(super) fn is_granted(self, authorizer: &ClientAuthorizer<'_>) -> bool {
+        match self {
+            NodePermission::Observer => authorizer.allows_observer(),
+            NodePermission::Worker => authorizer.allows_any_worker(),
+        }
+    }
+
+    /// The ACL that grants it, for the reason of a denial.
+    pub(super) fn acl_text(self) -> String {
+        match self {
+            NodePermission::Observer => format!(
+                "READ on the topic {OBSERVER_RESOURCE}, or WRITE on {WORKER_RESOURCE_PREFIX}ID"
+            ),
+            NodePermission::Worker => format!("WRITE on the topic {WORKER_RESOURCE_PREFIX}ID"),
+        }
+    }
+}
+
+impl ControllerNode {
+    /// Checks that an observer or a worker speaks only for itself. The client must be allowed to use the API.
+    ///
+    /// It removes the directory id from their fetches. The leader keeps the progress of a replica by its id and
+    /// directory, so a worker could otherwise acknowledge records for a controller that is about to become a voter.
+    pub(super) fn authorize_sender(
+        &self,
+        request: &mut Request,
+        context: &RequestContext,
+    ) -> Result<(), Denial> {
+        if NodePermission::for_api(request.key()).is_none() {
+            return Ok(());
+        }
+        let authorizer =
+            self.replica.engine.controller().authorizer_for(&self.published_image, context);
+        if authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) {
+            return Ok(());
+        }
+
+        let worker = match request {
+            Request::Fetch(fetch) => {
+                let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
+                partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
+
+                // The version decides which of the two fields counts.
+                self.authorize_replica_id(fetch.replica_id, &authorizer)?;
+                self.authorize_replica_id(fetch.replica_state.replica_id, &authorizer)?;
+                return self.authorize_fetch_epoch(fetch);
+            }
+            Request::FetchSnapshot(fetch) => {
+                let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
+                partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
+                return self.authorize_replica_id(fetch.replica_id, &authorizer);
+            }
+            Request::BrokerRegistration(request) => request.broker_id,
+            Request::BrokerHeartbeat(request) => request.broker_id,
+            Request::AlterPartition(request) => request.broker_id,
+            Request::AssignReplicasToDirs(request) => request.broker_id,
+            Request::AllocateProducerIds(request) => request.broker_id,
+            _ => return Err(denial("it requires CLUSTER_ACTION on the cluster".to_owned())),
+        };
+        authorize_worker(NodeId(worker), &authorizer)
+    }
+
+    fn authorize_replica_id(
+        &self,
+        replica: i32,
+        authorizer: &ClientAuthorizer<'_>,
+    ) -> Result<(), Denial> {
+        // A fetch without an id acknowledges nothing.
+        if replica < 0 {
+            return Ok(());
+        }
+
+        // A static voter is known by its id alone, so the fetch would acknowledge records in its name.
+        let id = NodeId(replica);
+        if self.replica.quorum.raft().voters().contains_id(id) {
+            return Err(denial(format!(
+                "a fetch with the id of voter {id} requires CLUSTER_ACTION on the cluster"
+            )));
+        }
+        authorize_worker(id, authorizer)
+    }
+
+    /// A leader steps down for an observer that stays in a larger epoch. A reader must not cause elections.
+    fn authorize_fetch_epoch(&self, fetch: &FetchRequest) -> Result<(), Denial> {
+        let raft = self.replica.quorum.raft();
+        let partitions = fetch.topics.iter().flat_map(|topic| &topic.partitions);
+        let epoch = partitions.map(|partition| partition.current_leader_epoch).max().unwrap_or(0);
+        if raft.role() != Role::Leader || epoch <= raft.epoch().0 {
+            return Ok(());
+        }
+
+        // The sender may know a real successor of this leader, so the error is one after which it retries.
+        let reason = format!(
+            "a fetch in epoch {epoch} would depose the leader of epoch {}, which requires \
+             CLUSTER_ACTION on the cluster",
+            raft.epoch()
+        );
+        Err(Denial { error: ErrorCode::UnknownLeaderEpoch.into(), reason })
+    }
+}
+
+fn authorize_worker(id: NodeId, authorizer: &ClientAuthorizer<'_>) -> Result<(), Denial> {
+    if authorizer.allows_worker(id) {
+        return Ok(());
+    }
+    Err(denial(format!(
+        "it requires CLUSTER_ACTION on the cluster, or WRITE on the topic {WORKER_RESOURCE_PREFIX}{id}"
+    )))
+}
+
+fn denial(reason: String) -> Denial {
+    Denial { error: cluster_authorization_error(AclOperation::CLUSTER_ACTION), reason }
+}

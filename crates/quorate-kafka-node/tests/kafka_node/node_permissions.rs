@@ -1,0 +1,308 @@
+//! What observers and workers may do with their own permissions, and what they may not.
+//!
+//! The test and the simulated brokers are `User:ANONYMOUS`, which is no super user here.
+
+use std::time::Duration;
+
+use quorate_kafka::{AuthorizerConfig, KafkaController};
+use quorate_metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate_protocol::messages::create_acls::AclCreation;
+use quorate_protocol::messages::*;
+use quorate_types::{ErrorCode, NodeId, Uuid};
+
+use crate::authorization::{
+    acl, cluster_requests, create_acls, envelope, error_codes, set_authorizer,
+};
+use crate::fixtures::*;
+
+const DENIED: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
+const ANONYMOUS: &str = "User:ANONYMOUS";
+
+/// What `kafka-acls --add --allow-principal User:ANONYMOUS --operation OPERATION --topic NAME` creates.
+fn allow(operation: AclOperation, name: &str) -> AclCreation {
+    AclCreation {
+        resource_type: ResourceType::TOPIC.0,
+        resource_name: name.into(),
+        ..acl(ANONYMOUS, "*", operation.0, AclPermission::ALLOW.0)
+    }
+}
+
+fn prefixed(acl: AclCreation) -> AclCreation {
+    AclCreation { resource_pattern_type: PatternType::PREFIXED.0, ..acl }
+}
+
+fn observer_acl() -> AclCreation {
+    allow(AclOperation::READ, "quorate:observer")
+}
+
+fn worker_acl(id: NodeId) -> AclCreation {
+    allow(AclOperation::WRITE, &format!("quorate:worker:{id}"))
+}
+
+/// One controller with these ACLs, and two brokers that are not started.
+fn cluster_with(acls: Vec<AclCreation>) -> (TestCluster, NodeId) {
+    let (mut cluster, id) = (TestCluster::formatted(1, 2), controller(1));
+    restart_with_super_user(&mut cluster, ANONYMOUS);
+    create_acls(&mut cluster, id, acls);
+    restart_with_super_user(&mut cluster, "User:admin");
+    (cluster, id)
+}
+
+fn restart_with_super_user(cluster: &mut TestCluster, user: &str) {
+    set_authorizer(cluster, controller(1), &[user]);
+    restart_controller(cluster);
+}
+
+fn restart_controller(cluster: &mut TestCluster) {
+    if cluster.is_running(controller(1)) {
+        cluster.kill(controller(1));
+    }
+    cluster.start(controller(1));
+    assert!(cluster.run_until(TIMEOUT, |cluster| cluster.active_controller().is_some()));
+    cluster.run_for(Duration::from_secs(1));
+}
+
+fn epoch(cluster: &TestCluster) -> i32 {
+    cluster.quorum(controller(1)).unwrap().raft().epoch().0
+}
+
+/// A fetch from the start of the log in the newest version.
+fn fetch(replica: i32, epoch: i32) -> FetchRequest {
+    let partition = fetch::FetchPartition { current_leader_epoch: epoch, ..Default::default() };
+    let topic = fetch::FetchTopic {
+        topic_id: Uuid::METADATA_TOPIC,
+        partitions: vec![fetch::FetchPartition { last_fetched_epoch: 0, ..partition }],
+        ..Default::default()
+    };
+    let mut request = FetchRequest { topics: vec![topic], ..Default::default() };
+    request.replica_state.replica_id = replica;
+    request
+}
+
+/// The requests in which a node names itself, each with its version.
+fn requests_of(id: NodeId, epoch: i32) -> Vec<(i16, Request)> {
+    let broker_id = id.0;
+    let requests: [Request; 7] = [
+        fetch(broker_id, epoch).into(),
+        FetchSnapshotRequest { replica_id: broker_id, ..Default::default() }.into(),
+        BrokerRegistrationRequest { broker_id, ..Default::default() }.into(),
+        BrokerHeartbeatRequest { broker_id, want_fence: true, ..Default::default() }.into(),
+        AlterPartitionRequest { broker_id, ..Default::default() }.into(),
+        AssignReplicasToDirsRequest { broker_id, ..Default::default() }.into(),
+        AllocateProducerIdsRequest { broker_id, ..Default::default() }.into(),
+    ];
+    let old_fetch = FetchRequest { replica_id: broker_id, ..fetch(-1, epoch) };
+    let newest = requests.into_iter().map(|request| (newest_version(&request), request));
+    newest.chain([(14, old_fetch.into())]).collect()
+}
+
+fn is_denied(cluster: &mut TestCluster, version: i16, request: &Request) -> bool {
+    // A fetch of version 14 that is allowed gets no response, because that cannot name the leader's address.
+    let response = cluster.call_version(controller(1), version, request);
+    response.is_some_and(|response| error_codes(&response).iter().all(|error| *error == DENIED))
+}
+
+fn can_read_log(cluster: &mut TestCluster) -> bool {
+    let request = fetch(-1, epoch(cluster)).into();
+    !is_denied(cluster, newest_version(&request), &request)
+}
+
+/// Whether all requests in the name of that node are allowed. Fails if only some are.
+fn can_speak_for(cluster: &mut TestCluster, id: NodeId) -> bool {
+    let requests = requests_of(id, epoch(cluster));
+    let denied: Vec<bool> =
+        requests.iter().map(|(version, request)| is_denied(cluster, *version, request)).collect();
+    assert!(denied.iter().all(|it| *it == denied[0]), "{id}: {denied:?}");
+    !denied[0]
+}
+
+/// The APIs that need a permission on the cluster, and that are allowed. The requests name no node or node 0.
+fn allowed_apis(cluster: &mut TestCluster) -> Vec<ApiKey> {
+    let requests = cluster_requests().into_iter().map(|(_, request)| request);
+    let allowed = requests.filter(|request| !is_denied(cluster, newest_version(request), request));
+    allowed.map(|request| request.key()).collect()
+}
+
+#[test]
+fn an_observer_reads_the_log_and_the_cluster_id_and_nothing_else() {
+    let (mut cluster, id) = cluster_with(vec![observer_acl()]);
+    let expected = [ApiKey::Fetch, ApiKey::FetchSnapshot, ApiKey::DescribeCluster];
+    assert_eq!(allowed_apis(&mut cluster), expected);
+    assert!(!can_speak_for(&mut cluster, id));
+    assert!(!can_speak_for(&mut cluster, broker(1)));
+
+    let request = fetch(-1, epoch(&cluster)).into();
+    let Some(Response::Fetch(response)) = cluster.call(id, &request) else { panic!() };
+    assert!(response.responses[0].partitions[0].records.as_ref().is_some_and(|it| !it.is_empty()));
+}
+
+#[test]
+fn a_worker_runs_with_its_permission_and_speaks_only_for_itself() {
+    let (own, other) = (broker(1), broker(2));
+    let (mut cluster, id) = cluster_with(vec![worker_acl(own)]);
+    cluster.start(own);
+    cluster.start(other);
+    let is_active = |cluster: &TestCluster| {
+        cluster.image(own).and_then(|image| image.broker(own)).is_some_and(|it| it.is_active())
+    };
+    assert!(cluster.run_until(TIMEOUT, is_active));
+    assert!(cluster.image(id).unwrap().broker(other).is_none());
+    assert!(cluster.image(other).is_none());
+
+    let expected = [ApiKey::Fetch, ApiKey::FetchSnapshot, ApiKey::DescribeCluster];
+    assert_eq!(allowed_apis(&mut cluster), expected);
+    assert!(can_speak_for(&mut cluster, own));
+    for stranger in [other, id, NodeId(own.0 * 10)] {
+        assert!(!can_speak_for(&mut cluster, stranger), "{stranger}");
+    }
+}
+
+#[test]
+fn neither_sends_an_envelope_in_the_name_of_a_super_user() {
+    let (mut cluster, id) = cluster_with(vec![observer_acl(), worker_acl(broker(1))]);
+    let creations = vec![acl(ANONYMOUS, "*", AclOperation::ALL.0, AclPermission::ALLOW.0)];
+    let inner = CreateAclsRequest { creations, ..Default::default() }.into();
+    let response = cluster.call(id, &envelope("admin", [10, 0, 0, 1], &inner).into()).unwrap();
+    assert_eq!(error_codes(&response), [DENIED]);
+    assert_eq!(cluster.image(id).unwrap().acls().len(), 2);
+}
+
+#[test]
+fn a_worker_with_the_id_of_a_voter_registers_but_does_not_fetch_as_that_voter() {
+    let (mut cluster, id) = cluster_with(vec![worker_acl(controller(1))]);
+    for (version, request) in requests_of(id, epoch(&cluster)) {
+        let is_fetch = matches!(request.key(), ApiKey::Fetch | ApiKey::FetchSnapshot);
+        assert_eq!(is_denied(&mut cluster, version, &request), is_fetch, "{:?}", request.key());
+    }
+}
+
+#[test]
+fn a_worker_cannot_catch_up_in_the_name_of_a_future_voter() {
+    let (mut cluster, id) = cluster_with(vec![
+        worker_acl(controller(2)),
+        acl(ANONYMOUS, "*", AclOperation::DESCRIBE.0, AclPermission::ALLOW.0),
+    ]);
+    let mut request = fetch(controller(2).0, epoch(&cluster));
+    request.topics[0].partitions[0].replica_directory_id = Uuid::METADATA_TOPIC;
+    cluster.call(id, &request.into()).unwrap();
+
+    let topic = describe_quorum::RequestTopicData {
+        topic_name: "__cluster_metadata".into(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    };
+    let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
+    let Some(Response::DescribeQuorum(response)) = cluster.call(id, &request.into()) else {
+        panic!()
+    };
+    let observers = &response.topics[0].partitions[0].observers;
+    let keys: Vec<_> =
+        observers.iter().map(|it| (it.replica_id, it.replica_directory_id)).collect();
+    assert_eq!(keys, [(controller(2).0, Uuid::ZERO)]);
+}
+
+#[test]
+fn only_cluster_action_deposes_the_leader_with_a_larger_epoch() {
+    let cluster_action = acl(ANONYMOUS, "*", AclOperation::CLUSTER_ACTION.0, 3);
+    let cases = [
+        (observer_acl(), -1, false),
+        (worker_acl(NodeId(7)), 7, false),
+        (cluster_action, -1, true),
+    ];
+    for (acl, replica, is_deposed) in cases {
+        let (mut cluster, id) = cluster_with(vec![acl]);
+        assert!(can_read_log(&mut cluster));
+
+        // The simulator expects that only elections increase the epoch.
+        cluster.disable_invariants();
+        let before = epoch(&cluster);
+        for _ in 0..30 {
+            cluster.call(id, &fetch(replica, before + 5).into());
+            cluster.run_for(Duration::from_millis(200));
+        }
+        assert_eq!(epoch(&cluster) > before, is_deposed, "{replica}");
+    }
+}
+
+#[test]
+fn acls_for_topics_and_other_operations_grant_nothing() {
+    let all = AclOperation::ALL;
+    let (mut cluster, _) = cluster_with(vec![
+        allow(all, "*"),
+        AclCreation { principal: "User:*".into(), ..allow(all, "*") },
+        allow(all, "__cluster_metadata"),
+        prefixed(allow(all, "q")),
+        prefixed(allow(all, "quorate")),
+        allow(AclOperation::DESCRIBE, "quorate:observer"),
+        allow(AclOperation::WRITE, "quorate:observer"),
+        allow(AclOperation::READ, "quorate:worker:11"),
+        allow(AclOperation::WRITE, "quorate:worker:"),
+        allow(AclOperation::WRITE, "quorate:worker:011"),
+        AclCreation { host: "10.9.9.9".into(), ..observer_acl() },
+        AclCreation { principal: "User:other".into(), ..worker_acl(broker(1)) },
+        AclCreation { resource_type: ResourceType::GROUP.0, ..observer_acl() },
+        acl(ANONYMOUS, "*", AclOperation::DESCRIBE.0, AclPermission::ALLOW.0),
+    ]);
+    assert!(!can_read_log(&mut cluster));
+    assert!(!can_speak_for(&mut cluster, broker(1)));
+}
+
+#[test]
+fn allowing_everyone_without_an_acl_grants_nothing() {
+    let (mut cluster, id) = cluster_with(vec![acl("User:other", "*", AclOperation::ALL.0, 3)]);
+    cluster.config(id).controller_factory = Box::new(|mut settings| {
+        let config =
+            AuthorizerConfig { allow_everyone_if_no_acl_found: true, ..Default::default() };
+        settings.authorizer = Some(config);
+        KafkaController::new(settings)
+    });
+    restart_controller(&mut cluster);
+    assert!(!can_read_log(&mut cluster));
+    assert!(!can_speak_for(&mut cluster, broker(1)));
+}
+
+#[test]
+fn a_prefix_admits_many_workers_and_a_denial_wins() {
+    let deny = |acl| AclCreation { permission_type: AclPermission::DENY.0, ..acl };
+    let workers = prefixed(allow(AclOperation::WRITE, "quorate:worker:"));
+    let (mut cluster, _) = cluster_with(vec![workers, deny(worker_acl(broker(2)))]);
+    assert!(can_read_log(&mut cluster));
+    assert!(can_speak_for(&mut cluster, broker(1)));
+    assert!(!can_speak_for(&mut cluster, broker(2)));
+
+    let ban = deny(allow(AclOperation::ALL, "*"));
+    let (mut cluster, _) = cluster_with(vec![observer_acl(), worker_acl(broker(1)), ban]);
+    assert!(!can_read_log(&mut cluster));
+    assert!(!can_speak_for(&mut cluster, broker(1)));
+}
+
+#[test]
+fn a_revoked_permission_ends_on_an_open_connection() {
+    let alter = acl(ANONYMOUS, "*", AclOperation::ALTER.0, AclPermission::ALLOW.0);
+    let (mut cluster, id) = cluster_with(vec![observer_acl(), worker_acl(broker(1)), alter]);
+    let conn = cluster.connect(id);
+    let heartbeat = BrokerHeartbeatRequest { broker_id: broker(1).0, ..Default::default() };
+    let requests: [Request; 2] = [fetch(-1, epoch(&cluster)).into(), heartbeat.into()];
+    let are_denied = |cluster: &mut TestCluster| {
+        requests.each_ref().map(|request| {
+            let version = newest_version(request);
+            let correlation = cluster.send_request(conn, version, request);
+            let frame = cluster.receive(conn).unwrap();
+            error_codes(&decode(request.key(), version, correlation, &frame)) == [DENIED]
+        })
+    };
+    assert_eq!(are_denied(&mut cluster), [false, false]);
+
+    let filter = delete_acls::DeleteAclsFilter {
+        resource_type_filter: ResourceType::TOPIC.0,
+        resource_name_filter: None,
+        pattern_type_filter: PatternType::ANY.0,
+        principal_filter: None,
+        host_filter: None,
+        operation: AclOperation::ANY.0,
+        permission_type: AclPermission::ANY.0,
+        ..Default::default()
+    };
+    cluster.call(id, &DeleteAclsRequest { filters: vec![filter], ..Default::default() }.into());
+    assert_eq!(are_denied(&mut cluster), [true, true]);
+}
