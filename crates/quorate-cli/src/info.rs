@@ -62,10 +62,8 @@ impl Info {
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
         print_list("Found log directory:", "Found log directories:", &dirs);
         if let Some(meta) = &first {
-            output::print_line(format_args!(
-                "Found metadata: {}\n",
-                describe_meta_properties(meta)
-            ));
+            output::print_line(format_args!("Found metadata: {}", describe_meta_properties(meta)));
+            output::print_line("");
         }
         print_list("Found problem:", "Found problems:", &problems);
         Ok(problems.is_empty())

@@ -134,7 +134,7 @@ pub fn run(plugins: Plugins) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            output::print_error(output::error_with_causes(&error));
+            output::print_failure(&error);
             ExitCode::FAILURE
         }
     }

@@ -2,12 +2,19 @@
 //!
 //! Text from clients, peers and files is escaped: its control characters could control the terminal or
 //! forge log lines.
+//!
+//! | Function | Line breaks in its argument |
+//! |---|---|
+//! | [`print_line`], [`print_progress`], [`print_error`] | are escaped |
+//! | [`print_text`], [`print_report`] | stay, so pass each foreign value through [`escape_invisible`] |
 
 use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
 use std::process::exit;
 
+use quorate::settings::SettingsError;
 use serde::Serialize;
 
 use crate::json::to_indented_json;
@@ -18,7 +25,7 @@ fn is_invisible(character: char) -> bool {
     character.is_control() && character != '\t'
         || matches!(
             character,
-            '\u{200b}'..='\u{200f}'
+            '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}' | '\u{200b}'..='\u{200f}'
                 | '\u{2028}'..='\u{202e}'
                 | '\u{2060}'..='\u{206f}'
                 | '\u{feff}'
@@ -36,13 +43,20 @@ pub fn escape_invisible(text: &str) -> Cow<'_, str> {
         match character {
             '\n' => escaped.push_str("\\n"),
             character if is_invisible(character) => {
-                // Writing into a string does not fail.
-                let _ = write!(escaped, "\\u{:04X}", u32::from(character));
+                for unit in character.encode_utf16(&mut [0; 2]) {
+                    // Writing into a string does not fail.
+                    let _ = write!(escaped, "\\u{unit:04X}");
+                }
             }
             character => escaped.push(character),
         }
     }
     escaped.into()
+}
+
+/// Returns a path in one line, like [`escape_invisible`].
+pub fn escape_path(path: &Path) -> String {
+    escape_invisible(&path.to_string_lossy()).into_owned()
 }
 
 /// Escapes each line of a text.
@@ -51,8 +65,27 @@ fn escape_invisible_lines(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Prints an error on stderr.
+/// An error with several lines. The line breaks of all other errors are escaped, because a peer may have sent them.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(|line| escape_invisible(line)).collect::<Vec<_>>().join("\n"))]
+pub struct ErrorLines(pub Vec<String>);
+
+/// Prints an error on stderr, in one line.
 pub fn print_error(text: impl Display) {
+    print_error_lines(&escape_invisible(&text.to_string()));
+}
+
+/// Prints the error with which a command has ended.
+pub fn print_failure(error: &anyhow::Error) {
+    let text = error_with_causes(error);
+    if error.is::<ErrorLines>() || error.is::<SettingsError>() {
+        print_error_lines(&text);
+    } else {
+        print_error(text);
+    }
+}
+
+fn print_error_lines(text: &str) {
     let text = format!("quorate: {text}\n");
     // There is no other place to report that stderr cannot be written.
     let _ = io::stderr().write_all(escape_invisible_lines(&text).as_bytes());
@@ -60,10 +93,10 @@ pub fn print_error(text: impl Display) {
 
 /// Prints a value as indented JSON.
 pub fn print_json<T: Serialize + ?Sized>(value: &T) {
-    print_line(format_args!("{}", to_indented_json(value)));
+    print_text(to_indented_json(value) + "\n");
 }
 
-/// Prints a text.
+/// Prints a text with its line breaks.
 pub fn print_text(text: impl Display) {
     let text = escape_invisible_lines(&text.to_string());
     let mut out = io::stdout().lock();
@@ -93,18 +126,23 @@ pub fn error_with_causes(error: &anyhow::Error) -> String {
 
 /// Prints a line about the progress or the verdict of a command, which continues if nobody reads it.
 pub fn print_progress(text: impl Display) {
+    print_report(escape_invisible(&text.to_string()));
+}
+
+/// The same for several lines.
+pub fn print_report(text: impl Display) {
     let text = escape_invisible_lines(&format!("{text}\n"));
     let _ = io::stdout().lock().write_all(text.as_bytes());
 }
 
 /// Prints the JSON of a command whose exit code is its verdict. A reader that stops early does not change that code.
 pub fn print_verdict_json<T: Serialize + ?Sized>(value: &T) {
-    print_progress(to_indented_json(value));
+    print_report(to_indented_json(value));
 }
 
 /// Prints a line.
 pub fn print_line(text: impl Display) {
-    print_text(format_args!("{text}\n"));
+    print_text(format_args!("{}\n", escape_invisible(&text.to_string())));
 }
 
 #[cfg(test)]
@@ -120,6 +158,7 @@ mod tests {
             ("\x1b]0;x\x07", "\\u001B]0;x\\u0007"),
             ("\u{9b}2J\x7f\r", "\\u009B2J\\u007F\\u000D"),
             ("a\u{202e}b\u{feff}", "a\\u202Eb\\uFEFF"),
+            ("\u{61c}\u{e0041}", "\\u061C\\uDB40\\uDC41"),
             ("one\ntwo", "one\\ntwo"),
         ] {
             assert_eq!(escape_invisible(text), shown);

@@ -12,7 +12,7 @@ use quorate::storage::{BatchReader, file_names};
 use serde::Serialize;
 
 use crate::json;
-use crate::output::{self, error_with_causes, escape_invisible};
+use crate::output::{self, error_with_causes, escape_invisible, escape_path};
 
 /// Print the records of segments and snapshots.
 ///
@@ -67,7 +67,7 @@ fn dump_file(path: &Path, as_json: bool, out: &mut impl Write) -> anyhow::Result
     }
 
     if !as_json {
-        writeln!(out, "Dumping {}", escape_invisible(&path.to_string_lossy()))?;
+        writeln!(out, "Dumping {}", escape_path(path))?;
         if let Some(line) = offsets_headline(&name) {
             writeln!(out, "{line}")?;
         }
@@ -88,7 +88,11 @@ fn dump_file(path: &Path, as_json: bool, out: &mut impl Write) -> anyhow::Result
     let (trailing, error) = batches.trailing_bytes()?;
     if trailing > 0 {
         if !as_json {
-            writeln!(out, "Found {trailing} invalid bytes at the end of {name}")?;
+            writeln!(
+                out,
+                "Found {trailing} invalid bytes at the end of {}",
+                escape_invisible(&name)
+            )?;
         }
         out.flush()?;
         let reason = error.map(|error| format!(" ({error})")).unwrap_or_default();

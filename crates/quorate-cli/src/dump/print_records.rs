@@ -15,6 +15,7 @@ use quorate::types::TopicId;
 use serde::{Serialize, Serializer};
 
 use crate::json;
+use crate::output::escape_invisible;
 use crate::table_entry::TableEntryJson;
 
 /// A decoded record. As JSON it is the payload that Kafka's tool prints.
@@ -141,7 +142,9 @@ fn record_suffix(offset: i64, batch: &BatchView, content: Result<DecodedRecord, 
             format!(" {} {}", content.text_type_name, json::to_json(&content.data))
         }
         Ok(content) => format!(" payload: {}", json::to_json(&content)),
-        Err(problem) => format!(" payload: Error at {offset}, skipping. {problem}"),
+        Err(problem) => {
+            format!(" payload: Error at {offset}, skipping. {}", escape_invisible(&problem))
+        }
     }
 }
 

@@ -83,12 +83,12 @@ impl Recover {
 
         let sources = sources::read_sources(&self.from)?;
         let now = Clock::new().now().wall;
-        output::print_progress(report::sources_text(&sources, now));
+        output::print_report(report::sources_text(&sources, now));
         sources::check_one_history(&sources)?;
         self.check_clock(&sources, now)?;
         let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
         let plan = RecoveryPlan::new(&summaries, now)?;
-        output::print_progress(report::plan_text(&plan, &sources, &controller));
+        output::print_report(report::plan_text(&plan, &sources, &controller));
 
         let images = SourceImages::load(&plan, &sources)?;
         self.check_conflicts(&plan, &images)?;
@@ -103,7 +103,7 @@ impl Recover {
 
         write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
-        output::print_progress(report::next_steps_text(self.config.as_deref(), cluster_id, &plan));
+        output::print_report(report::next_steps_text(self.config.as_deref(), cluster_id, &plan));
         Ok(true)
     }
 
@@ -150,7 +150,7 @@ impl Recover {
             return Ok(());
         };
 
-        output::print_progress(text);
+        output::print_report(text);
         if !self.accept_conflicts {
             bail!(
                 "this recovery costs records. Nothing was written. Save them, and add --accept-conflicts"

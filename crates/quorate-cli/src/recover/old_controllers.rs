@@ -70,7 +70,7 @@ pub fn check_stopped(
     if !obstacles.is_empty() {
         bail!("{}. Nothing was written. Stop all old controllers first", obstacles.join("; "));
     }
-    output::print_progress(
+    output::print_report(
         "Make sure that they are stopped, and not only cut off from this machine. Their directories must \
          never be started again.\n",
     );

@@ -9,6 +9,7 @@ use quorate::storage::RepairNote;
 use quorate::types::{Address, NodeId, WallTime};
 
 use super::sources::SurvivingLog;
+use crate::output::{escape_invisible, escape_path};
 use crate::remote::format_table;
 
 const BACKUP_WARNING: &str = "\
@@ -49,8 +50,10 @@ pub fn sources_text(sources: &[SurvivingLog], now: WallTime) -> String {
     }));
 
     let notes = sources.iter().flat_map(|source| &source.log.state().notes);
-    let notes: String =
-        notes.filter_map(damage_text).map(|text| format!("Note: {text}\n")).collect();
+    let notes: String = notes
+        .filter_map(damage_text)
+        .map(|text| format!("Note: {}\n", escape_invisible(&text)))
+        .collect();
     format!("\n{}{notes}", format_table(&rows))
 }
 
@@ -63,7 +66,7 @@ pub fn plan_text(
     let chosen = &sources[plan.chosen];
     let margins = &plan.margins;
     let mut paragraphs = vec![
-        format!("Taking {}: {}.", chosen.path.display(), reason_text(plan, sources)),
+        format!("Taking {}: {}.", escape_path(&chosen.path), reason_text(plan, sources)),
         missing_text(plan, sources),
         format!(
             "Controller {} at {} becomes the only voter of cluster {}.\n\
@@ -73,7 +76,7 @@ pub fn plan_text(
              - producer ids by {}",
             controller.node,
             controller.endpoint(),
-            chosen.log.cluster_id(),
+            escape_invisible(chosen.log.cluster_id()),
             plan.point.start.offset,
             plan.point.start.epoch,
             margins.epochs,
@@ -108,7 +111,7 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
              The ones of the earlier recovery stay. A running broker DELETES its replicas of the others. Stop the\n\
              brokers that hold them before the controller starts. Kafka's brokers then keep the replicas as stray.\n\
              A broker built on quorate's library DELETES them when it starts, so copy its log directories first.\n",
-            conflicts.topics.join(", ")
+            escape_invisible(&conflicts.topics.join(", "))
         );
     }
     if !conflicts.dropped_topics.is_empty() {
@@ -116,14 +119,14 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
             "CONFLICT: the earlier recovery has these topics, and the chosen log does not: {}\n\
              They are dropped, although they may never have been deleted, and brokers DELETE their replicas.\n\
              Unless they were deleted on purpose, copy their directories first.\n",
-            conflicts.dropped_topics.join(", ")
+            escape_invisible(&conflicts.dropped_topics.join(", "))
         );
     }
     if !conflicts.partitions.is_empty() {
         text += &format!(
             "CONFLICT: no replica of these partitions is known to have the records of both logs: {}\n\
              Their replicas discard the records that the leader lacks. Copy their directories first.\n",
-            conflicts.partitions.join(", ")
+            escape_invisible(&conflicts.partitions.join(", "))
         );
     }
     Some(text).filter(|text| !text.is_empty())
@@ -137,6 +140,7 @@ pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryP
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
     };
 
+    let cluster_id = escape_invisible(cluster_id);
     let Some(config) = config else {
         return format!(
             "\nRecovered. Next:\n\
@@ -156,7 +160,7 @@ pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryP
               quorate start FILE\n     \
               quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
          Do not run `quorate recover` for them: each would be a quorum of its own.",
-        config.display()
+        escape_path(config)
     )
 }
 
@@ -207,7 +211,7 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
             "Of the changes in {}, which has followed an earlier recovery, new topics and registrations are kept.\n\
              An ISR becomes the replicas that are in sync in both logs.\n\
              Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.",
-            sources[index].path.display()
+            escape_path(&sources[index].path)
         ));
     }
     lines.extend(missed.iter().map(|source| {
@@ -215,7 +219,7 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
             "WARNING: {} has records that an earlier recovery has missed. This recovery lacks them too, so its\n\
              node is refused. Within a day of the earlier recovery, recover once more with the new directory and\n\
              this source. Later the records can only be given up, by deleting its __cluster_metadata-0.",
-            source.path.display()
+            escape_path(&source.path)
         )
     }));
     lines.push("Changes that were never acknowledged may take effect.".to_owned());

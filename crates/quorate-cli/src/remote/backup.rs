@@ -27,6 +27,9 @@ use crate::output;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
+const PERMISSION_HINT: &str =
+    "a backup needs Read on the topic quorate:observer, or ClusterAction and Alter on the cluster";
+
 /// The size of a response.
 const FETCH_BYTES_MAX: i32 = MAX_BATCH_BYTES as i32;
 
@@ -36,7 +39,8 @@ const FETCH_BYTES_MAX: i32 = MAX_BATCH_BYTES as i32;
 /// credentials, so only its owner can read it. `quorate snapshot show` shows it, and `quorate recover`
 /// restores it.
 ///
-/// Use --bootstrap-controller. With ACLs, the principal needs ClusterAction and Alter on the cluster.
+/// Use --bootstrap-controller. With ACLs, the principal needs Read on the topic quorate:observer. Kafka's
+/// controllers require ClusterAction and Alter on the cluster.
 #[derive(Debug, Args)]
 pub struct Backup {
     #[command(flatten)]
@@ -59,7 +63,7 @@ impl Backup {
         let cluster = self.client.describe_cluster()?;
         if cluster.error_code != ErrorCode::None {
             let error = error_text(cluster.error_code, &cluster.error_message);
-            bail!("cannot get the cluster id, which needs Alter on the cluster: {error}");
+            bail!("cannot get the cluster id: {error}; {PERMISSION_HINT}");
         }
 
         let cluster_id = &cluster.cluster_id;
@@ -213,7 +217,7 @@ fn check_error(code: ErrorCode) -> Result<(), RemoteError> {
     match code {
         ErrorCode::None => Ok(()),
         ErrorCode::ClusterAuthorizationFailed => Err(RemoteError::Permanent(anyhow!(
-            "the controller returned {code}: a backup needs ClusterAction on the cluster"
+            "the controller returned {code}; {PERMISSION_HINT}"
         ))),
         ErrorCode::InconsistentClusterId => Err(RemoteError::Permanent(anyhow!(
             "the controllers belong to different clusters; correct --bootstrap-controller"

@@ -79,7 +79,7 @@ fn show_status(query: &QueryArgs) -> anyhow::Result<bool> {
     if query.json {
         output::print_verdict_json(&state.status_json(&cluster));
     } else {
-        output::print_progress(state.status_text(&cluster));
+        output::print_report(state.status_text(&cluster));
     }
 
     let mut problems = quorum_problems(true, &state.voter_metrics());
@@ -157,9 +157,10 @@ impl QuorumInfo {
                     format!("{} ({})", replica.replica_id, details.join(", "))
                 }
             });
-            shown.collect::<Vec<_>>().join(", ")
+            output::escape_invisible(&shown.collect::<Vec<_>>().join(", ")).into_owned()
         };
 
+        let cluster = output::escape_invisible(cluster);
         format!(
             "ClusterId:             {cluster}\n\
              LeaderId:              {}\n\

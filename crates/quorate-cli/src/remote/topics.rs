@@ -228,7 +228,7 @@ fn join_ids(ids: &[i32]) -> String {
 }
 
 fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
-    let name = topic.name.as_deref().unwrap_or_default();
+    let name = output::escape_invisible(topic.name.as_deref().unwrap_or_default());
     let factor = topic.partitions.first().map_or(0, |it| it.replica_nodes.len());
     let head = format!(
         "{name}  id {}, {} partitions, replication factor {factor}\n",

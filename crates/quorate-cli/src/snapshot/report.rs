@@ -8,6 +8,7 @@ use quorate::metadata::{BrokerRegistration, MetadataImage, RegisteredListener, T
 use quorate::types::{Endpoint, NodeId};
 use serde::Serialize;
 
+use crate::output::{escape_invisible, escape_path};
 use crate::remote::format_table;
 use crate::table_entry::{TableEntryJson, column_text};
 
@@ -19,7 +20,7 @@ pub fn snapshot_text(found: &StoredMetadata) -> String {
     let _ = writeln!(
         text,
         "{}: metadata up to offset {}, epoch {}{}",
-        found.dir.display(),
+        escape_path(&found.dir),
         found.end.offset,
         found.end.epoch,
         match found.snapshot_id {
@@ -30,7 +31,7 @@ pub fn snapshot_text(found: &StoredMetadata) -> String {
 
     let features: Vec<String> =
         image.features().iter().map(|(name, level)| format!("{name} {level}")).collect();
-    let _ = writeln!(text, "\nFeatures: {}", features.join(", "));
+    let _ = writeln!(text, "\nFeatures: {}", escape_invisible(&features.join(", ")));
     if let Some(voters) = &found.voters {
         let ids: Vec<String> = voters.ids().map(|id| id.to_string()).collect();
         let _ = writeln!(text, "Voters: {}", ids.join(", "));

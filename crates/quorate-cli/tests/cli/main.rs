@@ -14,6 +14,7 @@ mod process;
 mod process_cluster;
 mod recover;
 mod snapshot;
+mod untrusted_text;
 
 use std::path::PathBuf;
 

@@ -65,7 +65,13 @@ pub struct SettingsError {
 
 impl SettingsError {
     fn new(message: impl std::fmt::Display) -> SettingsError {
-        SettingsError { message: message.to_string() }
+        SettingsError::from_lines(&[message.to_string()])
+    }
+
+    /// A line break in a value is escaped, so that it cannot forge another error.
+    fn from_lines(errors: &[String]) -> SettingsError {
+        let lines: Vec<String> = errors.iter().map(|error| error.replace('\n', "\\n")).collect();
+        SettingsError { message: lines.join("\n") }
     }
 }
 
@@ -364,7 +370,7 @@ impl Settings {
         }
 
         if !errors.is_empty() {
-            return Err(SettingsError::new(errors.join("\n")));
+            return Err(SettingsError::from_lines(&errors));
         }
         Ok(())
     }

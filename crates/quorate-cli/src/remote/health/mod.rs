@@ -79,7 +79,7 @@ impl Health {
             if self.json {
                 output::print_verdict_json(&self.to_json(&survey, &findings));
             } else {
-                output::print_progress(self.to_text(&findings));
+                output::print_report(self.to_text(&findings));
             }
             findings.problems.is_empty()
         })

@@ -125,11 +125,11 @@ impl Rebalance {
         } else {
             report::plan_text(&cluster, &plan, &options)
         };
-        // `print_line` exits with code 0 if nobody reads, which would promise that the plan fits and has run.
+        // `print_text` exits with code 0 if nobody reads, which would promise that the plan fits and has run.
         if self.execute || fits.is_err() {
-            output::print_progress(text.trim_end());
+            output::print_report(text.trim_end());
         } else {
-            output::print_line(text.trim_end());
+            output::print_text(format_args!("{}\n", text.trim_end()));
         }
         fits?;
         if !self.execute {

@@ -11,6 +11,7 @@ use anyhow::bail;
 use super::super::ClientArgs;
 use super::cluster::{ClusterLayout, METADATA_PROPAGATION_TIME, Partition};
 use super::plan::PlanOptions;
+use crate::output::ErrorLines;
 
 /// Why a replica is on a removed broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,7 +149,9 @@ pub fn check_removed_brokers(client: &ClientArgs, options: &PlanOptions<'_>) -> 
             return Ok(());
         }
         if !remaining.may_be_outdated() || Instant::now() > until {
-            bail!("do not switch the removed brokers off yet.\n{}", remaining.lines().join("\n"));
+            let mut lines = vec!["do not switch the removed brokers off yet.".to_owned()];
+            lines.extend(remaining.lines());
+            bail!(ErrorLines(lines));
         }
         std::thread::sleep(METADATA_PROPAGATION_TIME);
     }

@@ -11,6 +11,7 @@ use super::cluster::{Broker, ClusterLayout};
 use super::plan::{PlanOptions, ReassignmentFile, RebalancePlan, join_ids};
 use super::removal::RemainingReplicas;
 use super::throttle::ThrottleRates;
+use crate::output::escape_invisible;
 
 /// The width of the longest bar in characters.
 const BAR_WIDTH: u64 = 20;
@@ -123,7 +124,7 @@ pub fn plan_text(
     let summary = PlanSummary::new(cluster, plan);
     let mut text = format_table(&rows) + "\n";
     for note in notes(cluster, plan, options) {
-        text += &(note + "\n");
+        text += &format!("{}\n", escape_invisible(&note));
     }
 
     if plan.changed_partitions.is_empty() {

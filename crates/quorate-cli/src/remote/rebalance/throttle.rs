@@ -247,7 +247,7 @@ impl AlterMode {
 
 /// Refuses to replace the rates of others, and prints the commands that remove them.
 fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyhow::Result<()> {
-    let mut commands = String::new();
+    let mut commands = Vec::new();
     for (id, broker) in &cluster.brokers {
         let Some(rates) = broker.throttle_rates else {
             bail!("--throttle needs the permission DescribeConfigs on the cluster");
@@ -258,19 +258,19 @@ fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyho
                 .zip(rates.0)
                 .filter_map(|(key, rate)| rate.map(|_| key))
                 .collect();
-            commands += &format!(
-                "\n  kafka-configs {} --entity-type brokers --entity-name {id} --alter --delete-config {}",
+            commands.push(format!(
+                "  kafka-configs {} --entity-type brokers --entity-name {id} --alter --delete-config {}",
                 client.kafka_tool_arguments(),
                 keys.join(",")
-            );
+            ));
         }
     }
 
     if !commands.is_empty() {
-        bail!(
-            "another tool limits the replication of brokers, and --throttle would replace its rates. Wait until it \
-             has finished, or run without --throttle. If its rates are not needed, remove them with:{commands}"
-        );
+        let advice = "another tool limits the replication of brokers, and --throttle would replace its rates. Wait until it \
+             has finished, or run without --throttle. If its rates are not needed, remove them with:";
+        commands.insert(0, advice.to_owned());
+        bail!(output::ErrorLines(commands));
     }
     Ok(())
 }
