@@ -1,0 +1,182 @@
+//! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which explains it.
+
+use std::fs;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+use quorate::broker::replicas::EmptyStorage;
+use quorate::client::{Client, ConnectionConfig};
+use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate::protocol::messages::CreateAclsRequest;
+use quorate::protocol::messages::create_acls::AclCreation;
+use quorate::runtime::ClientSecurity;
+use quorate::runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, trust_from_pem,
+};
+use quorate::types::NodeId;
+use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
+
+/// The address of each service.
+const ROUTES: Table<String, String> = Table::new("routes");
+
+struct Router;
+
+impl Manager for Router {
+    type Request = (String, String);
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, (service, address): Self::Request) -> Result<(), ApiError> {
+        tx.put(ROUTES, &service, &address)
+    }
+}
+
+/// One process, which presents its certificate to the controllers.
+struct Process {
+    controllers: String,
+    server_tls: ServerTls,
+    client_tls: ClientTls,
+}
+
+impl Process {
+    fn new(name: &str, controllers: String) -> anyhow::Result<Process> {
+        let key = KeyStore::from_pem(&fs::read(format!("tls/{name}.pem"))?)?;
+        let trust = trust_from_pem(&fs::read("tls/ca.pem")?)?;
+        let options = TlsOptions::default();
+
+        let server_tls = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &options)?;
+        let client_tls = ClientTls::new(Some(&key), Some(&trust), true, &options)?;
+        Ok(Process { controllers, server_tls, client_tls })
+    }
+
+    fn security(&self) -> ClientSecurity {
+        ClientSecurity { tls: Some(self.client_tls.clone()), credentials: None }
+    }
+
+    fn connection_config(&self) -> ConnectionConfig {
+        ConnectionConfig { tls: Some(self.client_tls.client_config()), ..Default::default() }
+    }
+
+    async fn run_controller(&self, id: i32) -> anyhow::Result<()> {
+        let directory = format!("data/controller-{id}");
+        let mut spec = ControllerSpec::from_addresses(NodeId(id), directory, &self.controllers)?;
+        spec.listeners[0].security.tls = Some(self.server_tls.clone());
+        spec.client_security = self.security();
+
+        // A new cluster has no ACLs, so the controllers and the first administrator are super users.
+        let super_users = ["CN=controller", "CN=admin"].map(Principal::user).into();
+        spec.settings.authorizer =
+            Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false });
+        spec.settings.plugins =
+            Plugins::default().with_manager(Router).with_manager_acl_topic("quorate:manager");
+
+        let controller = spec.found_or_join().await?;
+        controller.stopped().await;
+        Ok(controller.shutdown()?)
+    }
+
+    async fn run_worker(&self, id: i32) -> anyhow::Result<()> {
+        let directory = format!("data/worker-{id}");
+        let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, &self.controllers)?;
+        spec.controller_security = self.security();
+        spec.heartbeat_interval = Duration::from_millis(500);
+
+        let worker = spec.storage(EmptyStorage).start().await?;
+        println!("worker {id} is active");
+        worker.stopped().await;
+        Ok(worker.shut_down().await?)
+    }
+
+    async fn watch(&self) -> anyhow::Result<()> {
+        let mut spec = ObserverSpec::from_addresses(&self.controllers)?;
+        spec.security = self.security();
+
+        let mut observer = spec.start().await?;
+        while let Some(update) = observer.recv().await {
+            for change in update?.delta.table(ROUTES) {
+                let change = change?;
+                println!("{:?} is at {:?}", change.key, change.after);
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_route(&self, service: String, address: String) -> anyhow::Result<()> {
+        let client =
+            ManagerClient::<Router>::with_config(&self.controllers, self.connection_config())?;
+        Ok(client.call(&(service, address)).await?)
+    }
+
+    /// Does what `kafka-acls --add` does.
+    async fn allow(&self, name: &str, operation: &str, topic: String) -> anyhow::Result<()> {
+        let operation = match operation {
+            "Read" => AclOperation::READ,
+            "Write" => AclOperation::WRITE,
+            other => anyhow::bail!("{other} is neither Read nor Write"),
+        };
+        let acl = AclCreation {
+            principal: format!("User:CN={name}"),
+            host: "*".into(),
+            permission_type: AclPermission::ALLOW.0,
+            operation: operation.0,
+            resource_type: ResourceType::TOPIC.0,
+            resource_pattern_type: PatternType::LITERAL.0,
+            resource_name: topic,
+            ..Default::default()
+        };
+        let request = CreateAclsRequest { creations: vec![acl], ..Default::default() };
+
+        // The controllers may still be starting.
+        let client = Client::connect_lazily(&self.controllers, self.connection_config())?;
+        let response = client
+            .repeat_to_controller(&request, |response| {
+                response.results.iter().any(|result| result.error_code == ErrorCode::NotController)
+            })
+            .await?;
+        for result in response.results {
+            anyhow::ensure!(result.error_code == ErrorCode::None, "{}", result.error_code);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Parser)]
+struct Args {
+    /// The name of the certificate in the directory tls
+    #[arg(long = "as")]
+    certificate: String,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Runs controller 1, 2 or 3
+    Controller { id: i32 },
+    /// Runs a worker
+    Worker { id: i32 },
+    /// Prints all routes, and then their changes
+    Watch,
+    /// Sets the address of a service
+    Set { service: String, address: String },
+    /// Allows the owner of a certificate Read or Write on a topic
+    Allow { name: String, operation: String, topic: String },
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let args = Args::parse();
+    let controllers = std::env::var("CONTROLLERS")
+        .unwrap_or_else(|_| "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303".to_owned());
+
+    let process = Process::new(&args.certificate, controllers)?;
+    match args.command {
+        Command::Controller { id } => process.run_controller(id).await,
+        Command::Worker { id } => process.run_worker(id).await,
+        Command::Watch => process.watch().await,
+        Command::Set { service, address } => process.set_route(service, address).await,
+        Command::Allow { name, operation, topic } => process.allow(&name, &operation, topic).await,
+    }
+}

@@ -1,0 +1,138 @@
+//! Runs the commands of `docs/permissions.md`, and tries what its principals may not do.
+#![allow(clippy::disallowed_methods)] // The test waits.
+
+mod common;
+
+use std::fs::{self, File};
+use std::process::{Child, Command, Output};
+use std::time::{Duration, Instant};
+
+use common::{free_base_port, program};
+
+const GUIDE: &str = include_str!("../../docs/permissions.md");
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first code block of the guide in that language that contains a text.
+fn code_block(language: &str, text: &str) -> &'static str {
+    let fence = format!("```{language}\n");
+    let mut blocks = GUIDE.split(&fence).skip(1).filter_map(|rest| rest.split("```").next());
+    blocks.find(|block| block.contains(text)).unwrap()
+}
+
+/// The processes of the example, which are killed when this is dropped.
+struct Deployment {
+    children: Vec<Child>,
+    controllers: String,
+    directory: tempfile::TempDir,
+}
+
+impl Deployment {
+    fn new() -> Deployment {
+        let base = free_base_port();
+        let controllers = [0, 1, 2].map(|index| format!("127.0.0.1:{}", base + index)).join(",");
+        Deployment { children: Vec::new(), controllers, directory: tempfile::tempdir().unwrap() }
+    }
+
+    /// A shell in which `router` is the example.
+    fn shell(&self, script: &str) -> Command {
+        let script = script.replace("target/debug/router", "\"$ROUTER\"");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &script]).current_dir(self.directory.path());
+        shell.env("CONTROLLERS", &self.controllers).env("ROUTER", program("secure_manager"));
+        shell.env("QUORATE", env!("CARGO_BIN_EXE_quorate"));
+        shell
+    }
+
+    fn run(&self, script: &str) -> Output {
+        self.shell(script).output().unwrap()
+    }
+
+    /// Retries, because a standby learns a new ACL later than the active controller.
+    fn assert_succeeds(&self, script: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let output = self.run(script);
+            if output.status.success() {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{script}: {output:?}\n{}", self.output());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    fn assert_fails(&self, script: &str, message: &str) {
+        let output = self.run(script);
+        let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
+        assert!(!output.status.success() && has_message, "{script}: {output:?}");
+    }
+
+    /// Starts a command whose output is appended to the file `output`.
+    fn start(&mut self, command: &str) {
+        let path = self.directory.path().join("output");
+        let file = File::options().create(true).append(true).open(path).unwrap();
+        let mut shell = self.shell(&format!("exec {command}"));
+        self.children.push(shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.directory.path().join("output")).unwrap()
+    }
+
+    fn wait_for_output(&self, text: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.output().contains(text) {
+            assert!(Instant::now() < deadline, "no {text:?} in {}", self.output());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for Deployment {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+#[test]
+fn the_guide_has_the_code_of_its_example() {
+    let (_header, code) = include_str!("../secure_manager.rs").split_once("\n\n").unwrap();
+    assert!(code_block("rust", "fn main") == code, "change both in the same way");
+}
+
+#[test]
+fn each_principal_can_do_its_work_and_nothing_else() {
+    let mut deployment = Deployment::new();
+    let certificates = deployment.run(code_block("sh", "openssl"));
+    assert!(certificates.status.success(), "{certificates:?}");
+    for line in code_block("sh", "cargo build").lines().skip(1).filter(|line| !line.is_empty()) {
+        match line.strip_suffix(" &") {
+            Some(command) => deployment.start(command),
+            None => deployment.assert_succeeds(line),
+        }
+    }
+    deployment.wait_for_output("worker 1 is active");
+    deployment.wait_for_output(r#""search" is at Some("10.0.0.7:80")"#);
+
+    let denied = "CLUSTER_AUTHORIZATION_FAILED";
+    deployment.assert_fails("$ROUTER --as observer set search elsewhere", denied);
+    deployment.assert_fails("$ROUTER --as worker-1 set search elsewhere", denied);
+    deployment.assert_fails("$ROUTER --as worker-1 allow worker-1 Write quorate:worker:2", denied);
+    deployment.assert_fails("$ROUTER --as client watch", "Read on the topic quorate:observer");
+    deployment.assert_fails("$ROUTER --as client worker 3", "Write on the topic quorate:worker:3");
+
+    // A worker learns the cluster's id, but cannot register under another id.
+    deployment.start("$ROUTER --as worker-1 worker 2");
+    deployment.wait_for_output(r#"BrokerRegistration of "User:CN=worker-1""#);
+    assert!(!deployment.output().contains("worker 2 is active"));
+
+    let backup = |name: &str| {
+        let properties = code_block("properties", "ssl.").replace("admin", name);
+        fs::write(deployment.directory.path().join("tool.properties"), properties).unwrap();
+        "$QUORATE backup --bootstrap-controller $CONTROLLERS --command-config tool.properties -o backup"
+    };
+    deployment.assert_fails(backup("client"), "Read on the topic quorate:observer");
+    deployment.assert_succeeds(backup("observer"));
+}
