@@ -1,4 +1,5 @@
 //! No command lets text from clients, peers or files control the terminal or begin a line.
+#![allow(clippy::disallowed_methods)] // The hostile server has threads.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -18,6 +18,7 @@ use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{ErrorCode, MonoTime};
 
 use super::ControllerNode;
+use super::node_permissions::NodePermission;
 
 /// The most topics, partitions, configurations and other entries in a request. One batch has a tenth as many records.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
@@ -72,8 +73,17 @@ impl ControllerNode {
     /// Whether the caller is allowed every request of an API, whatever resources it names.
     pub(super) fn is_allowed_as_a_whole(&self, api: ApiKey, context: &RequestContext) -> bool {
         let controller = self.replica.engine.controller();
-        controller.authorizer_for(&self.published_image, context).is_unrestricted()
-            || (required_cluster_operation(api).is_some() && self.authorize(api, context).is_ok())
+        let authorizer = controller.authorizer_for(&self.published_image, context);
+        if authorizer.is_unrestricted() {
+            return true;
+        }
+
+        // The request of an observer or a worker is denied if it names another node.
+        let is_enough = |operation| {
+            NodePermission::for_api(api).is_none() || authorizer.allows_cluster(operation)
+        };
+        required_cluster_operation(api).is_some_and(is_enough)
+            && self.authorize(api, context).is_ok()
     }
 
     /// Decodes the `body` of a request of `frame_bytes`, if it is within the limits of its caller.
@@ -92,7 +102,7 @@ impl ControllerNode {
             .map_err(|reason| (ErrorCode::InvalidRequest, reason))?;
 
         let is_of_broker = matches!(api, ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs)
-            && self.is_allowed_as_a_whole(api, context);
+            && self.authorize(api, context).is_ok();
         let entries_max = if is_of_broker { usize::MAX } else { ENTRIES_MAX };
 
         // This reader copies. A value that shared the frame would hold it for as long as it stays in the metadata.

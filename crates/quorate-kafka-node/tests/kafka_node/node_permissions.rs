@@ -306,3 +306,15 @@ fn a_revoked_permission_ends_on_an_open_connection() {
     cluster.call(id, &DeleteAclsRequest { filters: vec![filter], ..Default::default() }.into());
     assert_eq!(are_denied(&mut cluster), [true, true]);
 }
+
+#[test]
+fn large_requests_in_the_name_of_another_worker_use_up_the_quota_of_rejections() {
+    let (mut cluster, id) = cluster_with(vec![worker_acl(broker(1))]);
+    let rack = Some("x".repeat(30_000));
+    let forged = BrokerRegistrationRequest { broker_id: broker(2).0, rack, ..Default::default() };
+    let forged = Request::from(forged);
+
+    // The quota may begin again once meanwhile.
+    assert!((0..200).any(|_| cluster.call(id, &forged).is_none()));
+    assert!(can_speak_for(&mut cluster, broker(1)));
+}
