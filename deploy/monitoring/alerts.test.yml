@@ -191,3 +191,29 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations: {summary: The controller at a rejects its changed key or trust stores. Do not restart it.}
       - {eval_time: 180s, alertname: QuorateCertificatesRejected, exp_alerts: []}
+
+  - name: a split brain and faults of the storage begin after 60 s, and end after 180 s
+    interval: 5s
+    input_series:
+      - {series: 'quorate_split_brain{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+      - {series: 'quorate_storage_failed{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+      - {series: 'quorate_storage_nearly_full{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+    alert_rule_test:
+      - eval_time: 120s
+        alertname: QuorateSplitBrain
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: critical}
+            exp_annotations: {summary: The controller at a is not the only leader with its cluster id.}
+      - {eval_time: 180s, alertname: QuorateSplitBrain, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateStorageFailed
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: critical}
+            exp_annotations: {summary: The disk of the controller at a hangs or has lost files.}
+      - {eval_time: 180s, alertname: QuorateStorageFailed, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateDiskNearlyFull
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: The disk of the controller at a is nearly full.}
+      - {eval_time: 180s, alertname: QuorateDiskNearlyFull, exp_alerts: []}

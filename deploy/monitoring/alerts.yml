@@ -26,6 +26,30 @@ groups:
         annotations:
           summary: The quorum has no leader, so no metadata can change.
 
+      - alert: QuorateSplitBrain
+        expr: quorate_split_brain{job="quorate"} == 1
+        for: 5s
+        labels:
+          severity: critical
+        annotations:
+          summary: The controller at {{ $labels.instance }} is not the only leader with its cluster id.
+
+      - alert: QuorateStorageFailed
+        expr: quorate_storage_failed{job="quorate"} == 1
+        for: 5s
+        labels:
+          severity: critical
+        annotations:
+          summary: The disk of the controller at {{ $labels.instance }} hangs or has lost files.
+
+      - alert: QuorateDiskNearlyFull
+        expr: quorate_storage_nearly_full{job="quorate"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of the controller at {{ $labels.instance }} is nearly full.
+
       - alert: QuorateControllerDown
         expr: up{job="quorate"} == 0
         for: 10s

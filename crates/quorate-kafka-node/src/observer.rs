@@ -15,6 +15,7 @@ use quorate_node::io::{Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, CodecError, decode_batches};
+use quorate_node::storage_monitor::StorageMonitor;
 use quorate_raft::{PersistentState, RecoveryError};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
@@ -47,6 +48,7 @@ enum FirstImage {
 /// An observer of the quorum. It does no I/O itself.
 pub struct ObserverNode {
     quorum: Quorum,
+    storage_monitor: StorageMonitor,
     loader: Loader,
     /// The snapshot that is being loaded.
     snapshot_loader: Option<SnapshotLoader>,
@@ -85,6 +87,7 @@ impl ObserverNode {
         config.raft.leader_search_interval.get_or_insert(LEADER_SEARCH_INTERVAL);
         Ok(ObserverNode {
             quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,
+            storage_monitor: StorageMonitor::new(now.mono),
             loader: Loader::new(),
             snapshot_loader: None,
             first_image: FirstImage::WhenLoaded,
@@ -107,6 +110,7 @@ impl ObserverNode {
 
     /// Handles expired timers.
     pub(crate) fn tick(&mut self, now: Now) {
+        self.storage_monitor.tick(now, &mut self.quorum);
         self.quorum.tick(now);
     }
 
@@ -242,7 +246,7 @@ impl Node for ObserverNode {
         match input {
             NodeInput::Shutdown => self.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
             // An observer has no listener, and looks up no host names.
-            input => self.quorum.handle(now, input),
+            input => self.storage_monitor.handle(now, input, &mut self.quorum),
         }
     }
 
@@ -260,11 +264,12 @@ impl Node for ObserverNode {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        self.quorum.deadline()
+        self.quorum.deadline().into_iter().chain([self.storage_monitor.deadline()]).min()
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
-        let node = self.quorum.metrics(now, event_loop);
+        let mut node = self.quorum.metrics(now, event_loop);
+        self.storage_monitor.add_to_metrics(&mut node);
         let kraft_version = self.quorum.raft().kraft_version();
         Some(KafkaMetrics::new(node, &self.published_image, kraft_version))
     }

@@ -16,6 +16,9 @@ use crate::disk::{DiskDone, DiskJob, DiskJobError};
 use crate::snapshot_files::SnapshotFileWriter;
 use crate::snapshots::SnapshotStep;
 
+/// The bytes of the log that one [`DiskJob::Verify`] reads.
+const VERIFY_BYTES: usize = 128 * 1024;
+
 /// Executes [background jobs](DiskJob::is_background). Clones work on the same files.
 #[derive(Debug, Clone)]
 pub struct BackgroundWorker {
@@ -62,8 +65,13 @@ impl BackgroundWorker {
                 let result = self.cleaner.clean(&retention, now).map_err(DiskJobError::from);
                 Some(DiskDone::Cleaned { result })
             }
+            DiskJob::Verify { from, end } => {
+                let result = self.reader.verify_batches(from, end, VERIFY_BYTES);
+                Some(DiskDone::Verified { result: result.map_err(DiskJobError::from) })
+            }
 
             DiskJob::Write { .. }
+            | DiskJob::CheckFiles
             | DiskJob::Snapshot { .. }
             | DiskJob::SetMarker { .. }
             | DiskJob::WriteOnClose { .. } => None,

@@ -12,6 +12,7 @@
 //!   its peers.
 //! - [`batch_cache::BatchCache`] keeps the newest batches in memory.
 //! - [`disk::DiskWorker`] executes the [`DiskJob`](disk::DiskJob)s of a node on its files.
+//! - [`storage_monitor::StorageMonitor`] notices a disk that hangs or fills up, and files that are lost.
 //! - [`snapshots`] schedules the snapshots that a node writes.
 //! - [`connection_pool::ConnectionPool`] has the connections to other nodes,
 //!   [`accepted_connections::AcceptedConnections`] the accepted ones and the order of their responses.
@@ -85,4 +86,5 @@ mod snapshot_files;
 mod snapshot_trigger;
 pub mod snapshots;
 pub mod startup;
+pub mod storage_monitor;
 mod unconfirmed_responses;

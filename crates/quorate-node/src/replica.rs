@@ -27,10 +27,12 @@ use crate::batch_cache::EncodedBatch;
 pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;
 use crate::events::NodeEvent;
-use crate::io::{NodeFailure, Now};
+use crate::io::{NodeFailure, NodeInput, Now};
+use crate::metrics::{EventLoopMetrics, NodeMetrics};
 use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use crate::quorum_log::QuorumLog;
 use crate::snapshots::SnapshotContent;
+use crate::storage_monitor::StorageMonitor;
 use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// Bytes of committed batches that are applied per round: some thousand records.
@@ -167,6 +169,7 @@ pub struct Replica<C: Codec> {
     /// The engine, which runs the controller. Commands go through [`Replica::submit`].
     pub engine: Engine<C::Handler>,
     unconfirmed_responses: UnconfirmedResponses<<C::Handler as CommandHandler>::Response>,
+    storage_monitor: StorageMonitor,
     snapshot_loader: Option<C::SnapshotLoader>,
     published_end: Offset,
     /// Whether everything is published that was committed when this node started.
@@ -198,6 +201,7 @@ impl<C: Codec> Replica<C> {
             quorum: Quorum::new(quorum, recovered, rng.fork(), now, conn_ids)?,
             engine: Engine::new(controller, rng.fork(), engine),
             unconfirmed_responses: UnconfirmedResponses::new(),
+            storage_monitor: StorageMonitor::new(now.mono),
             snapshot_loader: None,
             published_end: Offset::ZERO,
             is_loaded: false,
@@ -226,8 +230,21 @@ impl<C: Codec> Replica<C> {
         self.engine.submit(id, priority, command, expires_at);
     }
 
+    /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.
+    pub fn handle(&mut self, now: Now, input: NodeInput) {
+        self.storage_monitor.handle(now, input, &mut self.quorum);
+    }
+
+    /// The current metrics of the node, except those of its requests.
+    pub fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> NodeMetrics {
+        let mut metrics = self.quorum.metrics(now, event_loop);
+        self.storage_monitor.add_to_metrics(&mut metrics);
+        metrics
+    }
+
     /// Begins a round: handles expired timers.
     pub fn begin_round(&mut self, now: Now) {
+        self.storage_monitor.tick(now, &mut self.quorum);
         self.quorum.tick(now);
         self.engine_has_run = false;
         self.has_more_committed = false;
@@ -263,7 +280,8 @@ impl<C: Codec> Replica<C> {
         if self.has_more_committed {
             return Some(MonoTime::ZERO);
         }
-        [self.quorum.deadline(), self.engine.deadline()].into_iter().flatten().min()
+        let storage = Some(self.storage_monitor.deadline());
+        [self.quorum.deadline(), self.engine.deadline(), storage].into_iter().flatten().min()
     }
 
     /// Whether everything is published that was committed when this node started.

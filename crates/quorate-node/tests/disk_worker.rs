@@ -43,7 +43,6 @@ fn durable_writes_survive_a_power_failure() {
     let done = append_two(&mut worker);
     assert!(matches!(done[..], [DiskDone::Durable { upto: DiskSeq(2) }]));
     assert_eq!(disk.sync_count(), syncs + 1, "one sync for the whole round");
-    assert!(!worker.has_unsynced_appends());
     assert_eq!(end_after_power_failure(&disk, worker), Offset(2));
 }
 
@@ -54,10 +53,10 @@ fn an_observer_syncs_appends_only_when_idle() {
     let syncs = disk.sync_count();
     let done = append_two(&mut worker);
     assert!(matches!(done[..], [DiskDone::Durable { upto: DiskSeq(2) }]));
+    worker.execute_jobs(vec![DiskJob::CheckFiles]);
     assert_eq!(disk.sync_count(), syncs);
-    assert!(worker.has_unsynced_appends());
-    assert!(worker.sync_appends().is_none());
-    assert!(!worker.has_unsynced_appends());
+
+    worker.execute_jobs(vec![DiskJob::CheckFiles]);
     assert_eq!(disk.sync_count(), syncs + 1);
     assert_eq!(end_after_power_failure(&disk, worker), Offset(2));
 }
@@ -75,11 +74,11 @@ fn an_observer_reports_a_failed_sync_and_stops_writing() {
     let disk = MemVfs::new();
     let mut worker = DiskWorker::for_observer(open_log(&disk));
     append_two(&mut worker);
+    worker.execute_jobs(vec![DiskJob::CheckFiles]);
     disk.fail_syncs(0, 1);
-    let failed = worker.sync_appends();
+    let failed = worker.execute_jobs(vec![DiskJob::CheckFiles]).pop();
     assert!(matches!(failed, Some(DiskDone::Failed { seq: DiskSeq(2), .. })), "{failed:?}");
     assert!(worker.execute_jobs(vec![append_job(3, 2)]).is_empty());
-    assert!(!worker.has_unsynced_appends());
 }
 
 #[test]

@@ -3,15 +3,22 @@
 //! Kafka's auto-join (KIP-853) also does that, but it adds every controller that is no voter, so it undoes each
 //! removal. Here the operator decides which ids are voters, and a controller only renews the directory of its own id.
 //!
-//! That takes two voter changes, a removal and an addition (`follower.rs`). Between them the log looks as if an
-//! operator had removed the voter, so the node remembers that the removal was its own.
+//! That takes two voter changes, a removal and an addition. Between them the log looks as if an operator had removed
+//! the voter. So both sides remember the addition, and either completes it if the other fails:
+//!
+//! - The request for the removal names the new disk (`follower.rs`), and the leader adds it right after the commit, even
+//!   if the node has stopped. The id thus stays among the voters: its silence is noticed, and any later disk replaces it.
+//! - The node stores that the removal was its own, and requests the addition from the next leader or from one of Kafka's.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
 //! | `Enabled` | the node requests the removal of its previous disk | `InProgress` |
-//! | `InProgress` | a voter set with its directory is committed | `Enabled` |
+//! | `InProgress` | a voter set with its directory is committed, and no later one has another | `Enabled` |
+
+use quorate_types::{NodeId, Voter};
 
 use crate::Raft;
+use crate::rpc::RemoveVoterRequest;
 
 /// Whether a controller replaces the voter that has its id and another directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,12 +55,25 @@ impl<P> Raft<P> {
         }
     }
 
+    /// The voter that the leader adds after a removal, if the request names one that could be added.
+    pub(crate) fn valid_replacement(&self, remove: &RemoveVoterRequest) -> Option<(NodeId, Voter)> {
+        let (id, voter) = (remove.voter.id, remove.replacement.as_ref()?);
+
+        // A leader resigns after its own removal.
+        let is_valid = id != self.config.local.id
+            && voter.directory.is_some()
+            && voter.kraft_versions.contains(self.kraft_version().0)
+            && self.has_default_endpoint(&voter.endpoints);
+        is_valid.then(|| (id, voter.clone()))
+    }
+
     /// Ends the replacement once the addition cannot be truncated. From then on a removal is an operator's, and it may
-    /// have arrived in the same fetch.
+    /// have arrived in the same fetch. An earlier time as a voter does not count: this disk may have been replaced, and
+    /// have returned.
     pub(crate) fn update_disk_replacement(&mut self) {
         if self.disk_replacement == DiskReplacement::InProgress
             && let Some(committed) = self.high_watermark.max(self.leader_high_watermark())
-            && self.voter_set_history.had_voter_before(self.config.local, committed)
+            && self.voter_set_history.was_last_voter_before(self.config.local, committed)
         {
             self.disk_replacement = DiskReplacement::Enabled;
         }

@@ -335,7 +335,12 @@ impl<P> Raft<P> {
             let voter = ReplicaKey::new(local.id, previous.directory);
             explain!(self, "requesting the removal of {voter}, a previous disk of this node");
             self.begin_disk_replacement();
-            let remove = Request::RemoveVoter(RemoveVoterRequest { voter });
+            let replacement = Some(Voter {
+                directory: local.directory,
+                endpoints: self.config.endpoints.clone(),
+                kraft_versions: self.config.kraft_versions,
+            });
+            let remove = Request::RemoveVoter(RemoveVoterRequest { voter, replacement });
             return self.send_request(leader, RequestKind::RemoveVoter, remove);
         }
 

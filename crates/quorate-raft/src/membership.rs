@@ -52,6 +52,8 @@ pub(crate) struct VoterChange {
     /// When the request times out.
     expires: MonoTime,
     stage: VoterChangeStage,
+    /// The voter to add once this removal is committed (`disk_replacement.rs`).
+    replacement: Option<(NodeId, Voter)>,
 }
 
 #[derive(Debug, Clone)]
@@ -124,7 +126,7 @@ impl<P> Raft<P> {
 
         explain!(self, "requesting the versions of {}, which is to become a voter", add.voter);
         let stage = VoterChangeStage::Probing { request: add, is_request_sent: false };
-        self.start_voter_change(from, VoterChangeKind::Add, stage);
+        self.start_voter_change(Some((from, VoterChangeKind::Add)), stage, None);
     }
 
     /// The checks have the order of Kafka's `AddVoterHandler`, so a request gets the same error.
@@ -158,7 +160,8 @@ impl<P> Raft<P> {
         let proposed = self.propose_voters(self.voters().without_voter(remove.voter.id));
         self.request_fetches(&proposed);
         let stage = VoterChangeStage::Confirming(proposed);
-        self.start_voter_change(from, VoterChangeKind::Remove, stage);
+        let replacement = self.valid_replacement(remove);
+        self.start_voter_change(Some((from, VoterChangeKind::Remove)), stage, replacement);
     }
 
     fn check_remove_voter(&self, voter: ReplicaKey) -> Result<(), VoterChangeResponse> {
@@ -215,7 +218,7 @@ impl<P> Raft<P> {
     }
 
     /// Whether the other voters can connect to a voter: they use the default listener.
-    fn has_default_endpoint(&self, endpoints: &[Endpoint]) -> bool {
+    pub(crate) fn has_default_endpoint(&self, endpoints: &[Endpoint]) -> bool {
         let default = self.config.endpoints.first();
         default.is_none_or(|default| endpoints.iter().any(|known| known.name == default.name))
             && !endpoints.is_empty()
@@ -223,15 +226,15 @@ impl<P> Raft<P> {
 
     fn start_voter_change(
         &mut self,
-        from: RequestId,
-        kind: VoterChangeKind,
+        pending_request: Option<(RequestId, VoterChangeKind)>,
         stage: VoterChangeStage,
+        replacement: Option<(NodeId, Voter)>,
     ) {
         let expires = self.now + self.config.request_timeout;
         if let RoleState::Leader(leader_state) = &mut self.role {
             assert!(leader_state.voter_change.is_none(), "two voter changes at a time");
             leader_state.voter_change =
-                Some(VoterChange { pending_request: Some((from, kind)), expires, stage });
+                Some(VoterChange { pending_request, expires, stage, replacement });
         }
     }
 
@@ -438,12 +441,19 @@ impl<P> Raft<P> {
     /// All records before `end` are committed, possibly including a voter change or the removal of
     /// this leader.
     pub(crate) fn on_committed(&mut self, end: Offset) {
-        if let Some(VoterChange { stage: VoterChangeStage::Appended { end: appended }, .. }) =
-            self.pending_voter_change()
-            && *appended <= end
+        if let Some(change) = self.pending_voter_change()
+            && matches!(change.stage, VoterChangeStage::Appended { end: appended } if appended <= end)
         {
+            let replacement = change.replacement.take();
             explain!(self, "the voters {} are committed", format_voters(self.voters()));
             self.finish_voter_change(VoterChangeResponse::from_error(ErrorCode::None));
+
+            // The removal is committed in this epoch, so the conditions of `check_voter_change` hold.
+            if let Some((id, voter)) = replacement {
+                let proposed = self.propose_voters(self.voters().with_voter(id, voter));
+                self.request_fetches(&proposed);
+                self.start_voter_change(None, VoterChangeStage::Confirming(proposed), None);
+            }
         }
 
         // A removed leader continues until its removal is committed. Before that, the new voters

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_types::{
-    Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VersionRange,
+    Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey, VersionRange, Voter,
 };
 
 use crate::RaftBatch;
@@ -296,6 +296,8 @@ pub struct AddVoterRequest {
 pub struct RemoveVoterRequest {
     /// The voter.
     pub voter: ReplicaKey,
+    /// The new disk of that voter, which the leader adds after the removal. Kafka's leaders ignore it.
+    pub replacement: Option<Voter>,
 }
 
 /// Updates the endpoints and versions of a voter.

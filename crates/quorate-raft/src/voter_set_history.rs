@@ -98,9 +98,10 @@ impl VoterSetHistory {
         )
     }
 
-    /// Whether a voter set before `end` contains this replica.
-    pub(crate) fn had_voter_before(&self, replica: ReplicaKey, end: Offset) -> bool {
-        self.voters.iter().any(|(at, set)| *at < end && set.contains(replica))
+    /// Whether this replica is the last one that was a voter with its id, in a voter set before `end`.
+    pub(crate) fn was_last_voter_before(&self, replica: ReplicaKey, end: Offset) -> bool {
+        let with_id = self.voters.iter().rev().filter(|(_, set)| set.contains_id(replica.id));
+        with_id.take_while(|(_, set)| set.contains(replica)).any(|(at, _)| *at < end)
     }
 
     /// The offset of the last voter set.

@@ -1,28 +1,20 @@
 //! The threads that work on a node's files.
 //!
 //! The disk thread owns the log. It writes everything that is queued, syncs once and reports, so jobs that
-//! arrive during a sync share the next one. Jobs that can wait run after the others are reported. An
-//! observer's appends are synced when the queue has been empty for a while.
+//! arrive during a sync share the next one. Jobs that can wait run after the others are reported.
 //!
 //! The background thread runs jobs that no commit waits for, one after the other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::Receiver;
 use quorate_node::background::BackgroundWorker;
 use quorate_node::disk::{DiskJob, DiskWorker};
 use quorate_node::io::NodeInput;
 use tokio_util::sync::CancellationToken;
 
 use crate::inbox::Inbox;
-
-/// The idle time of the queue after which an observer's log is synced.
-///
-/// It is longer than the 500 ms between the NoOpRecords of an idle controller. Otherwise every
-/// observer would sync for each of them.
-const IDLE_SYNC_DELAY: Duration = Duration::from_secs(2);
 
 /// Runs jobs until the queue is closed, and then closes the files. If `crashed` is set, the rest of
 /// the queue is dropped and the files are left as they are.
@@ -32,7 +24,7 @@ pub(crate) fn run_disk_jobs(
     inbox: Inbox,
     crashed: Arc<AtomicBool>,
 ) {
-    while let Some(first) = next_job(&mut worker, &jobs, &inbox) {
+    while let Ok(first) = jobs.recv() {
         let mut batch = vec![first];
         batch.extend(jobs.try_iter());
         if crashed.load(Ordering::Acquire) {
@@ -69,20 +61,4 @@ pub(crate) fn run_background_jobs(
             inbox.send_input(NodeInput::Disk(done));
         }
     }
-}
-
-/// The next job, or `None` once the queue is closed.
-fn next_job(worker: &mut DiskWorker, jobs: &Receiver<DiskJob>, inbox: &Inbox) -> Option<DiskJob> {
-    if worker.has_unsynced_appends() {
-        match jobs.recv_timeout(IDLE_SYNC_DELAY) {
-            Ok(job) => return Some(job),
-            Err(RecvTimeoutError::Disconnected) => return None,
-            Err(RecvTimeoutError::Timeout) => {
-                if let Some(failed) = worker.sync_appends() {
-                    inbox.send_input(NodeInput::Disk(failed));
-                }
-            }
-        }
-    }
-    jobs.recv().ok()
 }

@@ -535,7 +535,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
             NodeInput::Shutdown => self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
             input if self.forwarder.accepts_input(&input) => self.forwarder.handle(now.mono, input),
             // A replica looks up no host names.
-            input => self.replica.quorum.handle(now, input),
+            input => self.replica.handle(now, input),
         }
     }
 
@@ -570,7 +570,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<NodeMetrics> {
         Some(NodeMetrics {
             requests: self.connections.request_metrics(),
-            ..self.replica.quorum.metrics(now, event_loop)
+            ..self.replica.metrics(now, event_loop)
         })
     }
 }

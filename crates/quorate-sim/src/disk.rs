@@ -51,8 +51,6 @@ pub struct SimDisk {
     log: ThreadJobs,
     background: ThreadJobs,
     health: DiskHealth,
-    /// Whether a sync of deferred writes is scheduled.
-    has_idle_timer: bool,
     /// Whether writes or syncs fail, now or soon.
     has_write_fault: bool,
 }
@@ -142,23 +140,6 @@ impl SimDisk {
         self.execute_round(thread)
     }
 
-    /// Whether a sync of deferred writes has to be scheduled. Returns true only once for each sync.
-    pub fn start_idle_timer(&mut self) -> bool {
-        let unsettled = self.worker.as_ref().is_some_and(DiskWorker::has_unsynced_appends);
-        unsettled
-            && self.log.running.is_none()
-            && !std::mem::replace(&mut self.has_idle_timer, true)
-    }
-
-    /// Syncs deferred writes if the disk is idle; returns the failure, if any.
-    pub fn sync_if_idle(&mut self) -> Option<DiskDone> {
-        self.has_idle_timer = false;
-        if self.log.running.is_some() || self.health == DiskHealth::Hanging {
-            return None;
-        }
-        self.worker.as_mut()?.sync_appends()
-    }
-
     /// Changes the condition; returns the threads whose hanging round ends now.
     pub fn set_health(&mut self, health: DiskHealth) -> Vec<DiskThread> {
         self.health = health;
@@ -234,7 +215,6 @@ impl SimDisk {
         self.worker = None;
         self.log = ThreadJobs::default();
         self.background = ThreadJobs::default();
-        self.has_idle_timer = false;
     }
 }
 

@@ -1,7 +1,5 @@
 //! The simulation of disk work: when rounds of disk jobs start, and how their results are reported.
 
-use std::time::Duration;
-
 use quorate_node::disk::DiskDone;
 use quorate_node::io::NodeInput;
 use quorate_types::NodeId;
@@ -11,9 +9,6 @@ use crate::disk::DiskThread;
 use crate::queue::QueuedEvent;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
-
-/// How long a disk is idle before deferred writes are synced.
-const IDLE_TIME: Duration = Duration::from_millis(200);
 
 impl<C: SimulatedCluster> Simulation<C> {
     /// A round of disk jobs ends.
@@ -31,18 +26,6 @@ impl<C: SimulatedCluster> Simulation<C> {
         };
         self.on_disk_results(id, results)?;
         self.start_disk_round(id, thread);
-        self.drive(id)
-    }
-
-    /// A disk may have been idle for long enough to sync deferred writes.
-    pub(crate) fn on_disk_idle(&mut self, id: NodeId, pid: u64) -> CheckResult {
-        let Some(machine) = self.machines.get_mut(&id).filter(|m| m.pid == pid) else {
-            return Ok(());
-        };
-        let Some(failed) = machine.disk.sync_if_idle() else {
-            return Ok(());
-        };
-        self.on_disk_results(id, vec![failed])?;
         self.drive(id)
     }
 
@@ -72,12 +55,8 @@ impl<C: SimulatedCluster> Simulation<C> {
         let Some(machine) = self.machines.get_mut(&id) else {
             return;
         };
-        let pid = machine.pid;
         if machine.disk.start_round(thread) {
             self.schedule_disk_round_end(id, thread);
-        } else if machine.disk.start_idle_timer() {
-            let event = QueuedEvent::DiskIdle { machine: id, pid };
-            self.queue.schedule_at(self.now + IDLE_TIME, event);
         }
     }
 

@@ -63,13 +63,6 @@ pub enum QueuedEvent {
         /// The hosts that have an address.
         hosts: BTreeSet<String>,
     },
-    /// A disk may have been idle for long enough to sync deferred writes.
-    DiskIdle {
-        /// The machine.
-        machine: NodeId,
-        /// Its process id.
-        pid: u64,
-    },
     /// An interruption ends.
     EndInterruption {
         /// The machine.
@@ -137,10 +130,13 @@ mod tests {
         let mut queue = EventQueue::default();
         for (at, pid) in [(5, 1), (3, 2), (5, 3), (3, 4), (9, 5)] {
             let machine = NodeId(1);
-            queue.schedule_at(MonoTime(at), QueuedEvent::DiskIdle { machine, pid });
+            queue.schedule_at(
+                MonoTime(at),
+                QueuedEvent::DiskRoundEnd { machine, pid, thread: DiskThread::Log },
+            );
         }
         let mut order = Vec::new();
-        while let Some((at, QueuedEvent::DiskIdle { pid, .. })) = queue.pop(MonoTime(8)) {
+        while let Some((at, QueuedEvent::DiskRoundEnd { pid, .. })) = queue.pop(MonoTime(8)) {
             order.push((at.0, pid));
         }
         assert_eq!(order, [(3, 2), (3, 4), (5, 1), (5, 3)]);

@@ -182,9 +182,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.net.machine(connection, side.other())?,
                 self.net.machine(connection, side)?,
             ),
-            QueuedEvent::DiskRoundEnd { machine, .. } | QueuedEvent::DiskIdle { machine, .. } => {
-                StepNeeds::Disk(machine)
-            }
+            QueuedEvent::DiskRoundEnd { machine, .. } => StepNeeds::Disk(machine),
             QueuedEvent::Connect { from: machine, .. }
             | QueuedEvent::ConnectFailed { from: machine, .. }
             | QueuedEvent::CloseCompleted { machine, .. }
@@ -263,7 +261,6 @@ impl<C: SimulatedCluster> Simulation<C> {
             QueuedEvent::DiskRoundEnd { machine, pid, thread } => {
                 self.on_disk_round_end(machine, pid, thread)
             }
-            QueuedEvent::DiskIdle { machine, pid } => self.on_disk_idle(machine, pid),
             QueuedEvent::EndInterruption { machine } => self.end_interruption(machine),
         }
     }

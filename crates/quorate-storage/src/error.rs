@@ -49,6 +49,18 @@ pub enum StorageError {
         /// The log's directory.
         dir: PathBuf,
     },
+    /// Another program has deleted, moved, replaced or changed a file of an open log.
+    #[error(
+        "{} was {change} while the node was running; put the original back, or replace the directory \
+         as after the loss of its disk",
+        .path.display()
+    )]
+    FileChanged {
+        /// The file.
+        path: PathBuf,
+        /// What has happened to it, as a participle.
+        change: &'static str,
+    },
     /// A batch is corrupt and valid ones follow it, which a crash cannot cause.
     #[error(
         "{} is corrupt at position {position} ({error}), and a valid batch follows {}, so this is not a \

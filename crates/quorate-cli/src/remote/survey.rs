@@ -1,6 +1,6 @@
 //! Asks all controllers at once what they know. It needs no leader.
 //!
-//! The named controllers are asked first, then the voters and observers that they list. A controller of quorate adds
+//! The named controllers are asked first, then all that they know. A controller of quorate adds
 //! a [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use quorate::client::{ClientError, Connection, ConnectionConfig};
-use quorate::kafka_node::health::{HealthReport, HealthRequest};
+use quorate::kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
 use quorate::node::founding::{Answer, StatusRequest};
 use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
 use quorate::settings;
@@ -73,7 +73,7 @@ impl ControllerArgs {
         Ok(result)
     }
 
-    /// Asks the named controllers, all voters, and the controllers that observe the leader.
+    /// Asks the named controllers, and all voters, bootstrap servers and registered controllers that they know.
     pub async fn survey(&self, config: &ConnectionConfig, request: &HealthRequest) -> Survey {
         let named = self.bootstrap_controller.clone();
         let mut survey = Survey { named, results: BTreeMap::new() };
@@ -211,8 +211,32 @@ impl Controller {
 
     /// The addresses of the voters and of the other controllers that it knows.
     fn listed_addresses(&self) -> impl Iterator<Item = &String> {
-        let observers = self.report.iter().flat_map(|report| &report.observers);
-        self.voters.values().flatten().chain(observers)
+        let known = self.report.iter().flat_map(|report| &report.known_controllers);
+        self.voters.values().flatten().chain(known)
+    }
+
+    /// Its report. For a leader of Kafka's, it has only what DescribeQuorum tells.
+    pub fn leadership_report(&self) -> Option<HealthReport> {
+        if self.report.is_some() {
+            return self.report.clone();
+        }
+
+        let id = self.id()?;
+        let voter = |(id, address): (&NodeId, &Option<String>)| VoterAddress {
+            id: id.0,
+            directory_id: self.voter_directory(*id).unwrap_or(Uuid::ZERO),
+            address: address.clone(),
+            ..Default::default()
+        };
+        Some(HealthReport {
+            node_id: id.0,
+            directory_id: self.voter_directory(id).unwrap_or(Uuid::ZERO),
+            leader_id: id.0,
+            epoch: self.quorum.partition.leader_epoch,
+            has_leader: true,
+            voters: self.voters.iter().map(voter).collect(),
+            ..Default::default()
+        })
     }
 
     /// The directory that it knows for a voter. Static voters have none.

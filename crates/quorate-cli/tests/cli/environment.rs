@@ -189,6 +189,28 @@ fn controllers_from_variables_with_tls_and_sasl_replace_a_disk_and_transfer_the_
 }
 
 #[test]
+fn a_controller_that_was_started_once_without_its_volume_becomes_a_voter_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let containers = Containers::new(&directory);
+    let mut processes = [1, 2, 3].map(|id| containers.start(id));
+    containers.wait_for_voters(&[1, 2, 3]);
+    containers.wait_for_health(1, 0, &[]);
+
+    let volume = directory.path().join("volume");
+    processes[2].kill();
+    fs::rename(containers.data(3), &volume).unwrap();
+    processes[2] = containers.start(3);
+    containers.wait_for_voters(&[1, 2, 3]);
+
+    processes[2].kill();
+    fs::remove_dir_all(containers.data(3)).unwrap();
+    fs::rename(&volume, containers.data(3)).unwrap();
+    processes[2] = containers.start(3);
+    containers.wait_for_voters(&[1, 2, 3]);
+    containers.wait_for_health(1, 0, &[]);
+}
+
+#[test]
 fn the_cluster_is_not_healthy_until_a_new_disk_is_a_voter() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);

@@ -1,5 +1,7 @@
 //! `quorate health` and `quorate quorum transfer-leader`, while controllers and brokers die.
 
+use std::fs;
+
 use serde_json::Value;
 
 use crate::cluster::start_broker;
@@ -133,6 +135,56 @@ fn a_voter_that_has_lost_its_directory_is_a_problem_and_an_observer_is_a_note() 
     let lost = format!("Voter {id} has lost its directory");
     wait_for(&cluster, "health --json", 1, &[&lost, "\"notVoting\""]);
     assert_must_not_stop(&cluster, leader, &[]);
+}
+
+#[test]
+fn a_recovery_on_every_controller_is_a_split_brain() {
+    let (mut cluster, ..) = healthy_cluster(false);
+    (1..=3).for_each(|id| cluster.process_mut(id).kill());
+    for id in 1..=3 {
+        let (config, old) = (format!("c{id}.properties"), format!("old-{id}"));
+        fs::rename(cluster.path().join(format!("data-{id}")), cluster.path().join(&old)).unwrap();
+        let arguments = ["recover", "--config", &config, "--from", &old, "--execute"];
+        let output = run_quorate(cluster.path(), &arguments);
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    // A controller stops if it finds a later recovery while it starts.
+    for id in 1..=3 {
+        cluster.start(id);
+        assert!(cluster.process(id).wait_for_log(" loaded"), "{}", cluster.logs());
+    }
+
+    let printed = wait_for(&cluster, "health", 1, &["Split brain: there are 3 leaders"]);
+    assert!(!printed.contains("observer"), "{printed}");
+    assert!(assert_must_not_stop(&cluster, 1, &[]).contains("Split brain"));
+
+    // The others are found through the bootstrap servers of the first.
+    let first = format!("localhost:{}", cluster.ports[0]);
+    let health = |cluster: &ProcessCluster| {
+        run_quorate(cluster.path(), &["health", "--bootstrap-controller", &first]).status.code()
+    };
+    assert_eq!(health(&cluster), Some(1));
+    assert!(cluster.process(1).wait_for_log("Split brain"), "{}", cluster.logs());
+
+    (2..=3).for_each(|id| cluster.stop(id));
+    assert!(wait_until(|| health(&cluster) == Some(0)), "{}", cluster.logs());
+}
+
+#[test]
+fn a_directory_that_is_moved_under_its_controller_is_named_until_it_is_back() {
+    let (cluster, leader, followers) = healthy_cluster(false);
+    let (directory, moved) =
+        (cluster.path().join(format!("data-{leader}")), cluster.path().join("moved"));
+
+    fs::rename(&directory, &moved).unwrap();
+    let damaged = format!("The storage of controller {leader} is damaged");
+    wait_for(&cluster, "health", 1, &["1 problem:", &damaged, "deleted, moved or unmounted"]);
+    assert!(cluster.process(leader).wait_for_log("the storage of this node is damaged"));
+    assert_must_not_stop(&cluster, followers[0], &[]);
+
+    fs::rename(&moved, &directory).unwrap();
+    wait_for(&cluster, "health", 0, &[]);
 }
 
 /// The options of a transfer, and what it must do.

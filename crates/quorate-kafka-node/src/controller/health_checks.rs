@@ -15,7 +15,7 @@ use quorate_kafka::RequestContext;
 use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
-use quorate_node::metrics::{EventLoopMetrics, Readiness};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::DescribeQuorumResponse;
 use quorate_raft::ReadId;
@@ -25,7 +25,7 @@ use super::ControllerNode;
 use crate::health::{
     EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, broker_problems, certificate_problems,
-    default_min_isr, format_count, quorum_problems,
+    default_min_isr, format_count, quorum_problems, split_brain_problem, storage_problems,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -290,8 +290,11 @@ impl ControllerNode {
         context: &RequestContext,
     ) -> HealthReport {
         let (node, cluster_id) = (self.config().node_id, self.config().cluster_id.clone());
-        let quorum = self.replica.quorum.metrics(now, EventLoopMetrics::default()).quorum;
-        let has_leader = quorum.readiness != Readiness::NoLeader;
+        let NodeMetrics { quorum, storage, .. } =
+            self.node_metrics(now, EventLoopMetrics::default());
+        let has_leader = quorum.leader.is_some();
+        let mut own_problems = storage_problems(node, &storage);
+        own_problems.extend(split_brain_problem(node, self.split_brain.other_leaders()));
 
         let certificates = self.health_checks.certificates.as_ref().map(|source| source());
         let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);
@@ -310,8 +313,12 @@ impl ControllerNode {
             address: self.voter_address(key.id, &context.listener).map(|it| it.to_string()),
             ..Default::default()
         });
+        let known = self.known_controllers(&context.listener);
         HealthReport {
             node_id: node.0,
+            incarnation_id: self.registration.incarnation_id(),
+            leader_id: NodeId::to_wire(quorum.leader),
+            epoch: quorum.epoch.0,
             directory_id: directory_id(self.replica.quorum.config().raft.local),
             cluster_id,
             has_leader,
@@ -319,7 +326,8 @@ impl ControllerNode {
             is_joining: raft.is_joining(),
             is_unauthorized: quorum.is_unauthorized,
             voters: voters.collect(),
-            observers: self.observer_addresses(now.mono, &context.listener),
+            known_controllers: known.iter().map(Address::to_string).collect(),
+            own_problems: problems_to_wire(own_problems),
             quorum_problems: problems_to_wire(quorum_problems(has_leader, &quorum.voters)),
             certificate_problems: problems_to_wire(certificate_problems),
             metadata_end: self.published_end().0,
@@ -334,21 +342,6 @@ impl ControllerNode {
             return Some(Address::from(endpoint));
         }
         self.registered_address(id, listener)
-    }
-
-    /// The addresses of the controllers that fetch from this leader without a vote. One that replaces its disk is no
-    /// voter between the removal and the addition, so a client could not find it otherwise.
-    fn observer_addresses(&self, now: MonoTime, listener: &str) -> Vec<String> {
-        let quorum = &self.replica.quorum;
-
-        // The leader remembers an observer for minutes after it has stopped.
-        let silence_max = quorum.config().raft.fetch_timeout * 2;
-        let observers = quorum.raft().describe_quorum(now).observers.into_iter();
-        observers
-            .filter(|it| it.time_since_last_fetch.is_some_and(|time| time < silence_max))
-            .filter_map(|it| self.registered_address(it.replica.id, listener))
-            .map(|address| address.to_string())
-            .collect()
     }
 
     fn registered_address(&self, id: NodeId, listener: &str) -> Option<Address> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_node::io::Now;
-use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics, Readiness};
 use quorate_types::{NodeId, Offset};
 
 use super::ControllerNode;
@@ -15,7 +15,7 @@ impl ControllerNode {
         let quorum = &self.replica.quorum;
         let node = NodeMetrics {
             requests: self.connections.request_metrics(),
-            ..quorum.metrics(now, event_loop)
+            ..self.node_metrics(now, event_loop)
         };
         KafkaMetrics {
             controller: Some(ControllerMetrics {
@@ -30,6 +30,16 @@ impl ControllerNode {
             }),
             ..KafkaMetrics::new(node, &self.published_image, quorum.raft().kraft_version())
         }
+    }
+
+    /// The metrics that all nodes have, except those of the requests.
+    pub(super) fn node_metrics(&self, now: Now, event_loop: EventLoopMetrics) -> NodeMetrics {
+        let mut metrics = self.replica.metrics(now, event_loop);
+        let is_split = self.split_brain.other_leaders().next().is_some();
+        if is_split && metrics.quorum.readiness.is_ready() {
+            metrics.quorum.readiness = Readiness::SplitBrain;
+        }
+        metrics
     }
 
     /// The time since the last heartbeat of a broker, at most the session timeout. Only the active

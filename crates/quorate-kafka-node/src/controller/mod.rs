@@ -14,6 +14,7 @@ mod registration;
 pub(crate) mod request_limits;
 mod requests;
 pub(crate) mod scram_users;
+mod split_brain;
 mod tables_feature;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -49,6 +50,7 @@ use self::kraft_version::KRaftVersionUpgrades;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
 use self::request_limits::RejectionQuota;
+use self::split_brain::SplitBrainDetector;
 use crate::audit::RequestOutcome;
 use crate::codec::KafkaCodec;
 use crate::delta_events::{ReplayFilter, delta_events};
@@ -105,6 +107,7 @@ pub struct ControllerNode {
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
     health_checks: HealthChecks,
+    split_brain: SplitBrainDetector,
     counts: ControllerCounts,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
@@ -133,11 +136,13 @@ impl ControllerNode {
             controller.config(),
             conn_ids.clone(),
         );
+        let mut split_brain = SplitBrainDetector::new(&quorum, conn_ids.clone());
         let mut replica =
             Replica::new(quorum, controller, engine, recovered, conn_ids, &mut rng, now)?;
         if let Some(credentials) = credentials {
             replica.quorum.set_credentials(credentials.clone(), nonces.fork());
-            registration.pool.set_credentials(credentials, nonces.fork());
+            registration.pool.set_credentials(credentials.clone(), nonces.fork());
+            split_brain.pool.set_credentials(credentials, nonces.fork());
         }
 
         Ok(ControllerNode {
@@ -158,6 +163,7 @@ impl ControllerNode {
             last_feature_change: None,
             status: None,
             health_checks: HealthChecks::default(),
+            split_brain,
             counts: ControllerCounts::default(),
             is_stopping: false,
             events: VecDeque::new(),
@@ -445,7 +451,10 @@ impl Node for ControllerNode {
             input if self.registration.pool.accepts_input(&input) => {
                 self.registration.pool.handle(now.mono, input);
             }
-            input => self.replica.quorum.handle(now, input),
+            input if self.split_brain.pool.accepts_input(&input) => {
+                self.split_brain.pool.handle(now.mono, input);
+            }
+            input => self.replica.handle(now, input),
         }
     }
 
@@ -459,9 +468,11 @@ impl Node for ControllerNode {
         self.confirm_health_checks(now);
         self.run_health_scans(now);
         self.send_due_registration(now);
+        self.detect_split_brain(now);
         self.connections.drain_outputs(&mut self.outputs);
         self.replica.quorum.drain_outputs(&mut self.outputs);
         self.registration.pool.drain_outputs(&mut self.outputs);
+        self.split_brain.pool.drain_outputs(&mut self.outputs);
     }
 
     fn poll_event(&mut self) -> Option<KafkaEvent> {
@@ -478,6 +489,7 @@ impl Node for ControllerNode {
             self.registration.deadline(),
             self.authenticator.logins.deadline(),
             self.health_checks.deadline(),
+            self.split_brain.deadline(),
         ]
         .into_iter()
         .flatten()

@@ -22,7 +22,7 @@ use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
 use quorate_raft::Role;
-use quorate_types::{Backoff, IncarnationId, KRaftVersion, MonoTime, NodeId};
+use quorate_types::{Backoff, IncarnationId, KRaftVersion, MonoTime, NodeId, Uuid};
 
 use super::ControllerNode;
 
@@ -169,6 +169,11 @@ impl ControllerRegistrationManager {
             self.state = RegistrationState::Due { at: now };
             self.failures.reset();
         }
+    }
+
+    /// The id of this start of the process.
+    pub(super) fn incarnation_id(&self) -> Uuid {
+        self.request.incarnation_id
     }
 
     /// Whether that command is the registration of this node.

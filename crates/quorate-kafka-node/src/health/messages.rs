@@ -39,11 +39,17 @@ pub struct HealthReport {
     pub node_id: i32,
     /// The id of its directory.
     pub directory_id: Uuid,
+    /// The id of this start of its process.
+    pub incarnation_id: Uuid,
     /// Its cluster.
     pub cluster_id: String,
+    /// Its live leader; -1 if it has none.
+    pub leader_id: i32,
+    /// Its epoch.
+    pub epoch: i32,
     /// Whether it leads, or hears from a leader.
     pub has_leader: bool,
-    /// Whether it has also caught up with that leader, and is not joining the voters.
+    /// Whether it is [ready](quorate_node::metrics::Readiness).
     pub is_ready: bool,
     /// Whether it joins the voters, and its addition is not committed yet.
     pub is_joining: bool,
@@ -51,8 +57,10 @@ pub struct HealthReport {
     pub is_unauthorized: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
-    /// If it leads: the `host:port` of each other controller that fetches from it as an observer.
-    pub observers: Vec<String>,
+    /// The `host:port` of its bootstrap servers and of the registered controllers. Some may be gone for good.
+    pub known_controllers: Vec<String>,
+    /// The problems of its storage, and a split brain that it has noticed.
+    pub own_problems: Vec<ProblemData>,
     /// The problems of the quorum that it sees.
     pub quorum_problems: Vec<ProblemData>,
     /// The problems of its certificates.

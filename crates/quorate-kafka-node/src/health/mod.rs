@@ -4,10 +4,13 @@
 //! | Function | reports | cost |
 //! |---|---|---|
 //! | [`quorum_problems`] | no leader, silent and lagging voters | the voters |
+//! | [`storage_problems`] | a disk that hangs or is nearly full, lost files | none |
+//! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
 //! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR | the partitions |
 
+mod controllers;
 mod messages;
 mod partitions;
 mod problem;
@@ -22,6 +25,8 @@ use quorate_node::certificates::{CertificateStatus, CertificateStore};
 use quorate_node::metrics::VoterMetrics;
 use quorate_types::{NodeId, WallTime};
 
+pub(crate) use self::controllers::split_brain_problem;
+pub use self::controllers::{add_controller_problems, storage_problems};
 pub use self::messages::{HealthReport, HealthRequest, MetadataReport, ProblemData, VoterAddress};
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};
 pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, default_min_isr};

@@ -38,6 +38,12 @@ macro_rules! problem_kinds {
 problem_kinds! {
     /// The quorum has no leader.
     NoLeader = "noLeader",
+    /// Several quorums with one cluster id have a leader each.
+    SplitBrain = "splitBrain",
+    /// The disk of a controller hangs, or files of its log are lost or corrupt.
+    FailedStorage = "failedStorage",
+    /// The disk of a controller is nearly full.
+    NearlyFullDisk = "nearlyFullDisk",
     /// Too few live voters would remain.
     NoMajority = "noMajority",
     /// Its peers do not hear from a voter.
@@ -67,10 +73,18 @@ problem_kinds! {
 }
 
 impl ProblemKind {
-    /// Whether requests fail because of it. The other kinds only make the next failure worse.
+    /// Whether requests fail or data is lost because of it. The other kinds only make the next failure worse.
     pub fn is_critical(self) -> bool {
-        use ProblemKind::{ExpiredCertificate, NoLeader, OfflinePartitions, PartitionsBelowMinIsr};
-        matches!(self, NoLeader | OfflinePartitions | PartitionsBelowMinIsr | ExpiredCertificate)
+        use ProblemKind::*;
+        matches!(
+            self,
+            NoLeader
+                | SplitBrain
+                | FailedStorage
+                | OfflinePartitions
+                | PartitionsBelowMinIsr
+                | ExpiredCertificate
+        )
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_kafka_node::health::{HealthReport, HealthRequest, Problem, ProblemKind};
+use quorate_kafka_node::health::{
+    HealthReport, HealthRequest, Problem, ProblemKind, add_controller_problems, quorum_problems,
+};
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsRequest, CreateTopicsRequest, DescribeQuorumRequest, Request, Response,
@@ -54,6 +56,31 @@ fn to_report(response: Response) -> HealthReport {
 
 pub fn check_without(cluster: &mut TestCluster, asked: NodeId, node: NodeId) -> HealthReport {
     to_report(cluster.call(asked, &request_without(node)).unwrap())
+}
+
+/// What `quorate health` says about the quorum, if it reaches the controllers among `ids` that run.
+pub fn quorum_health(cluster: &mut TestCluster, ids: &[NodeId]) -> Vec<Problem> {
+    let mut request = DescribeQuorumRequest::default();
+    HealthRequest::default().add_to_request(&mut request);
+    let request = Request::from(request);
+
+    let running: Vec<NodeId> = ids.iter().copied().filter(|id| cluster.is_running(*id)).collect();
+    let responses = running.into_iter().filter_map(|id| cluster.call(id, &request));
+    let reports: Vec<HealthReport> = responses.map(to_report).collect();
+
+    let leaders = reports.iter().filter(|it| it.has_leader && it.leader_id == it.node_id);
+    let mut problems = match leaders.max_by_key(|it| it.epoch) {
+        Some(leader) => leader.quorum_problems.iter().map(Problem::from).collect(),
+        None => quorum_problems(false, &[]),
+    };
+    add_controller_problems(&mut problems, &Vec::from_iter(&reports));
+    problems
+}
+
+/// The warnings of a node that contain a text.
+pub fn warnings(cluster: &TestCluster, id: NodeId, text: &str) -> Vec<String> {
+    let events = cluster.events(id).iter().map(ToString::to_string);
+    events.filter(|event| event.contains(text)).collect()
 }
 
 pub fn problems(report: &HealthReport) -> Vec<Problem> {

@@ -216,6 +216,7 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
         longest_round_ms: Some(2.5),
     };
     metrics.controller.as_mut().unwrap().under_min_isr_partition_count = Some(0);
+    metrics.node.storage.available_bytes = Some(1);
     let text = prometheus_text(&metrics);
     for family in all_metrics() {
         let head = format!("# TYPE {} {}\n", family.name, family.kind);

@@ -48,6 +48,8 @@ pub struct NodeMetrics {
     pub quorum: QuorumMetrics,
     /// The metrics of snapshots.
     pub snapshots: SnapshotMetrics,
+    /// The state of the storage.
+    pub storage: StorageMetrics,
     /// The metrics of requests.
     pub requests: Vec<RequestMetrics>,
     /// The metrics of the event loop.
@@ -76,6 +78,36 @@ pub struct SnapshotMetrics {
     pub last_snapshot_age: Duration,
 }
 
+/// The state of a node's log directory; see [`StorageMonitor`](crate::storage_monitor::StorageMonitor).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StorageMetrics {
+    /// What is wrong with it, and a description that names the file.
+    pub fault: Option<(StorageFault, String)>,
+    /// The bytes that the node can still write, if that is known.
+    pub available_bytes: Option<u64>,
+    /// Whether they may not suffice for the next snapshot and some more records.
+    pub is_nearly_full: bool,
+}
+
+/// What is wrong with a node's storage. It is displayed as the predicate of a sentence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StorageFault {
+    /// An operation has not returned for 5 s.
+    Hanging,
+    /// A file is missing, replaced or corrupt, or cannot be used.
+    Damaged,
+}
+
+impl fmt::Display for StorageFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            StorageFault::Hanging => "hangs",
+            StorageFault::Damaged => "is damaged",
+        })
+    }
+}
+
 /// A recent duration in milliseconds; `None` without a recent value.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Latency {
@@ -90,7 +122,7 @@ pub struct Latency {
 pub struct QuorumMetrics {
     /// The state, with Kafka's name.
     pub state: &'static str,
-    /// The leader, unless the [`readiness`](Self::readiness) is [`Readiness::NoLeader`].
+    /// The leader, if this node leads a majority or its leader responds.
     pub leader: Option<NodeId>,
     /// The candidate that it voted for: itself if it leads or campaigns.
     pub vote: Option<ReplicaKey>,
@@ -102,7 +134,7 @@ pub struct QuorumMetrics {
     pub log_end: OffsetAndEpoch,
     /// All voters, in the order of their ids.
     pub voters: Vec<VoterMetrics>,
-    /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
+    /// Whether this node is ready, or why not.
     pub readiness: Readiness,
     /// Whether it has no live leader, and a peer rejects its principal with `CLUSTER_AUTHORIZATION_FAILED`.
     pub is_unauthorized: bool,
@@ -156,6 +188,10 @@ pub enum Readiness {
     CatchingUp,
     /// It has caught up and joins the voters, for example with a new disk, but its addition is not committed yet.
     Joining,
+    /// Its own storage does not work. It may have a leader.
+    Storage(StorageFault),
+    /// It leads, and so does a controller of another quorum with the same cluster id.
+    SplitBrain,
     /// It has a live leader and has caught up. It is a voter, or an observer that does not join by itself.
     Ready,
 }
@@ -170,6 +206,15 @@ impl Readiness {
 impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Readiness::Storage(fault) => {
+                return write!(
+                    f,
+                    "the storage of this node {fault}; its log names the file or the disk"
+                );
+            }
+            Readiness::SplitBrain => {
+                "split brain: another quorum with this cluster id has a leader too"
+            }
             Readiness::NoLeader => "this node has no live leader",
             Readiness::CatchingUp => "this node has not caught up with the leader",
             Readiness::Joining => "this node is joining the voters and does not vote yet",

@@ -8,12 +8,12 @@ use quorate_types::MonoTime;
 use super::Quorum;
 use crate::io::Now;
 use crate::metrics::{
-    EventLoopMetrics, Latency, NodeMetrics, QuorumMetrics, SnapshotMetrics, VoterMetrics,
-    WindowedStat,
+    EventLoopMetrics, Latency, NodeMetrics, QuorumMetrics, SnapshotMetrics, StorageMetrics,
+    VoterMetrics, WindowedStat,
 };
 
 impl Quorum {
-    /// The current metrics of the node, except those of its requests.
+    /// The current metrics of the node, except those of its requests and its storage.
     pub fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> NodeMetrics {
         let (bytes, written) = self.counts.last_snapshot;
         NodeMetrics {
@@ -24,6 +24,7 @@ impl Quorum {
                 last_snapshot_bytes: bytes,
                 last_snapshot_age: now.mono.since(written),
             },
+            storage: StorageMetrics::default(),
             requests: Vec::new(),
             event_loop,
         }

@@ -285,6 +285,16 @@ impl Quorum {
         out.extend(self.outputs.drain(..));
     }
 
+    /// Submits a job of another part of the node.
+    pub(crate) fn submit_disk_job(&mut self, job: DiskJob) {
+        self.outputs.push(NodeOutput::Disk(job));
+    }
+
+    /// Reports a warning of another part of the node.
+    pub(crate) fn warn(&mut self, text: String) {
+        self.events.push_back(QuorumEvent::Warning(text));
+    }
+
     /// Resigns as the leader of `epoch`.
     pub fn resign(&mut self, now: Now, epoch: Epoch) {
         self.step_raft(now, RaftInput::Resign { epoch });
@@ -401,6 +411,8 @@ impl Quorum {
             DiskDone::Read { token, result } => self.on_batches_read(now, token, result),
             DiskDone::Snapshot { id, result } => self.on_snapshot_progress(now, id, result),
             DiskDone::Cleaned { result } => self.on_snapshots_cleaned(now, result),
+            // These are for the `StorageMonitor`.
+            DiskDone::FilesChecked(_) | DiskDone::Verified { .. } => {}
 
             DiskDone::ReadSnapshot { token, result } => {
                 match self.disk_reads.finish_read(token) {

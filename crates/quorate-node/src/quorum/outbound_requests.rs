@@ -104,13 +104,14 @@ impl Quorum {
         now: Now,
         request: OutboundId,
         result: Result<Response, OutboundError>,
+        is_sent: bool,
     ) {
         let Some(sent) = self.outbound_requests.remove(&request) else {
             return;
         };
 
         if let Some(to) = &sent.to {
-            self.record_peer_response(now.mono, to, result.as_ref().err());
+            self.record_peer_response(now.mono, to, result.as_ref().err(), is_sent);
         }
 
         let mut peer_log = PeerLog::default();

@@ -12,8 +12,8 @@ impl Quorum {
     pub(super) fn process_pool_events(&mut self, now: Now) {
         while let Some(event) = self.pool.poll() {
             match event {
-                PoolEvent::Response { id, result, .. } => {
-                    self.on_response(now, OutboundId(id), result);
+                PoolEvent::Response { id, result, is_sent } => {
+                    self.on_response(now, OutboundId(id), result, is_sent);
                 }
                 PoolEvent::LoginFailed { address, reason } => {
                     let text = format!("cannot log in to {address}: {reason}");

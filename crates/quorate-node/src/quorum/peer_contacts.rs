@@ -32,6 +32,9 @@ pub(super) struct PeerContacts {
     watched: BTreeMap<NodeId, Contact>,
     /// The addresses whose last request got no response, and their voters if those are known.
     failed_addresses: BTreeMap<Address, Option<NodeId>>,
+    /// Those of them that have completed the handshake and then let the request time out, and when. Such a peer runs
+    /// and can be reached, but its responses wait for its disk.
+    stalled_addresses: BTreeMap<Address, MonoTime>,
     leads_since: Option<MonoTime>,
     leaderless_since: Option<MonoTime>,
     has_warned_of_no_leader: bool,
@@ -54,8 +57,16 @@ impl PeerContacts {
     }
 
     /// Whether a request to the voter has got no response since the last contact.
-    pub(super) fn is_unreachable(&self, voter: NodeId) -> bool {
+    fn has_failed(&self, voter: NodeId) -> bool {
         self.failed_addresses.values().any(|id| *id == Some(voter))
+    }
+
+    /// Whether a request has failed, and the voter is not known to run.
+    pub(super) fn is_unreachable(&self, voter: NodeId) -> bool {
+        let mut failed = self.failed_addresses.iter();
+        failed.any(|(address, id)| {
+            *id == Some(voter) && !self.stalled_addresses.contains_key(address)
+        })
     }
 
     fn watch(&mut self, now: MonoTime, voter: NodeId) {
@@ -86,7 +97,17 @@ impl Quorum {
         now: MonoTime,
         peer: &Address,
         error: Option<&OutboundError>,
+        is_sent: bool,
     ) {
+        // A timeout closes the connection, which fails the other requests at the same time. The next request is sent
+        // only after a new handshake, so a peer that cannot be reached counts as stalled only once.
+        let stalled = &mut self.peer_contacts.stalled_addresses;
+        if is_sent && error == Some(&OutboundError::TimedOut) {
+            stalled.insert(peer.clone(), now);
+        } else if stalled.get(peer) != Some(&now) {
+            stalled.remove(peer);
+        }
+
         let voter = self.node_ids.get(peer).copied();
         if matches!(error, Some(OutboundError::TimedOut | OutboundError::Disconnected)) {
             self.peer_contacts.failed_addresses.insert(peer.clone(), voter);
@@ -165,7 +186,7 @@ impl Quorum {
             .watched
             .iter()
             .filter(|(_, contact)| !contact.is_lost && now.since(contact.last_at) >= timeout)
-            .filter(|(id, _)| expects_fetches || contacts.is_unreachable(**id))
+            .filter(|(id, _)| expects_fetches || contacts.has_failed(**id))
             .map(|(id, contact)| (*id, contact.last_at))
             .collect();
 
@@ -175,7 +196,7 @@ impl Quorum {
                 id,
                 address: self.voter_address(id),
                 silent_for: now.since(last_at),
-                is_unreachable: self.peer_contacts.is_unreachable(id),
+                is_unreachable: self.peer_contacts.has_failed(id),
             }));
         }
     }
@@ -204,8 +225,12 @@ impl Quorum {
         // count for the voter with its id.
         let voters = self.raft.voters();
         let has_new_disk = voters.contains_id(self.config.raft.local.id) && !self.raft.is_voter();
-        let missing = contacts.failed_addresses.len() + usize::from(has_new_disk);
-        let may_need_recovery = missing * 2 >= voters.ids().count();
+        let (stalled, unreachable): (Vec<_>, Vec<_>) = contacts
+            .failed_addresses
+            .keys()
+            .partition(|it| contacts.stalled_addresses.contains_key(it));
+        let missing = unreachable.len() + usize::from(has_new_disk);
+        let may_need_recovery = missing > 0 && missing * 2 >= voters.ids().count();
         if contacts.has_advised_recovery || (contacts.has_warned_of_no_leader && !may_need_recovery)
         {
             return;
@@ -213,12 +238,19 @@ impl Quorum {
         contacts.has_warned_of_no_leader = true;
         contacts.has_advised_recovery = may_need_recovery;
 
-        let addresses: Vec<String> =
-            contacts.failed_addresses.keys().map(Address::to_string).collect();
-        let mut text = format!(
-            "this node reaches no leader, and nothing responds at {}",
-            addresses.join(", ")
-        );
+        let list = |addresses: &[&Address]| {
+            addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        };
+        let mut text = "this node reaches no leader".to_owned();
+        if !unreachable.is_empty() {
+            text += &format!(", and nothing responds at {}", list(&unreachable));
+        }
+        if !stalled.is_empty() {
+            text += &format!(
+                "; the nodes at {} run but do not vote, so their disks may hang: see their logs",
+                list(&stalled)
+            );
+        }
         if may_need_recovery {
             text += ". If a majority of the voters is lost or has new addresses, recover the quorum from the \
                      directories that are left: with `quorate recover`, or for a service with \

@@ -10,6 +10,7 @@ use quorate_types::{ReplicaKey, Uuid};
 
 use super::Quorum;
 use super::conversions::{METADATA_TOPIC, directory_to_wire, endpoints_to_wire};
+use super::disk_replacement::replacement_to_wire;
 
 impl Quorum {
     /// The message of a request. It names the cluster, so that a peer of another one rejects it.
@@ -47,7 +48,7 @@ impl Quorum {
                 cluster_id,
                 voter_id: remove.voter.id.0,
                 voter_directory_id: directory_to_wire(remove.voter),
-                ..Default::default()
+                unknown_tags: replacement_to_wire(remove.replacement.as_ref()),
             }),
             rpc::Request::UpdateVoter(update) => {
                 Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))

@@ -20,6 +20,7 @@ use super::conversions::{
     METADATA_TOPIC, default_error_message, endpoints_from_wire, replica_key_from_wire, single_item,
     unchecked_replica_key,
 };
+use super::disk_replacement::replacement_from_wire;
 use super::responses::fetch_snapshot_response_to_wire;
 use super::{Quorum, QuorumEvent};
 use crate::io::Now;
@@ -364,6 +365,7 @@ impl Quorum {
 
         Ok(rpc::Request::RemoveVoter(rpc::RemoveVoterRequest {
             voter: unchecked_replica_key(request.voter_id, request.voter_directory_id),
+            replacement: replacement_from_wire(&request.unknown_tags),
         }))
     }
 

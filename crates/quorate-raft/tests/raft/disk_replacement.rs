@@ -30,7 +30,10 @@ fn restart(cluster: &mut Cluster, id: NodeId) {
 }
 
 fn remove_voter(cluster: &mut Cluster, leader: NodeId, voter: ReplicaKey) {
-    cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    cluster.send_request(
+        leader,
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None }),
+    );
     cluster.wait_for_voter_count(leader, 2);
 }
 
@@ -48,8 +51,21 @@ fn a_replacement_continues_after_a_crash_between_removal_and_addition() {
     assert!(cluster.run_until(SECOND * 10, |cluster| cluster.raft(leader).voters().len() == 2));
     assert_eq!(cluster.raft(id).disk_replacement(), DiskReplacement::InProgress);
 
+    // The leader forgets the addition.
     restart(&mut cluster, id);
-    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.raft(leader).voters().contains(new)));
+    restart(&mut cluster, leader);
+    assert!(cluster.run_until(SECOND * 30, |cluster| cluster.raft(leader).voters().contains(new)));
+}
+
+#[test]
+fn the_leader_adds_a_new_disk_that_stops_after_its_request() {
+    let (mut cluster, leader, others) = idle_quorum(3);
+    let id = others[0];
+    let new = start_with_new_disk(&mut cluster, id);
+    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.raft(leader).voters().len() == 2));
+
+    cluster.crash(id, false);
+    assert!(cluster.run_until(SECOND, |cluster| cluster.raft(leader).voters().contains(new)));
 }
 
 #[test]

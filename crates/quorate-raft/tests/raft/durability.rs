@@ -135,7 +135,7 @@ fn the_response_to_a_voter_change_waits_for_the_commit() {
         cluster.set_disk_health(*id, DiskHealth::Hanging);
     }
     let voter = replica_key(others[0].0);
-    let remove = rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter });
+    let remove = rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None });
     let request = cluster.send_request(leader, remove);
     cluster.run(std::time::Duration::from_millis(500));
     assert!(!cluster.responses.contains_key(&request), "the record is on no other disk");

@@ -217,7 +217,10 @@ fn a_leader_that_removes_itself_needs_a_majority_of_the_others() {
     let leader = cluster.wait_for_leader();
     let others = followers(&cluster, leader);
     let voter = replica_key(leader.0);
-    cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    cluster.send_request(
+        leader,
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None }),
+    );
     // No voter can acknowledge the removal before two of them are cut off.
     cluster.wait_for_voter_count(leader, 4);
     // Two of the four others remain. With the leader they would be three of five.
@@ -246,8 +249,10 @@ fn removing_a_follower_does_not_decrease_the_high_watermark() {
     cluster.run(ms(50));
     let before = cluster.nodes[&leader].high_watermark;
     let voter = replica_key(others[1].0);
-    let request =
-        cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    let request = cluster.send_request(
+        leader,
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None }),
+    );
     cluster.start(others[0]);
     cluster.wait_for_voter_count(leader, 2);
     cluster.isolate(others[0]);

@@ -151,7 +151,10 @@ impl MessageGenerator {
                 rpc::Request::DescribeQuorum,
                 rpc::Request::ApiVersions,
                 rpc::Request::TransferLeader(Some(key.id)),
-                rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter: key }),
+                rpc::Request::RemoveVoter(rpc::RemoveVoterRequest {
+                    voter: key,
+                    replacement: None,
+                }),
                 rpc::Request::AddVoter(rpc::AddVoterRequest {
                     voter: key,
                     endpoints: vec![endpoint(4)],

@@ -21,7 +21,7 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     cluster.run_until(SECOND * 10, |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
     let voter = replica_key(followers(&cluster, leader)[0].0);
-    let remove = || rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter });
+    let remove = || rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None });
     let too_early = cluster.send_request(leader, remove());
     cluster.run(ms(2));
     let too_early = cluster.responses.remove(&too_early);
@@ -45,7 +45,7 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     let voter = replica_key(others[1].0);
     let second = cluster.send_and_expect_response(
         leader,
-        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }),
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None }),
     );
     assert_eq!(
         second,
@@ -63,8 +63,10 @@ fn a_voter_that_missed_its_removal_becomes_an_observer() {
     let gone = followers(&cluster, leader)[0];
     cluster.isolate(gone);
     let voter = replica_key(gone.0);
-    let request =
-        cluster.send_request(leader, rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter }));
+    let request = cluster.send_request(
+        leader,
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None }),
+    );
     assert!(cluster.run_until(SECOND * 2, |cluster| { cluster.responses.contains_key(&request) }));
     cluster.run(SECOND * 20);
     let epoch = cluster.raft(leader).epoch();
@@ -185,7 +187,7 @@ fn a_removed_voter_campaigns_although_a_voter_update_follows_its_uncommitted_rem
         let removed = cluster.wait_for_leader();
         let [successor, third, fourth] = followers(&cluster, removed)[..] else { panic!() };
 
-        let remove = rpc::RemoveVoterRequest { voter: replica_key(removed.0) };
+        let remove = rpc::RemoveVoterRequest { voter: replica_key(removed.0), replacement: None };
         cluster.send_request(removed, rpc::Request::RemoveVoter(remove));
         cluster.wait_for_voter_count(removed, 3);
         for id in [third, fourth] {

@@ -193,7 +193,7 @@ fn send_forged_request(
                     ack_when_committed: true,
                 })
             } else {
-                rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter })
+                rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None })
             };
             (parse_required(args, "at")?, request)
         }

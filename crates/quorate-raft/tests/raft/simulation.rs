@@ -188,7 +188,7 @@ fn change_voters(cluster: &mut Cluster, asked: NodeId, changed: NodeId) {
     }
     let voter = replica_key(changed.0);
     let request = if cluster.raft(asked).voters().contains(voter) {
-        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter })
+        rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None })
     } else {
         rpc::Request::AddVoter(rpc::AddVoterRequest {
             voter,

@@ -34,7 +34,10 @@ fn start_empty_controller(cluster: &mut Cluster, id: NodeId, auto_join: bool) ->
 }
 
 fn removal(id: NodeId) -> rpc::Request {
-    rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter: replica_key(id.0) })
+    rpc::Request::RemoveVoter(rpc::RemoveVoterRequest {
+        voter: replica_key(id.0),
+        replacement: None,
+    })
 }
 
 fn addition(voter: ReplicaKey) -> rpc::Request {

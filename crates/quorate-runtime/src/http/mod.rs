@@ -3,7 +3,7 @@
 //! | Path | 200 | 503 |
 //! |---|---|---|
 //! | `/livez` | the node starts, or its event loop runs | the event loop has ended, or has been silent for 15 s |
-//! | `/readyz` | the node knows a leader, and its log has caught up | otherwise |
+//! | `/readyz` | the node knows a leader, its log has caught up, and its storage works | otherwise |
 //! | `/metrics` | the metrics in Prometheus' text format | the node has none yet, has stopped, or is busy |
 //! | `/status.json` | the data of the status page | as `/metrics` |
 //!

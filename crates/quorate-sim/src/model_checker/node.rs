@@ -468,5 +468,5 @@ pub fn add_voter_request(node: NodeId) -> rpc::Request {
 /// A request to remove a voter.
 pub fn remove_voter_request(node: NodeId) -> rpc::Request {
     let voter = replica_key(node, true);
-    rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter })
+    rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None })
 }

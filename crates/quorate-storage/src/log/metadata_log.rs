@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_protocol::batch::{BatchError, BatchHeader};
 use quorate_types::{Epoch, KRaftVersion, Offset, OffsetAndEpoch};
 
+use super::file_check::SmallFiles;
 use super::leader_epochs::EpochStarts;
 use super::shared_log::{Segment, SharedLogState};
 use super::sparse_index::SparseIndex;
@@ -52,7 +53,7 @@ const EMPTY_PRODUCER_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0
 #[derive(Debug)]
 pub struct MetadataLog {
     pub(super) vfs: Arc<dyn Vfs>,
-    log_dir: PathBuf,
+    pub(super) log_dir: PathBuf,
     /// `__cluster_metadata-0`.
     pub(super) partition_dir: PathBuf,
     config: LogConfig,
@@ -66,6 +67,7 @@ pub struct MetadataLog {
     /// The number of snapshots created so far, which makes the names of temporary files unique.
     pub(super) snapshots_created: u64,
     lock: Arc<dyn LockGuard>,
+    pub(super) small_files: SmallFiles,
 }
 
 impl MetadataLog {
@@ -79,6 +81,7 @@ impl MetadataLog {
         has_vote_marker: bool,
     ) -> MetadataLog {
         MetadataLog {
+            small_files: SmallFiles::read(&*vfs, &log_dir),
             vfs,
             partition_dir: log_dir.join(file_names::METADATA_PARTITION_DIR),
             log_dir,
@@ -153,6 +156,7 @@ impl MetadataLog {
             let path = log.partition_dir.join(file_names::QUORUM_STATE);
             let bytes = state.encode(kraft_version);
             replace_file(&*log.vfs, &path, &bytes).context("write", &path)?;
+            log.small_files.on_replaced(path, bytes);
 
             // The marker follows the vote. In the other order a crash in between would look like a
             // lost vote.

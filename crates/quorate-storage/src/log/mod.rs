@@ -1,6 +1,7 @@
 //! The metadata log of a node: segments, snapshots and `quorum-state` in one directory.
 
 mod config;
+mod file_check;
 mod leader_epochs;
 mod metadata_log;
 mod open_log;

@@ -9,7 +9,10 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_types::Rng;
 
 use super::simulated_disk::{FileId, SimulatedDisk};
-use super::{DirEntry, LockGuard, OpenMode, Vfs, VfsFile};
+use super::{DirEntry, DiskSpace, LockGuard, OpenMode, Vfs, VfsFile};
+
+/// The size that a disk reports while its space is limited.
+const TOTAL_BYTES: u64 = 1 << 30;
 
 /// A simulated disk; clones share it.
 ///
@@ -173,6 +176,12 @@ impl Vfs for MemVfs {
         }
         Ok(Box::new(MemLock { vfs: self.clone(), path: path.to_path_buf(), crashes: disk.crashes }))
     }
+
+    fn space(&self, _: &Path) -> io::Result<Option<DiskSpace>> {
+        let limit = self.disk().faults.free_space;
+        Ok(limit
+            .map(|left| DiskSpace { available_bytes: left, total_bytes: left.max(TOTAL_BYTES) }))
+    }
 }
 
 #[derive(Debug)]
@@ -201,6 +210,10 @@ impl VfsFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         self.vfs.disk().sync(self.id)
+    }
+
+    fn identity(&self) -> io::Result<Option<u128>> {
+        Ok(Some(self.id.into()))
     }
 }
 

@@ -41,6 +41,15 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
+/// The size of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The bytes that this process can still write.
+    pub available_bytes: u64,
+    /// The bytes that it holds when it is full.
+    pub total_bytes: u64,
+}
+
 /// A file system. [`conformance`] checks everything that this crate relies on.
 pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
@@ -70,6 +79,12 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
 
     /// Whether a file exists.
     fn exists(&self, path: &Path) -> bool;
+
+    /// The space for new files in a directory, if it is known. It is an error if the directory is read-only.
+    fn space(&self, dir: &Path) -> io::Result<Option<DiskSpace>> {
+        let _ = dir;
+        Ok(None)
+    }
 
     /// The content of a file. The error is `InvalidData` if it is longer than `limit` bytes.
     fn read_all(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
@@ -109,6 +124,12 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
 
     /// Makes the content and the length durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// A number that is equal for two open handles only if they belong to one file, such as its device and inode.
+    /// Without it, a node does not notice that a file was replaced by another one of the same length.
+    fn identity(&self) -> io::Result<Option<u128>> {
+        Ok(None)
+    }
 }
 
 /// Holds a lock until it is dropped.

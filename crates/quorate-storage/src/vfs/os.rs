@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -86,6 +86,24 @@ impl Vfs for OsVfs {
         try_lock_file(&file)?;
         Ok(Box::new(OsLock(file)))
     }
+
+    #[cfg(all(target_os = "linux", feature = "write"))]
+    #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
+    fn space(&self, dir: &Path) -> io::Result<Option<super::DiskSpace>> {
+        nix::unistd::eaccess(dir, nix::unistd::AccessFlags::W_OK)?;
+        let Ok(stats) = nix::sys::statvfs::statvfs(dir) else {
+            return Ok(None);
+        };
+
+        // Free blocks are of no use without a free inode. Some file systems count neither.
+        let has_inodes = stats.files() == 0 || stats.files_available() > 0;
+        let bytes = |blocks| u64::from(blocks).saturating_mul(u64::from(stats.fragment_size()));
+        let space = super::DiskSpace {
+            available_bytes: if has_inodes { bytes(stats.blocks_available()) } else { 0 },
+            total_bytes: bytes(stats.blocks()),
+        };
+        Ok(Some(space).filter(|space| space.total_bytes > 0))
+    }
 }
 
 /// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It belongs to the
@@ -154,6 +172,11 @@ impl VfsFile for OsFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn identity(&self) -> io::Result<Option<u128>> {
+        let metadata = self.0.metadata()?;
+        Ok(Some(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino())))
     }
 }
 

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::kafka_node::health::{
-    HealthRequest, Problem, ProblemKind, UNAUTHORIZED_HINT, quorum_problems,
+    HealthRequest, Problem, ProblemKind, UNAUTHORIZED_HINT, add_controller_problems,
+    quorum_problems,
 };
 use quorate::types::NodeId;
 
@@ -19,6 +20,12 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings 
         return findings;
     }
     findings.check_controllers(survey);
+    findings.check_own_problems(survey);
+
+    // Everything else would describe only one of the quorums.
+    if findings.problems.iter().any(|it| it.kind == ProblemKind::SplitBrain) {
+        return findings;
+    }
     if survey.leader().is_some() {
         findings.check_observers(survey);
     }
@@ -135,16 +142,28 @@ impl Findings {
         }
     }
 
-    /// Adds what each controller says about itself.
+    /// Adds the problems of the controllers' storage, and their disagreements about the leader.
+    pub(super) fn check_own_problems(&mut self, survey: &Survey) {
+        let reports: Vec<_> =
+            survey.controllers().filter_map(Controller::leadership_report).collect();
+        add_controller_problems(&mut self.problems, &Vec::from_iter(&reports));
+    }
+
+    /// Adds the controllers that are not ready, and the problems of their certificates.
     fn check_controllers(&mut self, survey: &Survey) {
         let reports = survey.controllers().filter_map(|it| it.report.as_ref());
-        let reports: BTreeMap<_, _> = reports.map(|it| (NodeId(it.node_id), it)).collect();
+        let reports: BTreeMap<_, _> =
+            reports.map(|it| ((NodeId(it.node_id), it.incarnation_id), it)).collect();
         let leader = survey.leader().and_then(Controller::id);
 
-        for (&id, report) in &reports {
+        for (&(id, _), report) in &reports {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
 
-            let (kind, fact) = if report.is_unauthorized {
+            let mut own_problems = report.own_problems.iter().map(Problem::from);
+            let (kind, fact) = if own_problems.any(|it| it.kind.is_critical()) {
+                // That is the reason why it is not ready.
+                continue;
+            } else if report.is_unauthorized {
                 (ProblemKind::LaggingController, "reaches no leader")
             } else if report.is_joining && leader.is_some() {
                 (ProblemKind::NotVoting, "is joining the voters and does not vote yet")

@@ -19,8 +19,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Say what is wrong with the cluster, or whether a node may be stopped.
 ///
-/// It asks every controller, so it also works without a leader. It reports voters that are silent or have lost their
-/// directory, addresses that cannot be reached, fenced brokers, partitions that are offline or below their minimum ISR,
+/// It asks every controller, so it also works without a leader. It reports several leaders, voters that are silent or have
+/// lost their directory, disks that hang or are nearly full, lost files, addresses that cannot be reached,
+/// fenced brokers, partitions that are offline or below their minimum ISR,
 /// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. It needs Describe on
 /// the cluster.
 #[derive(Debug, Args)]

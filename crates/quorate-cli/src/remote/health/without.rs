@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::kafka_node::health::{HealthRequest, Problem, ProblemKind};
+use quorate::kafka_node::health::{HealthReport, HealthRequest, Problem, ProblemKind};
 use quorate::types::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -23,8 +23,16 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     let Some(leader) = survey.leader() else {
         findings.check_quorum(survey);
         findings.check_addresses(survey);
+        findings.check_own_problems(survey);
         return findings;
     };
+
+    // One of several quorums cannot tell what the brokers of the others need.
+    findings.check_own_problems(survey);
+    findings.problems.retain(|problem| problem.kind == ProblemKind::SplitBrain);
+    if !findings.problems.is_empty() {
+        return findings;
+    }
 
     findings.check_majority(survey, leader, node).await;
     findings.check_restart(survey, node);
@@ -89,6 +97,9 @@ impl Findings {
                 Ok(voter) if voter.report.as_ref().is_some_and(|report| report.is_joining) => {
                     obstacles.push(format!("the addition of voter {id} is not committed"));
                 }
+                Ok(voter) if voter.report.as_ref().is_some_and(has_failed_storage) => {
+                    obstacles.push(format!("the storage of voter {id} does not work"));
+                }
                 Ok(voter) if voter.report.as_ref().is_some_and(|report| !report.is_ready) => {
                     obstacles.push(format!("voter {id} has not caught up"));
                 }
@@ -116,6 +127,10 @@ impl Findings {
         self.problems
             .push(Problem { detail, ..Problem::new(ProblemKind::NoMajority, None, summary) });
     }
+}
+
+fn has_failed_storage(report: &HealthReport) -> bool {
+    report.own_problems.iter().any(|it| Problem::from(it).kind == ProblemKind::FailedStorage)
 }
 
 /// The candidates that have had the leader's whole log after the survey. Waits a moment for `wanted` of them.

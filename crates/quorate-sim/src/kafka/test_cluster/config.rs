@@ -9,7 +9,7 @@ use quorate_kafka::{ControllerConfig, KafkaController, Plugins};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::controller::ControllerNode;
 use quorate_node::io::{Address, Now};
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, read_disk_replacement};
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_storage::vfs::MemVfs;
@@ -32,6 +32,8 @@ pub struct MachineConfig {
     pub static_voters: Option<VoterSet>,
     /// `controller.quorum.auto.join.enable`
     pub auto_join: bool,
+    /// Whether a controller replaces the voter with its id and another directory, as one that starts from variables does.
+    pub replaces_previous_disk: bool,
     /// When the node writes snapshots and deletes old segments.
     pub snapshot_config: SnapshotConfig,
     /// The segments of its log.
@@ -58,6 +60,7 @@ impl MachineConfig {
             bootstrap_servers: Vec::new(),
             static_voters: None,
             auto_join: false,
+            replaces_previous_disk: false,
             snapshot_config: SnapshotConfig::default(),
             log_config: LogConfig::default(),
             noop_interval: Some(Duration::from_millis(500)),
@@ -84,7 +87,10 @@ impl MachineConfig {
         let cluster_id = properties.cluster_id.ok_or("meta.properties has no cluster id")?;
         let state = initial_raft_state(recovered, self.static_voters.clone(), self.is_controller)?;
         let local = ReplicaKey::new(self.node_id, properties.directory);
-        let quorum = self.quorum_config(local, cluster_id);
+        let mut quorum = self.quorum_config(local, cluster_id);
+        if self.replaces_previous_disk {
+            quorum.raft.disk_replacement = read_disk_replacement(vfs, dir);
+        }
         let incarnation = IncarnationId(rng.uuid());
 
         if self.is_controller {

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 /// What only the leader knows.
 #[derive(Debug, Default)]
 pub(super) struct LeaderView {
-    /// The problems of the quorum, and those of the leader's certificates.
+    /// The problems of the quorum, and those of the leader itself.
     pub(super) problems: Vec<Problem>,
     /// The records that each voter lacks, if it has fetched from this leader.
     pub(super) lags: BTreeMap<NodeId, u64>,
@@ -47,7 +47,11 @@ impl LeaderView {
         let voters = partition.current_voters.iter().filter(|voter| voter.log_end_offset >= 0);
         let end = voters.clone().map(|voter| voter.log_end_offset).max()?;
         let lags = voters.map(|it| (NodeId(it.replica_id), end.abs_diff(it.log_end_offset)));
-        let problems = report.quorum_problems.iter().chain(&report.certificate_problems);
+        let problems = report
+            .own_problems
+            .iter()
+            .chain(&report.quorum_problems)
+            .chain(&report.certificate_problems);
         Some(LeaderView { problems: problems.map(Problem::from).collect(), lags: lags.collect() })
     }
 }

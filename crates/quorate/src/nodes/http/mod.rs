@@ -166,6 +166,7 @@ impl NodeReport for ControllerReport {
             shows_names: page.shows_names,
             now: self.metrics.node.timestamp,
             quorum,
+            storage: &self.metrics.node.storage,
             leader_view,
             is_view_denied,
             certificates: self.certificates.status(),

@@ -4,11 +4,12 @@
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
     ProblemKind, UNAUTHORIZED_HINT, broker_problems, certificate_problems, quorum_problems,
+    storage_problems,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::Address;
-use quorate_node::metrics::{QuorumMetrics, Readiness, VoterMetrics};
+use quorate_node::metrics::{QuorumMetrics, Readiness, StorageMetrics, VoterMetrics};
 use quorate_types::{NodeId, WallTime};
 use serde_json::{Value, json};
 
@@ -28,6 +29,7 @@ pub(super) struct Status<'a> {
     pub(super) shows_names: bool,
     pub(super) now: WallTime,
     pub(super) quorum: &'a QuorumMetrics,
+    pub(super) storage: &'a StorageMetrics,
     /// `None` on the leader itself.
     pub(super) leader_view: Option<LeaderView>,
     /// Whether the leader has denied the request for its view.
@@ -76,6 +78,12 @@ impl Status<'_> {
             None => quorum_problems(true, &self.quorum.voters),
         };
 
+        problems.extend(storage_problems(self.node, self.storage));
+        if self.quorum.readiness == Readiness::SplitBrain {
+            let summary = "Split brain: another quorum with this cluster id has a leader too; `quorate health` names it";
+            problems.push(Problem::new(ProblemKind::SplitBrain, Some(self.node), summary));
+        }
+
         // The others may have a leader. Only `quorate health` asks them.
         if self.quorum.leader.is_none() {
             let mut summary = "This controller reaches no leader".to_owned();
@@ -123,6 +131,7 @@ impl Status<'_> {
             "highWatermark": self.quorum.high_watermark.map(|offset| offset.0),
             "isReady": self.quorum.readiness.is_ready(),
             "isJoining": self.quorum.readiness == Readiness::Joining,
+            "isCatchingUp": self.quorum.readiness == Readiness::CatchingUp,
             "hasLeaderView": leader == Some(self.node) || self.leader_view.is_some(),
             "isViewDenied": self.is_view_denied,
             "voters": Value::from_iter(self.quorum.voters.iter().map(voter_json)),

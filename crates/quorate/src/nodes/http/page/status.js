@@ -83,7 +83,7 @@ function showVerdict({ node, problems, quorum }) {
     element("h2", headline),
     element("ul", problems.map((problem) => element(`li.name.${level(problem)}`, problem.text))),
     quorum.isJoining && element("p.note", "This controller is joining the voters and does not vote yet."),
-    !quorum.isReady && !quorum.isJoining && element("p.note",
+    (quorum.isCatchingUp || quorum.leader === null) && element("p.note",
       quorum.leader === null
         ? "Its brokers and partitions may be out of date. The command “quorate health” tells whether the others have a leader."
         : "This controller is catching up, so its brokers and partitions may be out of date."),

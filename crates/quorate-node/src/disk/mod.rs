@@ -5,8 +5,10 @@
 //! write or sync is final. Jobs that the log must not wait for run in the
 //! [background](DiskJob::is_background) on another thread, by a [`BackgroundWorker`].
 //!
-//! The worker of an observer reports appends before it syncs them, and syncs when it is idle: nobody relies
-//! on the log of an observer, and it can fetch lost records again.
+//! The worker of an observer reports appends before it syncs them, and syncs during some [checks](DiskJob::CheckFiles):
+//! nobody relies on the log of an observer, and it can fetch lost records again.
+
+mod file_checks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use quorate_types::{
     WallTime,
 };
 
+pub use self::file_checks::FileCheck;
+use self::file_checks::FileChecks;
 use crate::background::BackgroundWorker;
 use crate::founding::Founding;
 use crate::replica::CodecError;
@@ -86,6 +90,15 @@ pub enum DiskJob {
         /// Its content.
         content: Bytes,
     },
+    /// Check that the files are in place and can be written; completed by [`DiskDone::FilesChecked`].
+    CheckFiles,
+    /// Verify the checksums of a few batches; completed by [`DiskDone::Verified`].
+    Verify {
+        /// The result of the last such job.
+        from: Offset,
+        /// The end of the records that are committed and durable.
+        end: Offset,
+    },
 }
 
 impl DiskJob {
@@ -98,12 +111,16 @@ impl DiskJob {
     /// [`DiskWorker`] and in an order of their own.
     pub fn is_background(&self) -> bool {
         match self {
-            DiskJob::Read { .. } | DiskJob::ReadSnapshot { .. } | DiskJob::Clean { .. } => true,
+            DiskJob::Read { .. }
+            | DiskJob::ReadSnapshot { .. }
+            | DiskJob::Clean { .. }
+            | DiskJob::Verify { .. } => true,
             // Creating and publishing a snapshot change the directory of the log.
             DiskJob::Snapshot { step, .. } => matches!(step, SnapshotStep::NextBatch),
-            DiskJob::Write { .. } | DiskJob::SetMarker { .. } | DiskJob::WriteOnClose { .. } => {
-                false
-            }
+            DiskJob::Write { .. }
+            | DiskJob::SetMarker { .. }
+            | DiskJob::WriteOnClose { .. }
+            | DiskJob::CheckFiles => false,
         }
     }
 }
@@ -219,6 +236,13 @@ pub enum DiskDone {
         /// error.
         result: Result<Option<OffsetAndEpoch>, DiskJobError>,
     },
+    /// The files were checked.
+    FilesChecked(FileCheck),
+    /// Batches were verified.
+    Verified {
+        /// Where to continue, or the file that is damaged and the error.
+        result: Result<Offset, DiskJobError>,
+    },
 }
 
 /// Why a [`DiskJob`] has failed. The causes are shared, because one failure can be reported twice.
@@ -256,8 +280,7 @@ pub struct DiskWorker {
     write_on_close: BTreeMap<&'static str, Bytes>,
     /// The last executed write.
     last_write: DiskSeq,
-    /// The last append that was reported before its sync.
-    unsynced_append: Option<DiskSeq>,
+    file_checks: FileChecks,
     is_observer: bool,
     has_failed: bool,
 }
@@ -271,7 +294,7 @@ impl DiskWorker {
             incoming_snapshot: None,
             write_on_close: BTreeMap::new(),
             last_write: DiskSeq::default(),
-            unsynced_append: None,
+            file_checks: FileChecks::default(),
             is_observer: false,
             has_failed: false,
         }
@@ -290,7 +313,9 @@ impl DiskWorker {
 
     /// Executes jobs: the writes in order with one sync, then the reads, then the jobs that can wait. After
     /// a failed write nothing more is written.
-    pub fn execute_jobs(&mut self, jobs: Vec<DiskJob>) -> Vec<DiskDone> {
+    pub fn execute_jobs(&mut self, mut jobs: Vec<DiskJob>) -> Vec<DiskDone> {
+        let has_check = self.begin_file_check(&mut jobs);
+
         let mut done = Vec::new();
         let mut others = Vec::new();
         let mut written = None;
@@ -329,7 +354,6 @@ impl DiskWorker {
             && !self.has_failed
         {
             if self.is_observer {
-                self.unsynced_append = Some(upto);
                 done.push(DiskDone::Durable { upto });
             } else {
                 done.push(self.sync_log(upto));
@@ -345,36 +369,25 @@ impl DiskWorker {
                 job => done.extend(self.background_worker.execute_job(job)),
             }
         }
+
+        if has_check && !self.has_failed {
+            done.push(self.finish_file_check());
+        }
         done
-    }
-
-    /// Whether reported appends wait for [`sync_appends`](DiskWorker::sync_appends).
-    pub fn has_unsynced_appends(&self) -> bool {
-        self.unsynced_append.is_some() && !self.has_failed
-    }
-
-    /// Syncs appends that are already reported. Returns only a failure.
-    pub fn sync_appends(&mut self) -> Option<DiskDone> {
-        let upto = self.unsynced_append.take()?;
-        if self.has_failed {
-            return None;
-        }
-
-        match self.sync_log(upto) {
-            failed @ DiskDone::Failed { .. } => Some(failed),
-            _ => None,
-        }
     }
 
     /// Closes the log.
     ///
     /// # Errors
-    /// If the last sync or one of the final writes fails.
+    /// If the last sync or one of the final writes fails, or the log is no longer in its directory.
     pub fn close(self) -> Result<(), StorageError> {
         // The failure is already reported. The final files must not suggest a clean shutdown.
         if self.has_failed {
             return Ok(());
         }
+
+        // The directory may be that of another process by now.
+        self.log.check_last_segment()?;
 
         let (vfs, directory) = self.log.vfs_and_log_dir();
         self.log.close()?;

@@ -1,0 +1,243 @@
+//! Notices another quorum with the id of this cluster, as after `quorate recover` or `format --standalone` on several
+//! controllers. Raft never would, because neither quorum sends requests to the other.
+//!
+//! The leader probes the controllers that it knows and that do not fetch from it as voters: bootstrap servers, registered
+//! controllers and silent voters. A probe is a fetch without a replica id. It changes nothing at its receiver, needs no
+//! further permission, and Kafka's controllers respond to it too.
+//!
+//! 1. A fetch in epoch 0 is rejected with the leader and the epoch that the receiver knows.
+//! 2. If that is not this leader, the next fetch has that epoch, and the address of that leader is probed too.
+//! 3. Only a leader serves such a fetch. One that was replaced resigns within 1.5 fetch timeouts, and so does this one.
+//!    So two served fetches in a row, further apart than that, show two quorums.
+//!
+//! Both leaders warn and are not ready. Neither stops, because only an operator knows which log is the right one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
+use quorate_node::events::NodeEvent;
+use quorate_node::io::{Address, Now};
+use quorate_node::metrics::EventLoopMetrics;
+use quorate_node::quorum::QuorumConfig;
+use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
+use quorate_protocol::messages::{FetchRequest, FetchResponse, Response};
+use quorate_raft::Role;
+use quorate_types::{Epoch, MonoTime, NodeId, Uuid};
+
+use super::ControllerNode;
+use crate::health::split_brain_problem;
+
+/// The time between two probes of an address, in fetch timeouts.
+const PROBE_FETCH_TIMEOUTS: u32 = 2;
+
+/// The number of probes in a row that another leader has to serve.
+const SERVED_PROBES_MIN: u32 = 2;
+
+/// Far more than a cluster has controllers. The addresses come from the network.
+const ADDRESSES_MAX: usize = 64;
+
+/// The warning is repeated, because every change until the repair may be lost.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The probes of a leader; see the [module](self).
+pub(super) struct SplitBrainDetector {
+    /// It is not Raft's pool, so that Raft takes no epoch from another quorum.
+    pub(super) pool: ConnectionPool,
+    /// The epoch that this controller leads, and the time of the next probes.
+    schedule: Option<(Epoch, MonoTime)>,
+    peers: BTreeMap<Address, Peer>,
+    last_request_id: u64,
+    /// When the warning is repeated; `None` if there is no split brain.
+    next_warning_at: Option<MonoTime>,
+}
+
+/// What the probes of an address have found.
+#[derive(Default)]
+struct Peer {
+    request_id: u64,
+    /// The leader that it names, unless that is this controller.
+    other_leader: Option<NamedLeader>,
+    served_probes: u32,
+}
+
+struct NamedLeader {
+    id: NodeId,
+    epoch: Epoch,
+    address: Option<Address>,
+}
+
+impl SplitBrainDetector {
+    pub(super) fn new(config: &QuorumConfig, conn_ids: ConnIdAllocator) -> SplitBrainDetector {
+        let client_id = format!("raft-client-{}", config.raft.local.id);
+        SplitBrainDetector {
+            pool: ConnectionPool::new(client_id, config.raft.fetch_timeout, conn_ids),
+            schedule: None,
+            peers: BTreeMap::new(),
+            last_request_id: 0,
+            next_warning_at: None,
+        }
+    }
+
+    /// The leaders of other quorums. One with several addresses may appear several times.
+    pub(super) fn other_leaders(&self) -> impl Iterator<Item = (NodeId, &Address)> {
+        let leading = self.peers.iter().filter(|(_, peer)| peer.served_probes >= SERVED_PROBES_MIN);
+        leading.filter_map(|(address, peer)| Some((peer.other_leader.as_ref()?.id, address)))
+    }
+
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        [self.schedule.map(|(_, at)| at), self.pool.deadline()].into_iter().flatten().min()
+    }
+}
+
+impl ControllerNode {
+    /// Handles the responses to probes, and sends those that are due.
+    pub(super) fn detect_split_brain(&mut self, now: Now) {
+        self.split_brain.pool.tick(now.mono);
+        while let Some(event) = self.split_brain.pool.poll() {
+            if let PoolEvent::Response { id, result, .. } = event {
+                self.on_probe_response(now.mono, id, result.ok());
+            }
+        }
+
+        let (quorum, detector) = (&self.replica.quorum, &mut self.split_brain);
+        let led_epoch = (quorum.raft().role() == Role::Leader).then(|| quorum.raft().epoch());
+        let next_at = now.mono + quorum.config().raft.fetch_timeout * PROBE_FETCH_TIMEOUTS;
+        match detector.schedule {
+            Some((epoch, at)) if Some(epoch) == led_epoch => {
+                if at <= now.mono {
+                    detector.schedule = Some((epoch, next_at));
+                    self.send_probes(now);
+                    self.report_split_brain(now.mono);
+                }
+            }
+            // The evidence counts only while this controller leads without a break.
+            _ => {
+                detector.schedule = led_epoch.map(|epoch| (epoch, next_at));
+                detector.peers.clear();
+                detector.next_warning_at = None;
+            }
+        }
+    }
+
+    /// The controllers that this one knows apart from the voters, with their addresses on a listener. They may be gone.
+    pub(super) fn known_controllers(&self, listener: &str) -> BTreeSet<Address> {
+        let registered = self.published_image.controllers().flat_map(|it| &it.endpoints);
+        let registered = registered.filter(|endpoint| endpoint.name == listener);
+        let registered = registered.map(|it| Address::new(it.host.clone(), it.port));
+
+        // These addresses are those of the controllers' own listener.
+        let config = self.replica.quorum.config();
+        let named = self.split_brain.peers.values().filter_map(|it| it.other_leader.as_ref());
+        let others =
+            config.bootstrap_servers.iter().chain(named.filter_map(|it| it.address.as_ref()));
+        let others = others.filter(|_| listener == config.listener).cloned();
+        others.chain(registered).take(ADDRESSES_MAX).collect()
+    }
+
+    fn send_probes(&mut self, now: Now) {
+        let (quorum, config) = (&self.replica.quorum, self.replica.quorum.config());
+        let mut addresses = self.known_controllers(&config.listener);
+        for voter in quorum.metrics(now, EventLoopMetrics::default()).quorum.voters {
+            match voter.address {
+                Some(address) if voter.is_silent => drop(addresses.insert(address)),
+                Some(address) => drop(addresses.remove(&address)),
+                None => {}
+            }
+        }
+        addresses.retain(|address| !self.is_own_address(address));
+
+        let detector = &mut self.split_brain;
+        detector.peers.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            detector.last_request_id += 1;
+            let peer = detector.peers.entry(address.clone()).or_default();
+            peer.request_id = detector.last_request_id;
+
+            let epoch = peer.other_leader.as_ref().map_or(Epoch(0), |leader| leader.epoch);
+            let request = probe_request(&config.cluster_id, epoch).into();
+            let timeout = config.raft.fetch_timeout;
+            detector.pool.send_request(now.mono, &address, peer.request_id, request, timeout);
+        }
+    }
+
+    fn on_probe_response(&mut self, now: MonoTime, id: u64, response: Option<Response>) {
+        let fetch = response.and_then(|response| FetchResponse::try_from(response).ok());
+        let named = fetch.as_ref().and_then(named_leader);
+        let is_served = named.as_ref().is_some_and(|(_, is_served)| *is_served);
+        let other_leader = named.map(|(leader, _)| leader).filter(|it| !self.is_own_leadership(it));
+
+        let Some(peer) = self.split_brain.peers.values_mut().find(|it| it.request_id == id) else {
+            return;
+        };
+        if is_served && peer.other_leader.is_some() {
+            peer.served_probes = peer.served_probes.saturating_add(1);
+        } else {
+            *peer = Peer { other_leader, ..Peer::default() };
+        }
+        self.report_split_brain(now);
+    }
+
+    /// Two controllers that were formatted alike have the same id and epoch, so the address counts too.
+    fn is_own_leadership(&self, leader: &NamedLeader) -> bool {
+        let raft = self.replica.quorum.raft();
+        (Some(leader.id), leader.epoch) == (raft.leader(), raft.epoch())
+            && leader.address.as_ref().is_none_or(|address| self.is_own_address(address))
+    }
+
+    fn is_own_address(&self, address: &Address) -> bool {
+        let quorum = &self.replica.quorum;
+        let own = &quorum.config().raft;
+        let in_voter_set = quorum.raft().voters().get(own.local.id).map(|it| &it.endpoints);
+        let mut endpoints = own.endpoints.iter().chain(in_voter_set.into_iter().flatten());
+        endpoints.any(|endpoint| Address::from(endpoint) == *address)
+    }
+
+    fn report_split_brain(&mut self, now: MonoTime) {
+        let local = self.config().node_id;
+        let detector = &mut self.split_brain;
+        let text = match split_brain_problem(local, detector.other_leaders()) {
+            Some(problem) if detector.next_warning_at.is_none_or(|at| at <= now) => {
+                detector.next_warning_at = Some(now + WARNING_INTERVAL);
+                problem.to_string()
+            }
+            None if detector.next_warning_at.take().is_some() => {
+                "no leader of another quorum with this cluster id responds any more".to_owned()
+            }
+            _ => return,
+        };
+        self.push_event(NodeEvent::Warning(text));
+    }
+}
+
+/// A fetch that returns at once, with one batch at most. A controller of another cluster rejects it without a leader.
+fn probe_request(cluster_id: &str, epoch: Epoch) -> FetchRequest {
+    let partition = FetchPartition {
+        current_leader_epoch: epoch.0,
+        last_fetched_epoch: 0,
+        ..Default::default()
+    };
+    let topic = FetchTopic {
+        topic_id: Uuid::METADATA_TOPIC,
+        partitions: vec![partition],
+        ..Default::default()
+    };
+    FetchRequest {
+        cluster_id: Some(cluster_id.to_owned()),
+        max_bytes: 1,
+        topics: vec![topic],
+        ..Default::default()
+    }
+}
+
+/// The leader in a response, and whether the fetch was served.
+fn named_leader(response: &FetchResponse) -> Option<(NamedLeader, bool)> {
+    let partition = response.responses.first()?.partitions.first()?;
+    let id = NodeId::from_wire(partition.current_leader.leader_id)?;
+    let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == id.0);
+    let address =
+        endpoint.and_then(|it| Some(Address::new(it.host.clone(), u16::try_from(it.port).ok()?)));
+
+    let leader = NamedLeader { id, epoch: Epoch(partition.current_leader.leader_epoch), address };
+    Some((leader, partition.error_code.is_none()))
+}

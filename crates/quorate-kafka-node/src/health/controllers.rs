@@ -1,0 +1,130 @@
+//! The problems of single controllers, and those that show only in the reports of several.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_node::io::Address;
+use quorate_node::metrics::StorageMetrics;
+use quorate_types::{NodeId, Uuid};
+
+use super::{HealthReport, Problem, ProblemKind, VoterAddress};
+
+const SPLIT_BRAIN_ADVICE: &str = "each quorum accepts changes that the others never see; keep the one that the brokers \
+                                  follow, stop the other controllers, and let them join with new directories";
+
+/// The problems of a controller's storage.
+pub fn storage_problems(node: NodeId, storage: &StorageMetrics) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if let Some((fault, description)) = &storage.fault {
+        let summary = format!("The storage of controller {node} {fault}");
+        problems.push(Problem {
+            detail: Some(description.clone()),
+            ..Problem::new(ProblemKind::FailedStorage, Some(node), summary)
+        });
+    }
+
+    if let Some(bytes) = storage.available_bytes.filter(|_| storage.is_nearly_full) {
+        let summary =
+            format!("The disk of controller {node} is nearly full, with {bytes} bytes left");
+        problems.push(Problem::new(ProblemKind::NearlyFullDisk, Some(node), summary));
+    }
+    problems
+}
+
+/// The problem of a leader that knows leaders of other quorums, if there are any.
+pub(crate) fn split_brain_problem<'a>(
+    node: NodeId,
+    others: impl Iterator<Item = (NodeId, &'a Address)>,
+) -> Option<Problem> {
+    let others: Vec<_> = others.map(|(id, at)| format!("controller {id} at {at}")).collect();
+    if others.is_empty() {
+        return None;
+    }
+
+    let summary =
+        format!("Split brain: controller {node} is not the only leader with this cluster id");
+    Some(Problem {
+        detail: Some(format!("so is {}; {SPLIT_BRAIN_ADVICE}", others.join(", and "))),
+        ..Problem::new(ProblemKind::SplitBrain, Some(node), summary)
+    })
+}
+
+/// Adds what the controllers of one cluster say about themselves, and where they disagree, to the problems of the
+/// quorum. A cause replaces its symptoms. A controller may have sent several of the reports.
+pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthReport]) {
+    let by_process: BTreeMap<_, _> =
+        reports.iter().map(|it| ((it.node_id, it.incarnation_id, it.epoch), *it)).collect();
+    let mut found: Vec<Problem> =
+        by_process.values().flat_map(|it| &it.own_problems).map(Problem::from).collect();
+
+    // One problem names all leaders. They may not have noticed each other yet.
+    let leads = |it: &&HealthReport| it.has_leader && it.leader_id == it.node_id;
+    let leaders: Vec<&HealthReport> = by_process.values().copied().filter(leads).collect();
+    let latest = leaders.iter().copied().max_by_key(|it| it.epoch);
+    if let Some(latest) = latest {
+        if leaders.iter().any(|other| is_other_quorum(other, latest)) {
+            found.retain(|it| it.kind != ProblemKind::SplitBrain);
+            found.insert(0, several_leaders_problem(&leaders));
+        } else {
+            found.extend(by_process.values().filter_map(|it| other_leader_problem(it, latest)));
+        }
+    }
+
+    // Its peers see only that such a voter is silent, and would blame the network.
+    let failed = found.iter().filter(|it| it.kind == ProblemKind::FailedStorage);
+    let failed: BTreeSet<_> = failed.map(|it| it.node).collect();
+    problems.retain(|it| {
+        let is_symptom =
+            matches!(it.kind, ProblemKind::SilentVoter | ProblemKind::LaggingController);
+        !is_symptom || !failed.contains(&it.node)
+    });
+    problems.splice(..0, found);
+}
+
+/// Whether a leader belongs to another quorum than the leader of the latest epoch. Within one quorum an epoch has one
+/// leader, and the successor of a leader is one of its voters.
+fn is_other_quorum(leader: &HealthReport, latest: &HealthReport) -> bool {
+    if leader.epoch == latest.epoch {
+        return (leader.node_id, leader.incarnation_id) != (latest.node_id, latest.incarnation_id);
+    }
+    !voter_entry(leader, latest.node_id).is_some_and(|entry| has_directory(entry, latest))
+}
+
+fn several_leaders_problem(leaders: &[&HealthReport]) -> Problem {
+    let describe = |leader: &&HealthReport| {
+        let address = voter_entry(leader, leader.node_id).and_then(|it| it.address.as_ref());
+        let at = address.map(|address| format!(" at {address}")).unwrap_or_default();
+        format!("controller {}{at} leads in epoch {}", leader.node_id, leader.epoch)
+    };
+    let list = leaders.iter().map(describe).collect::<Vec<_>>().join(", ");
+
+    let summary = format!("Split brain: there are {} leaders with one cluster id", leaders.len());
+    Problem {
+        detail: Some(format!("{list}; {SPLIT_BRAIN_ADVICE}")),
+        ..Problem::new(ProblemKind::SplitBrain, None, summary)
+    }
+}
+
+/// The problem of a controller that has a live leader, but another one. That is normal for a moment during a failover.
+fn other_leader_problem(report: &HealthReport, leader: &HealthReport) -> Option<Problem> {
+    let is_same = (report.leader_id, report.epoch) == (leader.node_id, leader.epoch)
+        && voter_entry(report, leader.node_id).is_none_or(|entry| has_directory(entry, leader));
+    if is_same || !report.has_leader {
+        return None;
+    }
+
+    let summary = format!(
+        "Controller {} has another leader than controller {} in epoch {}, namely {} in epoch {}; unless a \
+         failover is under way, that is a split brain",
+        report.node_id, leader.node_id, leader.epoch, report.leader_id, report.epoch
+    );
+    Some(Problem::new(ProblemKind::LaggingController, Some(NodeId(report.node_id)), summary))
+}
+
+fn voter_entry(report: &HealthReport, id: i32) -> Option<&VoterAddress> {
+    report.voters.iter().find(|voter| voter.id == id)
+}
+
+/// Static voters have no directory.
+fn has_directory(entry: &VoterAddress, controller: &HealthReport) -> bool {
+    entry.directory_id == Uuid::ZERO || entry.directory_id == controller.directory_id
+}

@@ -1,0 +1,196 @@
+//! Watches the storage of a node. A failed write stops the node; this notices the faults that fail no write.
+//!
+//! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that job does not return
+//! while any earlier one hangs.
+//!
+//! | Finding | The node |
+//! |---|---|
+//! | the thread of the log hangs, or the last segment is not in place | is not ready, acknowledges nothing, and gives up its leadership |
+//! | the background thread hangs, or another file is lost or corrupt | is not ready |
+//! | the disk is nearly full | stays ready, because it works |
+//!
+//! Each finding is logged when it begins and when it ends.
+
+use std::time::Duration;
+
+use quorate_raft::Role;
+use quorate_types::{MonoTime, Offset};
+
+use crate::disk::{DiskDone, DiskJob, DiskJobError, FileCheck};
+use crate::io::{NodeInput, Now};
+use crate::metrics::{NodeMetrics, Readiness, StorageFault, StorageMetrics};
+use crate::quorum::Quorum;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A thread hangs if its job has not returned after so many intervals. They are counted and not measured, so that a
+/// pause of the whole process is not blamed on the disk.
+const HANGING_INTERVALS: u32 = 5;
+
+/// Watches the storage of a node; see the [module](self).
+#[derive(Debug)]
+pub struct StorageMonitor {
+    next_check_at: MonoTime,
+    log_thread: ThreadCheck,
+    background_thread: ThreadCheck,
+    last_file_check: Option<FileCheck>,
+    /// Where the verification of the log continues. It stays at a damaged batch.
+    verified_end: Offset,
+    verify_error: Option<DiskJobError>,
+    reported_fault: Option<String>,
+    has_reported_nearly_full: bool,
+}
+
+/// The job that a disk thread has to return.
+#[derive(Debug, Default)]
+struct ThreadCheck {
+    /// For how many intervals it has been pending; `None` if it has returned.
+    pending_intervals: Option<u32>,
+}
+
+impl ThreadCheck {
+    /// An interval has passed. Returns whether to submit a new job.
+    fn on_interval(&mut self) -> bool {
+        let intervals = self.pending_intervals.map_or(0, |count| count.saturating_add(1));
+        self.pending_intervals = Some(intervals);
+        intervals == 0
+    }
+
+    fn is_hanging(&self) -> bool {
+        self.pending_intervals >= Some(HANGING_INTERVALS)
+    }
+}
+
+impl StorageMonitor {
+    /// A monitor for files that have just been opened.
+    pub fn new(now: MonoTime) -> StorageMonitor {
+        StorageMonitor {
+            next_check_at: now + CHECK_INTERVAL,
+            log_thread: ThreadCheck::default(),
+            background_thread: ThreadCheck::default(),
+            last_file_check: None,
+            verified_end: Offset::ZERO,
+            verify_error: None,
+            reported_fault: None,
+            has_reported_nearly_full: false,
+        }
+    }
+
+    /// Takes the result of a check, and passes any other input to the quorum.
+    pub fn handle(&mut self, now: Now, input: NodeInput, quorum: &mut Quorum) {
+        match input {
+            NodeInput::Disk(DiskDone::FilesChecked(check)) => {
+                self.log_thread = ThreadCheck::default();
+                self.last_file_check = Some(check);
+            }
+            NodeInput::Disk(DiskDone::Verified { result }) => {
+                self.background_thread = ThreadCheck::default();
+                self.verified_end = *result.as_ref().unwrap_or(&self.verified_end);
+                self.verify_error = result.err();
+            }
+            input => return quorum.handle(now, input),
+        }
+        self.report_changes(quorum);
+    }
+
+    /// Submits the checks that are due. Jobs and warnings become outputs and events of the quorum.
+    pub fn tick(&mut self, now: Now, quorum: &mut Quorum) {
+        if now.mono < self.next_check_at {
+            return;
+        }
+        self.next_check_at = now.mono + CHECK_INTERVAL;
+
+        if self.log_thread.on_interval() {
+            quorum.submit_disk_job(DiskJob::CheckFiles);
+        }
+        if self.background_thread.on_interval() {
+            let raft = quorum.raft();
+            let end = raft.high_watermark().unwrap_or_default().min(raft.durable_end());
+            quorum.submit_disk_job(DiskJob::Verify { from: self.verified_end, end });
+        }
+        self.report_changes(quorum);
+
+        // Its followers would keep it as their leader, while its unwritten batches fill the memory. It cannot win again before
+        // its disk has stored a vote.
+        let raft = quorum.raft();
+        if self.are_writes_blocked() && raft.role() == Role::Leader && raft.voters().len() > 1 {
+            quorum.resign(now, raft.epoch());
+        }
+    }
+
+    /// When [`tick`](StorageMonitor::tick) is due.
+    pub fn deadline(&self) -> MonoTime {
+        self.next_check_at
+    }
+
+    /// Adds the state of the storage to the metrics of the quorum. A fault is the first reason for not being ready,
+    /// because it causes the others.
+    pub fn add_to_metrics(&self, metrics: &mut NodeMetrics) {
+        let (check, fault) = (self.last_file_check.as_ref(), self.fault());
+        if let Some((fault, _)) = &fault {
+            metrics.quorum.readiness = Readiness::Storage(*fault);
+        }
+        metrics.storage = StorageMetrics {
+            fault,
+            available_bytes: check.and_then(|check| check.available_bytes),
+            is_nearly_full: check.is_some_and(|check| check.is_nearly_full),
+        };
+    }
+
+    fn are_writes_blocked(&self) -> bool {
+        let check = self.last_file_check.as_ref();
+        self.log_thread.is_hanging() || check.is_some_and(|check| check.are_writes_suspended)
+    }
+
+    /// The worst fault, and its description.
+    fn fault(&self) -> Option<(StorageFault, String)> {
+        let check = self.last_file_check.as_ref();
+        let hanging = |operation| {
+            let directory = check.map_or("the log".into(), |it| it.directory.to_string_lossy());
+            let seconds = (CHECK_INTERVAL * HANGING_INTERVALS).as_secs();
+            let text =
+                format!("{operation} in {directory} has not returned for more than {seconds} s");
+            Some((StorageFault::Hanging, text))
+        };
+        if self.log_thread.is_hanging() {
+            return hanging("a write or sync");
+        }
+        if self.background_thread.is_hanging() {
+            return hanging("a read, a deletion or the writing of a snapshot");
+        }
+
+        let error = check.and_then(|it| it.error.as_ref()).or(self.verify_error.as_ref())?;
+        let consequence = if self.are_writes_blocked() {
+            "; until then the node acknowledges nothing"
+        } else {
+            ""
+        };
+        Some((StorageFault::Damaged, format!("{error}{consequence}")))
+    }
+
+    fn report_changes(&mut self, quorum: &mut Quorum) {
+        let fault =
+            self.fault().map(|(fault, text)| format!("the storage of this node {fault}: {text}"));
+        if fault != self.reported_fault {
+            quorum.warn(fault.clone().unwrap_or("the storage of this node works again".into()));
+            self.reported_fault = fault;
+        }
+
+        let Some(check) = &self.last_file_check else {
+            return;
+        };
+        if let Some(bytes) = check.available_bytes
+            && check.is_nearly_full != self.has_reported_nearly_full
+        {
+            self.has_reported_nearly_full = check.is_nearly_full;
+            let directory = check.directory.display();
+            quorum.warn(match check.is_nearly_full {
+                true => format!(
+                    "the disk of {directory} is nearly full: {bytes} bytes are left, and this node stops \
+                     when a write fails"
+                ),
+                false => format!("the disk of {directory} has enough space again"),
+            });
+        }
+    }
+}
