@@ -369,6 +369,31 @@ fn user_batches_may_have_keys_headers_null_values_and_compression() {
 }
 
 #[test]
+fn the_leader_corrects_the_largest_timestamp_or_sets_its_own_time() {
+    let good = from_hex(WITH_KEYS_AND_HEADERS);
+    for wrong in [-1, 5, i64::MAX] {
+        let sent = modified(&good, |bytes| bytes[35..43].copy_from_slice(&wrong.to_be_bytes()));
+        assert_eq!(UserBatch::from_producer(&sent).unwrap().bytes(), &good);
+    }
+
+    let stamped = UserBatch::from_producer(&good).unwrap().with_log_append_time(WallTime(9));
+    let read = UserBatch::first(stamped.bytes()).unwrap().unwrap();
+    assert_eq!(read, stamped);
+    assert_eq!(read.records().map(|it| it.unwrap().timestamp.0).collect::<Vec<_>>(), [9, 9]);
+}
+
+#[test]
+fn records_are_scanned_in_a_stream_with_buffers_of_any_size() {
+    let batch = UserBatch::from_producer(&from_hex(WITH_KEYS_AND_HEADERS)).unwrap();
+    for capacity in 1..10 {
+        let stream = std::io::BufReader::with_capacity(capacity, batch.payload());
+        let read = batch.scan_records(stream).map(Result::unwrap);
+        let read: Vec<_> = read.map(|it| (it.offset.0, it.timestamp.0, it.size)).collect();
+        assert_eq!(read, [(50, 1000, 15), (51, 1700, 8)]);
+    }
+}
+
+#[test]
 fn a_producer_must_send_one_well_formed_data_batch() {
     let good = from_hex(IDEMPOTENT);
     let set = |at: usize, byte: u8| modified(&good, |bytes| bytes[at] = byte);

@@ -36,6 +36,7 @@ mod error;
 mod header;
 mod records;
 mod user_batch;
+mod user_records;
 mod varint;
 
 pub use batch_iter::{BatchIter, ValidPrefix, split_batches, valid_prefix};
@@ -45,6 +46,7 @@ pub use error::BatchError;
 pub use header::BatchHeader;
 pub use records::{RawRecord, RawRecords, RecordValues};
 pub use user_batch::{ProducerSequence, UserBatch, UserBatchHeader, UserRecord};
+pub use user_records::ScannedRecord;
 
 /// The largest batch that is written or read, including its header: 8 MiB, Kafka's limit for the
 /// metadata log.

@@ -4,13 +4,15 @@
 //! compressed, their records have keys, headers and timestamps, a producer sends them without a
 //! leader epoch, and compaction leaves gaps in them.
 
+use std::io::BufRead;
+
 use bytes::{Bytes, BytesMut};
 use quorate_types::{Epoch, LeaderEpoch, Offset, WallTime};
 
 use super::encode::encode_batch;
 use super::header::{COMPRESSION_MASK, CONTROL_BIT, CRC_END, LENGTH_END, array_at, i32_at, i64_at};
-use super::varint::{read_varint, read_varlong};
-use super::{BATCH_HEADER_BYTES, BatchError};
+use super::user_records::RecordScanner;
+use super::{BATCH_HEADER_BYTES, BatchError, ScannedRecord};
 
 const LOG_APPEND_TIME_BIT: i16 = 0x08;
 const TRANSACTIONAL_BIT: i16 = 0x10;
@@ -114,7 +116,13 @@ impl UserBatchHeader {
         self.attributes & CONTROL_BIT != 0
     }
 
-    fn codec(&self) -> u8 {
+    /// Whether the leader's time, which is `max_timestamp`, replaces the timestamps of all records.
+    pub fn has_log_append_time(&self) -> bool {
+        self.attributes & LOG_APPEND_TIME_BIT != 0
+    }
+
+    /// The compression: 0 for none, 1 for gzip, 2 for snappy, 3 for lz4, 4 for zstd.
+    pub fn codec(&self) -> u8 {
         (self.attributes & COMPRESSION_MASK) as u8
     }
 
@@ -219,9 +227,11 @@ impl UserBatch {
         })
     }
 
-    /// Checks the records of one partition in a Produce request, as Kafka's leader does.
+    /// Checks the records of one partition in a Produce request, and corrects the largest timestamp in
+    /// the header, as Kafka's leader does. Some producers send -1 there.
     ///
-    /// The records inside a compressed batch are not checked, because this crate has no codecs.
+    /// This crate has no codecs. For a compressed batch, do both with [`scan_records`](Self::scan_records)
+    /// and [`with_max_timestamp`](Self::with_max_timestamp).
     ///
     /// # Errors
     /// Unless the bytes are exactly one data batch with well-formed records at consecutive offsets.
@@ -247,15 +257,42 @@ impl UserBatch {
             return field("base sequence", producer.base_sequence);
         }
 
-        if !header.is_compressed() {
-            for (index, record) in batch.records().enumerate() {
-                if record?.offset - header.base_offset != index as i64 {
-                    let reason = "its offset delta is not consecutive";
-                    return Err(BatchError::Record { base, index, reason });
-                }
-            }
+        if header.is_compressed() {
+            return Ok(batch);
         }
-        Ok(batch)
+
+        let mut max_timestamp = WallTime(-1);
+        for record in batch.scan_records(batch.payload()) {
+            max_timestamp = max_timestamp.max(record?.timestamp);
+        }
+        Ok(batch.with_max_timestamp(max_timestamp))
+    }
+
+    /// The batch with this largest timestamp in its header.
+    #[must_use]
+    pub fn with_max_timestamp(&self, max_timestamp: WallTime) -> UserBatch {
+        self.with_timestamp_fields(self.header.attributes, max_timestamp)
+    }
+
+    /// The batch with the leader's time as the timestamp of all records, for a topic whose
+    /// `message.timestamp.type` is `LogAppendTime`.
+    #[must_use]
+    pub fn with_log_append_time(&self, now: WallTime) -> UserBatch {
+        self.with_timestamp_fields(self.header.attributes | LOG_APPEND_TIME_BIT, now)
+    }
+
+    fn with_timestamp_fields(&self, attributes: i16, max_timestamp: WallTime) -> UserBatch {
+        let header = UserBatchHeader { attributes, max_timestamp, ..self.header };
+        if header == self.header {
+            return self.clone();
+        }
+
+        let mut bytes = BytesMut::from(&self.bytes[..]);
+        bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
+        bytes[35..43].copy_from_slice(&max_timestamp.0.to_be_bytes());
+        let crc = crc32c::crc32c(&bytes[CRC_END..]);
+        bytes[CRC_END - 4..CRC_END].copy_from_slice(&crc.to_be_bytes());
+        UserBatch { header, bytes: bytes.freeze() }
     }
 
     /// A copy of the batch at this offset of a log, appended in this epoch. The checksum does not
@@ -279,65 +316,32 @@ impl UserBatch {
         &self.bytes
     }
 
+    /// The bytes after the header: the records, compressed with the header's codec.
+    pub fn payload(&self) -> &[u8] {
+        &self.bytes[BATCH_HEADER_BYTES..]
+    }
+
     /// Iterates over the records, and ends after the first error. For a compressed batch, that is
     /// [`BatchError::Compressed`].
     pub fn records(&self) -> impl Iterator<Item = Result<UserRecord, BatchError>> + '_ {
-        let (base, count) = (self.header.base_offset.0, self.header.record_count as usize);
-        let mut input = &self.bytes[BATCH_HEADER_BYTES..];
-        let mut indexes = 0..count;
-        std::iter::from_fn(move || {
-            let index = indexes.next()?;
-            let record = match self.header.codec() {
-                0 => self
-                    .read_record(&mut input)
-                    .filter(|_| index + 1 < count || input.is_empty())
-                    .ok_or(BatchError::Record { base, index, reason: "it is malformed" }),
-                codec => Err(BatchError::Compressed { codec }),
-            };
-            if record.is_err() {
-                indexes = 0..0;
-            }
-            Some(record)
+        let codec = self.header.codec();
+        let error = (codec != 0).then_some(Err(BatchError::Compressed { codec }));
+        let scanned = (codec == 0).then(|| self.scan_records(self.payload()));
+
+        let field = |range| self.bytes.slice_ref(&self.payload()[range]);
+        error.into_iter().chain(scanned.into_iter().flatten()).map(move |record| {
+            let ScannedRecord { offset, timestamp, key, value, .. } = record?;
+            Ok(UserRecord { offset, timestamp, key: key.map(field), value: value.map(field) })
         })
     }
 
-    /// Reads a record and advances `input`; `None` if it is malformed.
-    fn read_record(&self, input: &mut &[u8]) -> Option<UserRecord> {
-        let (_attributes, mut body) = read_nullable(input)??.split_first()?;
-        let timestamp_delta = read_varlong(&mut body)?;
-        let offset_delta = i64::from(read_varint(&mut body)?);
-        let key = read_nullable(&mut body)?;
-        let value = read_nullable(&mut body)?;
-
-        // Each header has a key that is not null, and a value.
-        for _ in 0..u32::try_from(read_varint(&mut body)?).ok()? {
-            read_nullable(&mut body)??;
-            read_nullable(&mut body)?;
-        }
-        if !body.is_empty() || !(0..self.header.offset_count).contains(&offset_delta) {
-            return None;
-        }
-
-        let timestamp = if self.header.attributes & LOG_APPEND_TIME_BIT == 0 {
-            WallTime(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
-        } else {
-            self.header.max_timestamp
-        };
-        Some(UserRecord {
-            offset: self.header.base_offset + offset_delta,
-            timestamp,
-            key: key.map(|key| self.bytes.slice_ref(key)),
-            value: value.map(|value| self.bytes.slice_ref(value)),
-        })
+    /// Iterates over the records in a stream of the uncompressed [`payload`](Self::payload), without
+    /// keeping any of it in memory. It ends after the first error: a malformed record, an offset that
+    /// does not increase, bytes after the last record, or an error of the stream.
+    pub fn scan_records<R: BufRead>(
+        &self,
+        uncompressed: R,
+    ) -> impl Iterator<Item = Result<ScannedRecord, BatchError>> + use<R> {
+        RecordScanner::new(self.header, uncompressed)
     }
-}
-
-/// Reads a byte string with a length prefix. `None` if it is truncated, `Some(None)` if it is null.
-fn read_nullable<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
-    let Ok(length) = usize::try_from(read_varint(input)?) else {
-        return Some(None);
-    };
-    let (field, rest) = input.split_at_checked(length)?;
-    *input = rest;
-    Some(Some(field))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_broker::cache::{Authorizer, operations};
+use quorate_kafka::configs::TopicConfigResolver;
 use quorate_metadata::authorizer::{CLUSTER_NAME, ClientAuthorizer, Principal};
 use quorate_metadata::{AclOperation, AclPermission, MetadataImage, ResourceType};
 use quorate_protocol::codec::{DecodeError, EncodeError, Reader};
@@ -111,6 +112,17 @@ impl ClientRequest {
     /// The metadata, for example to find the name of a topic id.
     pub fn metadata(&self) -> &MetadataImage {
         self.router.cache.image()
+    }
+
+    /// The value of a topic's configuration that DescribeConfigs reports: the topic's own, or else the default of the
+    /// broker, of the cluster or of Kafka. `None` if the key is unknown or has no value.
+    pub fn topic_config(&self, topic: &str, key: &str) -> Option<String> {
+        let (router, image) = (&self.router, self.metadata());
+        let key = router.config.topic_config_keys.get(key)?;
+        let own = image.configs().topic_config(topic, key.name);
+
+        let resolver = TopicConfigResolver::new(image, router.node, &router.static_configs);
+        key.parse(&resolver.effective_config_with_own_value(key, own).value?).ok()
     }
 
     /// All permissions of the client. Its checks report no denial, so use it to filter a listing, or to try a permission
