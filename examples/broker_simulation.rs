@@ -14,6 +14,7 @@ use bytes::Bytes;
 use clap::Parser;
 use quorate::broker::replicas::ReplicaStorage;
 use quorate::metadata::PartitionId;
+use quorate::protocol::batch::UserBatch;
 use quorate::protocol::messages::{FetchRequest, FetchResponse};
 use quorate::storage::vfs::Vfs;
 use quorate::types::{ErrorCode, MonoTime, NodeId, Offset, TopicId};
@@ -40,12 +41,14 @@ impl Replication for SimulatedReplicas {
     }
 
     fn produce(&mut self, id: PartitionId, batch: Bytes) -> Result<AppendedBatch, ErrorCode> {
-        self.0.produce(id, &batch, true)
+        // Batches travel without a connection here, so each one may overtake an earlier one.
+        let batch = UserBatch::from_producer(&batch).map_err(|_| ErrorCode::InvalidRecord)?;
+        self.0.get(id)?.lock().produce(&batch, true, true)
     }
 
     fn poll_produce(&mut self, batch: &AppendedBatch) -> Option<Result<Offset, ErrorCode>> {
-        match batch.isr.is_committed(batch.end) {
-            Ok(true) => Some(Ok(batch.base_offset)),
+        match batch.isr.is_committed(batch.header.end_offset()) {
+            Ok(true) => Some(Ok(batch.header.base_offset)),
             Ok(false) => None,
             Err(error) => Some(Err(error)),
         }

@@ -36,7 +36,7 @@ pub struct PartitionLog {
 struct Summary {
     size: u64,
     end: Offset,
-    max_timestamp: i64,
+    max_timestamp: Option<WallTime>,
     index: Vec<IndexEntry>,
     epoch_starts: BTreeMap<LeaderEpoch, Offset>,
     producers: Producers,
@@ -47,7 +47,7 @@ struct IndexEntry {
     position: u64,
     offset: Offset,
     /// The largest timestamp before this position.
-    max_timestamp: i64,
+    max_timestamp: Option<WallTime>,
 }
 
 impl Summary {
@@ -65,7 +65,7 @@ impl Summary {
 
         self.size += batch.size as u64;
         self.end = batch.end_offset();
-        self.max_timestamp = self.max_timestamp.max(batch.max_timestamp.0);
+        self.max_timestamp = self.max_timestamp.max(Some(batch.max_timestamp));
         self.epoch_starts.entry(batch.leader_epoch).or_insert(batch.base_offset);
         self.producers.on_append(batch);
     }
@@ -103,6 +103,16 @@ impl PartitionLog {
     /// The offset after the last record.
     pub fn end(&self) -> Offset {
         self.summary.end
+    }
+
+    /// The largest timestamp of the records.
+    pub fn max_timestamp(&self) -> Option<WallTime> {
+        self.summary.max_timestamp
+    }
+
+    /// The leader epoch of the first record.
+    pub fn first_epoch(&self) -> Option<LeaderEpoch> {
+        self.summary.epoch_starts.keys().next().copied()
     }
 
     /// The leader epoch of the last record.
@@ -180,7 +190,7 @@ impl PartitionLog {
 
     /// The first batch with a record at `time` or later.
     pub fn find_time(&self, time: WallTime) -> io::Result<Option<UserBatch>> {
-        let entries = self.summary.index.partition_point(|entry| entry.max_timestamp < time.0);
+        let entries = self.summary.index.partition_point(|entry| entry.max_timestamp < Some(time));
         match self.scan(entries, |batch| batch.max_timestamp >= time)? {
             Some((position, header)) => {
                 UserBatch::first(&self.read_at(position, header.size)?).map_err(io::Error::other)

@@ -8,24 +8,29 @@
 //! | `producers.rs` | duplicate detection |
 //! | `partition.rs` | a replica as the leader and as a follower |
 //! | `replicas.rs` | all replicas: the storage that the library calls, and Fetch on both sides |
-//! | `requests.rs` | Produce, Fetch, ListOffsets, OffsetForLeaderEpoch and InitProducerId |
+//! | `compression.rs` | the four codecs |
+//! | `validation.rs` | the checks of a producer's batch |
+//! | `produce.rs` | Produce |
+//! | `requests.rs` | Fetch, ListOffsets, OffsetForLeaderEpoch, InitProducerId and FindCoordinator |
 //! | `server.rs` | the start, and the tasks for connections and followers |
 //!
 //! The first four use no sockets, tasks or clocks, so the simulator runs them too.
 //!
 //! It has no consumer groups and no transactions, and says so to clients. It has no retention and no
 //! compaction either, so it cannot follow a stock leader that has deleted records which it still
-//! needs. Of a topic's configuration, only `min.insync.replicas` and `max.message.bytes` have an
-//! effect. Compressed batches are stored without a look inside.
+//! needs. `docs/compatibility.md` lists all differences from Kafka's broker.
 
+mod compression;
 mod log;
 mod partition;
+mod produce;
 mod producers;
 mod replicas;
 mod requests;
 mod server;
 #[cfg(test)]
 mod tests;
+mod validation;
 
 pub use partition::{AppendedBatch, PartitionReplica};
 pub use replicas::Replicas;

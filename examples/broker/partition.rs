@@ -9,14 +9,14 @@ use bytes::Bytes;
 use quorate::broker::replicas::{
     AssignedReplica, FollowedLeader, ReplicaDirectory, ReplicaRole, SharedIsr,
 };
-use quorate::protocol::batch::{BatchError, UserBatch};
+use quorate::protocol::batch::{UserBatch, UserBatchHeader};
 use quorate::protocol::messages::fetch::{EpochEndOffset, FetchPartition, PartitionData};
+use quorate::protocol::messages::list_offsets::ListOffsetsPartitionResponse;
 use quorate::types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
+use super::compression::decompress;
 use super::log::PartitionLog;
 
-/// Kafka's default of `max.message.bytes`.
-const BATCH_BYTES_MAX: usize = 1_048_588;
 /// How much a follower requests of each partition.
 const FETCH_BYTES_MAX: i32 = 1 << 20;
 
@@ -27,7 +27,6 @@ pub struct PartitionReplica {
     directory: ReplicaDirectory,
     /// The topic and the partition's number, for log lines.
     name: String,
-    batch_bytes_max: usize,
     role: ReplicaRole,
     leader_epoch: LeaderEpoch,
     /// The high watermark while this replica does not lead. It is 0 after a restart.
@@ -36,13 +35,11 @@ pub struct PartitionReplica {
     fetch_error: ErrorCode,
 }
 
-/// A batch in the leader's log. It is committed when the high watermark of `isr` reaches `end`.
+/// A batch in the leader's log. It is committed when the high watermark of `isr` reaches its end.
 #[derive(Debug)]
 pub struct AppendedBatch {
-    /// The offset of the first record.
-    pub base_offset: Offset,
-    /// The offset after the last record.
-    pub end: Offset,
+    /// The header in the log, with the offsets.
+    pub header: UserBatchHeader,
     /// The ISR in the leader epoch of the request.
     pub isr: SharedIsr,
 }
@@ -71,7 +68,6 @@ impl PartitionReplica {
             log,
             directory,
             name: String::new(),
-            batch_bytes_max: BATCH_BYTES_MAX,
             role: ReplicaRole::Idle,
             leader_epoch: LeaderEpoch(-1),
             high_watermark: Offset::ZERO,
@@ -79,12 +75,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Takes the role and the configuration that the library has assigned.
+    /// Takes the role that the library has assigned.
     pub fn assign(&mut self, assigned: &AssignedReplica) {
         self.name = format!("{}-{}", assigned.topic_name, assigned.partition.index);
-        let configured = assigned.configs.get("max.message.bytes").and_then(|it| it.parse().ok());
-        self.batch_bytes_max = configured.unwrap_or(BATCH_BYTES_MAX);
-
         self.high_watermark = self.high_watermark();
         self.role = assigned.role.clone();
         self.leader_epoch = assigned.leader_epoch;
@@ -150,37 +143,28 @@ impl PartitionReplica {
         Ok(isr.clone())
     }
 
-    /// Appends a producer's batch, unless it is in the log already.
+    /// Appends a validated batch, unless it is in the log already. `Producers::check_sequence`
+    /// explains `may_overtake`.
     pub fn produce(
         &mut self,
-        bytes: &Bytes,
+        batch: &UserBatch,
         is_acks_all: bool,
+        may_overtake: bool,
     ) -> Result<AppendedBatch, ErrorCode> {
         let isr = self.leader_isr(-1)?;
         isr.check_append(is_acks_all)?;
 
-        if bytes.len() > self.batch_bytes_max {
-            return Err(ErrorCode::MessageTooLarge);
-        }
-        let batch = match UserBatch::from_producer(bytes) {
-            Ok(batch) if !batch.header().is_transactional() => batch,
-            Err(BatchError::Crc { .. }) => return Err(ErrorCode::CorruptMessage),
-            _ => return Err(ErrorCode::InvalidRecord),
-        };
-
         // The original of a duplicate may not be committed yet. So its response must wait for the
         // high watermark too, or a record that only this replica has would be acknowledged.
-        if let Some(base_offset) = self.log.producers().find_duplicate(batch.header()) {
-            let end = base_offset + batch.header().offset_count;
-            return Ok(AppendedBatch { base_offset, end, isr });
+        if let Some(header) = self.log.producers().find_duplicate(batch.header()) {
+            return Ok(AppendedBatch { header, isr });
         }
-        self.log.producers().check_sequence(batch.header())?;
+        self.log.producers().check_sequence(batch.header(), may_overtake)?;
 
-        let base_offset = self.log.end();
-        let batch = batch.with_position(base_offset, self.leader_epoch);
+        let batch = batch.with_position(self.log.end(), self.leader_epoch);
         self.log.append(&batch).map_err(|error| self.fail(error))?;
         isr.on_append(self.log.end());
-        Ok(AppendedBatch { base_offset, end: self.log.end(), isr })
+        Ok(AppendedBatch { header: *batch.header(), isr })
     }
 
     /// Handles one partition of a Fetch. `PartitionLog::read` explains the limits.
@@ -223,43 +207,58 @@ impl PartitionReplica {
         Ok(PartitionData { records: Some(records.map_err(|error| self.fail(error))?), ..response })
     }
 
-    /// Handles one partition of ListOffsets. Returns the offset and its timestamp, or -1 for none.
+    /// Handles one partition of ListOffsets. The default response says that there is no such record.
     pub fn list_offset(
         &self,
         requested_epoch: i32,
         timestamp: i64,
+        version: i16,
         is_follower: bool,
-    ) -> Result<(i64, i64), ErrorCode> {
+    ) -> Result<ListOffsetsPartitionResponse, ErrorCode> {
         const LATEST: i64 = -1;
         const EARLIEST: i64 = -2;
+        const MAX_TIMESTAMP: i64 = -3;
         const EARLIEST_LOCAL: i64 = -4;
+        const LATEST_TIERED: i64 = -5;
+        const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
         let isr = self.leader_isr(requested_epoch)?;
         let end = if is_follower { self.log.end() } else { isr.high_watermark() };
-        match timestamp {
-            EARLIEST | EARLIEST_LOCAL => Ok((0, -1)),
+        let first_epoch = self.log.first_epoch().unwrap_or(self.leader_epoch);
+
+        let time = match (timestamp, version) {
+            (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => return Ok(listed(Offset::ZERO, first_epoch)),
             // The previous leader may have reported a higher offset (KIP-207).
-            LATEST.. if end < isr.epoch_start() => Err(ErrorCode::OffsetNotAvailable),
-            LATEST => Ok((end.0, -1)),
-            0.. => {
-                let found =
-                    self.find_time(WallTime(timestamp)).map_err(|error| self.fail(error))?;
-                let visible = found.filter(|(offset, _)| *offset < end);
-                Ok(visible.map_or((-1, -1), |(offset, time)| (offset.0, time.0)))
-            }
-            _ => Err(ErrorCode::UnsupportedVersion),
-        }
+            _ if end < isr.epoch_start() => return Err(ErrorCode::OffsetNotAvailable),
+            (LATEST, _) => return Ok(listed(end, self.leader_epoch)),
+            (0.., _) => Some(WallTime(timestamp)),
+            (MAX_TIMESTAMP, 7..) => self.log.max_timestamp(),
+            (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => None,
+            _ => return Err(ErrorCode::UnsupportedVersion),
+        };
+
+        let found = time.map_or(Ok(None), |time| self.find_time(time));
+        let found = found.map_err(|error| self.fail(error))?;
+        Ok(found.filter(|found| found.offset < end.0).unwrap_or_default())
     }
 
-    /// The first record at `time` or later. In a compressed batch, it is the batch's first record.
-    fn find_time(&self, time: WallTime) -> io::Result<Option<(Offset, WallTime)>> {
+    /// The first record at `time` or later.
+    fn find_time(&self, time: WallTime) -> io::Result<Option<ListOffsetsPartitionResponse>> {
         let Some(batch) = self.log.find_time(time)? else {
             return Ok(None);
         };
-        Ok(Some(match batch.records().flatten().find(|record| record.timestamp >= time) {
+        let header = batch.header();
+        let record = decompress(&batch).ok().and_then(|payload| {
+            batch.scan_records(payload).flatten().find(|record| record.timestamp >= time)
+        });
+
+        // A stock leader may have compacted the record away. A consumer that starts at the batch
+        // misses nothing.
+        let (offset, WallTime(timestamp)) = match record {
             Some(record) => (record.offset, record.timestamp),
-            None => (batch.header().base_offset, batch.header().base_timestamp),
-        }))
+            None => (header.base_offset, header.max_timestamp),
+        };
+        Ok(Some(ListOffsetsPartitionResponse { timestamp, ..listed(offset, header.leader_epoch) }))
     }
 
     /// Handles one partition of OffsetForLeaderEpoch, with which consumers detect truncations
@@ -273,8 +272,16 @@ impl PartitionReplica {
         if epoch.0 < 0 || epoch > self.leader_epoch {
             return Ok((LeaderEpoch(-1), Offset(-1)));
         }
+        if epoch == self.leader_epoch {
+            return Ok((epoch, self.log.end()));
+        }
         Ok(self.log.end_of_epoch(epoch))
     }
+}
+
+/// With the epoch, a consumer notices if its position is truncated later (KIP-320).
+fn listed(offset: Offset, epoch: LeaderEpoch) -> ListOffsetsPartitionResponse {
+    ListOffsetsPartitionResponse { offset: offset.0, leader_epoch: epoch.0, ..Default::default() }
 }
 
 /// A response without records.

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate::protocol::batch::UserBatchHeader;
-use quorate::types::{ErrorCode, Offset};
+use quorate::types::ErrorCode;
 
-/// A producer has at most five requests in flight, so it never repeats an older batch.
-const BATCHES_MAX: usize = 5;
+/// A producer has at most five requests in flight, so it never retries an older batch.
+pub const IN_FLIGHT_MAX: usize = 5;
 /// With more producers, the one that has been idle for the longest time is forgotten.
 const PRODUCERS_MAX: usize = 10_000;
 
@@ -18,7 +18,6 @@ const PRODUCERS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Producers {
     by_id: BTreeMap<i64, Producer>,
-    has_forgotten_any: bool,
 }
 
 #[derive(Debug, Default)]
@@ -30,17 +29,22 @@ struct Producer {
 }
 
 impl Producers {
-    /// The offset of this batch, if it is in the log already.
-    pub fn find_duplicate(&self, batch: &UserBatchHeader) -> Option<Offset> {
+    /// The header of this batch in the log, if it is there already.
+    pub fn find_duplicate(&self, batch: &UserBatchHeader) -> Option<UserBatchHeader> {
         let producer = self.by_id.get(&batch.producer?.producer_id)?;
         let original = producer.batches.iter().find(|original| {
             original.producer == batch.producer && original.offset_count == batch.offset_count
         })?;
-        Some(original.base_offset)
+        Some(*original)
     }
 
-    /// Checks that a batch follows the previous one of its producer.
-    pub fn check_sequence(&self, batch: &UserBatchHeader) -> Result<(), ErrorCode> {
+    /// Checks that a batch follows the previous one of its producer. `may_overtake` says that an
+    /// earlier batch of the producer may still arrive.
+    pub fn check_sequence(
+        &self,
+        batch: &UserBatchHeader,
+        may_overtake: bool,
+    ) -> Result<(), ErrorCode> {
         let Some(sent) = batch.producer else {
             return Ok(());
         };
@@ -50,9 +54,9 @@ impl Producers {
                 return Err(ErrorCode::InvalidProducerEpoch);
             }
             Some(known) if sent.producer_epoch == known.epoch => known.next_sequence,
-            None if self.has_forgotten_any => sent.base_sequence,
-            // A producer starts at 0. Otherwise its second batch would overtake a first one that
-            // was refused, for example just before this broker became the leader.
+            // The producer's earlier batches may be gone: with a deleted topic of the same name, or in
+            // an unclean election. Many clients do not recover from an error here.
+            None if !may_overtake => sent.base_sequence,
             _ => 0,
         };
 
@@ -78,7 +82,7 @@ impl Producers {
         let next_sequence = (i64::from(sent.base_sequence) + batch.offset_count) % (1 << 31);
         producer.next_sequence = next_sequence as i32;
         producer.batches.push_back(*batch);
-        if producer.batches.len() > BATCHES_MAX {
+        if producer.batches.len() > IN_FLIGHT_MAX {
             producer.batches.pop_front();
         }
 
@@ -92,7 +96,6 @@ impl Producers {
         let idlest = self.by_id.iter().min_by_key(|(_, producer)| last_offset(producer));
         if let Some((&id, _)) = idlest {
             self.by_id.remove(&id);
-            self.has_forgotten_any = true;
         }
     }
 }

@@ -19,7 +19,7 @@ use quorate::storage::vfs::Vfs;
 use quorate::types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, TopicId};
 
 use super::log::PartitionLog;
-use super::partition::{AppendedBatch, FetchSender, PartitionReplica};
+use super::partition::{FetchSender, PartitionReplica};
 
 /// The most records in a response, whatever the request asks for.
 const RESPONSE_BYTES_MAX: i32 = 16 << 20;
@@ -93,16 +93,6 @@ impl Replicas {
     /// The replica of a partition.
     pub fn get(&self, id: PartitionId) -> Result<SharedReplica, ErrorCode> {
         self.by_id.read().get(&id).cloned().ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    /// Appends a producer's batch as the leader.
-    pub fn produce(
-        &self,
-        id: PartitionId,
-        batch: &Bytes,
-        is_acks_all: bool,
-    ) -> Result<AppendedBatch, ErrorCode> {
-        self.get(id)?.lock().produce(batch, is_acks_all)
     }
 
     /// Answers a Fetch as the leader, without waiting for records. `resolve` finds a partition and

@@ -1,4 +1,4 @@
-//! The requests that the library leaves to us, and their waits.
+//! The requests that the library leaves to us, and their waits. Produce is in `produce.rs`.
 //!
 //! Files are read and written inside `block_in_place`. The broker's heartbeats use the same tokio
 //! runtime, and a slow disk must not occupy its threads.
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate::metadata::{AclOperation, PartitionId};
 use quorate::protocol::messages::fetch::FetchTopic;
 use quorate::protocol::messages::find_coordinator::Coordinator;
@@ -17,19 +18,25 @@ use quorate::protocol::messages::list_offsets::{
 use quorate::protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
-use quorate::protocol::messages::produce::{PartitionProduceResponse, TopicProduceResponse};
 use quorate::protocol::messages::*;
 use quorate::types::{ErrorCode, LeaderEpoch, Offset, TopicId, Uuid};
 use quorate::{BrokerHandle, ClientRequest};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, block_in_place};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
-use super::partition::AppendedBatch;
 use super::replicas::{Replicas, fetching_follower};
 
 /// The longest wait. We do not notice meanwhile that the client has gone.
 const WAIT_MS_MAX: i32 = 60_000;
+/// The pause between warnings about groups and transactions. Some clients retry many times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(2);
+
+const NO_GROUPS: &str = "this example broker has no consumer groups; name a partition";
+const NO_TRANSACTIONS: &str = "this example broker has no transactions; remove transactional.id";
+const INSTEAD_OF_GROUPS: &str = ": run kafka-console-consumer.sh with `--partition 0 \
+    --from-beginning` and without `--group`, or kcat with `-C`; in a program, assign the partitions \
+    and their offsets";
 
 /// Handles the requests of all connections.
 #[derive(Clone)]
@@ -40,66 +47,11 @@ pub struct RecordService {
     pub replicas: Replicas,
     /// Wakes the waiting fetches of followers.
     pub appended: Arc<Notify>,
+    /// The time of the last warning about groups and transactions.
+    pub warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl RecordService {
-    /// Appends the batches, and with acks=all waits until they are committed.
-    pub async fn produce(
-        &self,
-        client: &ClientRequest,
-        request: &ProduceRequest,
-    ) -> ProduceResponse {
-        let deadline = deadline_in(request.timeout_ms);
-        let is_acks_all = request.acks == -1;
-
-        // All batches are appended before the first wait, so that they are replicated together.
-        let mut results = Vec::new();
-        block_in_place(|| {
-            for topic in &request.topic_data {
-                for partition in &topic.partition_data {
-                    let batch = partition.records.clone().unwrap_or_default();
-                    let found =
-                        resolve(client, &topic.name, topic.topic_id, partition.index, |name| {
-                            client.can_write(name)
-                        });
-                    results.push(match request.acks {
-                        -1..=1 => {
-                            found.and_then(|id| self.replicas.produce(id, &batch, is_acks_all))
-                        }
-                        _ => Err(ErrorCode::InvalidRequiredAcks),
-                    });
-                }
-            }
-        });
-        self.appended.notify_waiters();
-
-        let mut results = results.into_iter();
-        let mut response = ProduceResponse::default();
-        for topic in &request.topic_data {
-            let mut partition_responses = Vec::new();
-            for (partition, result) in topic.partition_data.iter().zip(&mut results) {
-                let result = match result {
-                    Ok(batch) if is_acks_all => wait_for_commit(batch, deadline).await,
-                    other => other.map(|batch| batch.base_offset),
-                };
-                partition_responses.push(PartitionProduceResponse {
-                    index: partition.index,
-                    error_code: result.err().unwrap_or(ErrorCode::None),
-                    base_offset: Offset::to_wire(result.ok()),
-                    log_start_offset: 0,
-                    ..Default::default()
-                });
-            }
-            response.responses.push(TopicProduceResponse {
-                name: topic.name.clone(),
-                topic_id: topic.topic_id,
-                partition_responses,
-                ..Default::default()
-            });
-        }
-        response
-    }
-
     /// Reads records for a consumer or a follower, and waits if there are too few.
     pub async fn fetch(&self, client: &ClientRequest, request: &FetchRequest) -> FetchResponse {
         let deadline = deadline_in(request.max_wait_ms);
@@ -167,30 +119,30 @@ impl RecordService {
         client: &ClientRequest,
         request: &ListOffsetsRequest,
     ) -> ListOffsetsResponse {
-        let is_follower = request.replica_id >= 0;
+        let (version, is_follower) = (client.version(), request.replica_id >= 0);
         let mut response = ListOffsetsResponse::default();
         for topic in &request.topics {
             let mut partitions = Vec::new();
             for wanted in &topic.partitions {
                 let (index, epoch) = (wanted.partition_index, wanted.current_leader_epoch);
                 let result = resolve_to_describe(client, &topic.name, index).and_then(|id| {
-                    self.replicas.get(id)?.lock().list_offset(epoch, wanted.timestamp, is_follower)
+                    let replica = self.replicas.get(id)?;
+                    replica.lock().list_offset(epoch, wanted.timestamp, version, is_follower)
                 });
 
-                let (offset, timestamp) = result.unwrap_or((-1, -1));
-                let error_code = match result.err() {
-                    // Older clients do not know this error.
-                    Some(ErrorCode::OffsetNotAvailable) if client.version() < 5 => {
+                // Older clients know neither this error nor leader epochs.
+                let error_code = match result.as_ref().err() {
+                    Some(ErrorCode::OffsetNotAvailable) if version < 5 => {
                         ErrorCode::LeaderNotAvailable
                     }
-                    error => error.unwrap_or(ErrorCode::None),
+                    error => error.copied().unwrap_or(ErrorCode::None),
                 };
+                let found = result.unwrap_or_default();
                 partitions.push(ListOffsetsPartitionResponse {
                     partition_index: index,
                     error_code,
-                    offset,
-                    timestamp,
-                    ..Default::default()
+                    leader_epoch: if version < 4 { -1 } else { found.leader_epoch },
+                    ..found
                 });
             }
             let name = topic.name.clone();
@@ -262,32 +214,43 @@ impl RecordService {
             }
         }
     }
-}
 
-/// Refuses groups and transactions, with an error that clients report instead of trying again.
-pub fn find_coordinator(version: i16, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
-    let error_code = ErrorCode::UnsupportedVersion;
-    let text = "this example broker has no consumer groups and no transactions; name a partition";
-    let error_message = Some(text.to_owned());
-    if version < 4 {
-        return FindCoordinatorResponse {
-            error_code,
-            error_message,
-            node_id: -1,
-            ..Default::default()
+    /// Refuses groups and transactions, with an error that clients report instead of trying again.
+    pub fn find_coordinator(
+        &self,
+        client: &ClientRequest,
+        request: &FindCoordinatorRequest,
+    ) -> FindCoordinatorResponse {
+        const TRANSACTION: i8 = 1;
+        let (text, advice) = match request.key_type {
+            TRANSACTION => (NO_TRANSACTIONS, ""),
+            _ => (NO_GROUPS, INSTEAD_OF_GROUPS),
         };
-    }
 
-    let refusal = Coordinator { error_code, error_message, node_id: -1, ..Default::default() };
-    let keys = request.coordinator_keys.iter().cloned();
-    let coordinators = keys.map(|key| Coordinator { key, ..refusal.clone() }).collect();
-    FindCoordinatorResponse { coordinators, ..Default::default() }
-}
+        // Java clients print only "The version of API is not supported", so the log has the text too.
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            let node = self.broker.node();
+            tracing::warn!(
+                "broker {node}: a client gets UNSUPPORTED_VERSION, because {text}{advice}"
+            );
+        }
 
-async fn wait_for_commit(batch: AppendedBatch, deadline: Instant) -> Result<Offset, ErrorCode> {
-    match timeout_at(deadline, batch.isr.committed(batch.end)).await {
-        Ok(committed) => committed.map(|()| batch.base_offset),
-        Err(_) => Err(ErrorCode::RequestTimedOut),
+        let (error_code, error_message) = (ErrorCode::UnsupportedVersion, Some(text.to_owned()));
+        if client.version() < 4 {
+            return FindCoordinatorResponse {
+                error_code,
+                error_message,
+                node_id: -1,
+                ..Default::default()
+            };
+        }
+
+        let refusal = Coordinator { error_code, error_message, node_id: -1, ..Default::default() };
+        let keys = request.coordinator_keys.iter().cloned();
+        let coordinators = keys.map(|key| Coordinator { key, ..refusal.clone() }).collect();
+        FindCoordinatorResponse { coordinators, ..Default::default() }
     }
 }
 
@@ -305,7 +268,7 @@ fn is_complete(response: &FetchResponse, min_bytes: i32) -> bool {
 
 /// Finds a partition and checks the permission for its topic. Newer versions of requests have the
 /// topic's id, older ones its name.
-fn resolve(
+pub fn resolve(
     client: &ClientRequest,
     name: &str,
     id: Uuid,
@@ -338,6 +301,7 @@ fn resolve_to_describe(
     resolve(client, name, Uuid::default(), index, |name| is_follower || client.can_describe(name))
 }
 
-fn deadline_in(millis: i32) -> Instant {
+/// The end of a wait that a client has asked for.
+pub fn deadline_in(millis: i32) -> Instant {
     Instant::now() + Duration::from_millis(millis.clamp(0, WAIT_MS_MAX) as u64)
 }

@@ -14,8 +14,9 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet, block_in_place};
 use tokio::time::sleep;
 
+use super::produce::RefusedBatches;
 use super::replicas::Replicas;
-use super::requests::{RecordService, find_coordinator};
+use super::requests::RecordService;
 
 /// A follower's pause after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,7 +44,12 @@ pub async fn start(spec: BrokerSpec) -> Result<(RunningBroker, JoinHandle<()>), 
         .start()
         .await?;
 
-    let service = RecordService { broker: broker.handle(), replicas, appended: Arc::default() };
+    let service = RecordService {
+        broker: broker.handle(),
+        replicas,
+        appended: Arc::default(),
+        warned_at: Arc::default(),
+    };
     let task = tokio::spawn(async move {
         tokio::join!(accept_connections(&service), follow_leaders(&service, assignments));
     });
@@ -63,6 +69,7 @@ async fn accept_connections(service: &RecordService) {
 
 /// The library answers everything that is not about records inside `next_request`.
 async fn serve_connection(service: RecordService, mut connection: ClientConnection) {
+    let mut refused = RefusedBatches::default();
     while let Some(client) = connection.next_request().await {
         let response: Response = match client.decode() {
             Ok(request) if entry_count(&request) > ENTRIES_MAX => {
@@ -71,7 +78,7 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
             }
 
             Ok(Request::Produce(request)) => {
-                let response = service.produce(&client, &request).await;
+                let response = service.produce(&client, &request, &mut refused).await;
                 match request.acks {
                     // With acks=0 there is no response. A closed connection reports the error.
                     0 if has_error(&response) => return,
@@ -91,7 +98,7 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
                 service.init_producer_id(&client, &request).await.into()
             }
             Ok(Request::FindCoordinator(request)) => {
-                find_coordinator(client.version(), &request).into()
+                service.find_coordinator(&client, &request).into()
             }
 
             other => {

@@ -1,4 +1,4 @@
-//! Tests of the log and of duplicate detection. The simulator and `interop/` test the replication.
+//! Tests of the log and of duplicate detection. The simulator and `interop/` test the rest.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -102,13 +102,13 @@ fn duplicates_are_known_after_a_restart_but_not_after_their_truncation() {
     log_with_epochs(&files, &[0; 8]);
     let mut log = open(&files);
     let find = |log: &PartitionLog, sequence| {
-        log.producers().find_duplicate(batch(1, 0, sequence).header())
+        log.producers().find_duplicate(batch(1, 0, sequence).header()).map(|it| it.base_offset)
     };
     assert_eq!([4, 6, 14].map(|it| find(&log, it)), [None, Some(Offset(6)), Some(Offset(14))]);
 
     log.truncate(Offset(13)).unwrap();
     assert_eq!([4, 10, 12].map(|it| find(&log, it)), [Some(Offset(4)), Some(Offset(10)), None]);
-    assert_eq!(log.producers().check_sequence(batch(1, 0, 12).header()), Ok(()));
+    assert_eq!(log.producers().check_sequence(batch(1, 0, 12).header(), true), Ok(()));
 }
 
 #[test]
@@ -128,7 +128,17 @@ fn a_producer_continues_its_sequence_or_starts_a_new_epoch_at_zero() {
         (9, 0, 0, Ok(())),
         (9, 0, 2, out_of_order),
     ] {
-        let result = log.producers().check_sequence(batch(producer, epoch, sequence).header());
+        let result =
+            log.producers().check_sequence(batch(producer, epoch, sequence).header(), true);
         assert_eq!(result, expected, "{producer} {epoch} {sequence}");
     }
+}
+
+#[test]
+fn an_unknown_producer_starts_at_any_sequence_unless_it_may_overtake_a_batch() {
+    let mut log = open(&MemVfs::new());
+    append(&mut log, &batch(1, 0, 0), 0);
+
+    let check = |id| log.producers().check_sequence(batch(id, 0, 40).header(), false);
+    assert_eq!([1, 2].map(check), [Err(ErrorCode::OutOfOrderSequenceNumber), Ok(())]);
 }

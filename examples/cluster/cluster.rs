@@ -159,7 +159,10 @@ Try
 or Kafka's tools
   kafka-console-producer.sh --bootstrap-server {broker} --topic {TRY_TOPIC}
   kafka-console-consumer.sh --bootstrap-server {broker} --topic {TRY_TOPIC} --partition 0 --from-beginning
-  kafka-metadata-quorum.sh --bootstrap-controller {controller} describe --status"
+  kafka-metadata-quorum.sh --bootstrap-controller {controller} describe --status
+
+These brokers have no consumer groups. Without --partition, the console consumer fails with
+\"The version of API is not supported\"."
         ));
     }
 
