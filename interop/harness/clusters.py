@@ -91,9 +91,9 @@ class StockBroker:
     def new_server(self, name, log):
         return self.context.kafka.server(name, self.properties, log, heap_mib=256)
 
-    def format(self):
+    def format(self, *args):
         """Formats the log directories; returns the tool's output."""
-        return self.context.kafka.format(self.properties, self.quorum.cluster_id)
+        return self.context.kafka.format(self.properties, self.quorum.cluster_id, *args)
 
     def start(self):
         """Starts the broker and waits until it accepts requests."""
@@ -116,8 +116,8 @@ class ExampleBroker(StockBroker):
             raise Failed(f"no {program}: cargo build --release --example broker")
         return Server(name, [program, self.properties], log)
 
-    def format(self):
-        words = [self.context.quorate, "format", "--config", self.properties, "--cluster-id", self.quorum.cluster_id]
+    def format(self, *args):
+        words = [self.context.quorate, "format", "--config", self.properties, "--cluster-id", self.quorum.cluster_id, *args]
         code, out = procs.run([str(word) for word in words])
         if code != 0:
             raise Failed(f"quorate format ended with {code}: {out}")

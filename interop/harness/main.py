@@ -31,10 +31,10 @@ def parse(argv):
     parser.add_argument("--quorate", type=pathlib.Path, default=BINARY, metavar="PATH", help="path of the `quorate` binary")
     parser.add_argument("--only", action="append", default=[], metavar="STEP,…", help="suites, steps or suite.step")
     parser.add_argument("--list", action="store_true", help="list suites and steps")
-    parser.add_argument("--requests", type=int, default=5000, metavar="N", help="number of requests in `verdicts`")
+    parser.add_argument("--requests", type=int, default=5000, metavar="N", help="number of requests in `verdicts` and `batches`")
     parser.add_argument("--files", type=int, default=1000, metavar="N", help="number of properties files in `files`")
     parser.add_argument("--minutes", type=float, default=1, metavar="M", help="duration of `torture`, and of each load of `attack`")
-    parser.add_argument("--seed", help="repeats the requests of `verdicts`, the files of `files`, or the faults of `torture`")
+    parser.add_argument("--seed", help="repeats the requests of `verdicts` and `batches`, the files of `files`, or the faults of `torture`")
     parser.add_argument("--keep", action="store_true", help="keep the servers' files and logs")
     return parser.parse_args(argv)
 

@@ -1,6 +1,7 @@
 """One module for each suite."""
 
 from .attack import AttackSuite
+from .batches import BatchesSuite
 from .broker import BrokerSuite
 from .clients import ClientsSuite
 from .containers import ContainersSuite
@@ -26,5 +27,5 @@ SUITES = [
     BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
-    AttackSuite,
+    AttackSuite, BatchesSuite,
 ]  # fmt: skip

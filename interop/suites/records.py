@@ -112,6 +112,19 @@ class RecordsSuite(FullClusterSuite):
         check("no consumer groups" in out, out)
         return out
 
+    @step("a console consumer without --partition fails, and the cluster says what to type", needs=["console_round_trip"])
+    def console_without_partition(self):
+        advice = "`--partition 0 --from-beginning`"
+        before = self.cluster.server.text().count(advice)
+
+        def is_explained():
+            self.console("consumer", "console", "--from-beginning", "--timeout-ms", 30_000, ok=False)
+            return self.cluster.server.text().count(advice) > before
+
+        # A broker that has just warned of another client is silent for two seconds.
+        wait_until(is_explained, 60, "warning")
+        return [line for line in self.cluster.server.text().splitlines() if advice in line][-1]
+
     @step("a Fetch that names a partition 100,000 times closes its connection", needs=["kcat_round_trip"])
     def endless_fetch(self):
         request = {"topics": [{"topic": "greetings", "partitions": [{}] * 100_000}]}
