@@ -57,6 +57,13 @@ impl DiskQueue {
         released.into_values().flatten().collect()
     }
 
+    /// Drops the response to a cancelled request. While the disk hangs, peers retry without end.
+    pub(crate) fn drop_deferred_response(&mut self, to: RequestId) {
+        for responses in self.deferred.values_mut() {
+            responses.retain(|(request, _)| *request != to);
+        }
+    }
+
     /// Drops all deferred responses after a disk failure. Nothing becomes durable any more.
     pub(crate) fn drop_deferred_responses(&mut self) {
         self.deferred.clear();

@@ -17,6 +17,9 @@ use crate::rpc::{
 };
 use crate::{DiskOp, FatalError, Raft, RaftBatch};
 
+/// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop fetching.
+const BROKER_PENDING_APPENDS_MAX: usize = 64;
+
 impl<P> Raft<P> {
     /// Without a known leader, sends a fetch to a peer that may know it.
     pub(crate) fn discover_leader(&mut self) {
@@ -87,9 +90,9 @@ impl<P> Raft<P> {
         }
 
         // No commit depends on a broker, and it can fetch lost records again. So it does not wait
-        // for its appends. It waits for a truncation, which is rare: until then its disk has other
+        // for each append. It waits for a truncation, which is rare: until then its disk has other
         // records at the offsets that it would fetch.
-        !self.log.has_pending_truncation()
+        !self.log.has_pending_truncation() && self.log.pending_len() < BROKER_PENDING_APPENDS_MAX
     }
 
     fn send_fetch(&mut self, peer: Peer) {

@@ -46,7 +46,7 @@
 //! |---|---|
 //! | requests and responses with an epoch, granted votes | the election state with that epoch and vote |
 //! | a fetch of a controller | all records before its offset |
-//! | a fetch of a broker | earlier truncations and installed snapshots |
+//! | a fetch of a broker | earlier truncations and installed snapshots, and all but 63 appends |
 //! | the leader's high watermark | the records on a majority of the voters and on this node |
 //! | a follower's high watermark | the records on this node |
 //! | the response to a voter change with `ack_when_committed` | its record on a majority of the voters |

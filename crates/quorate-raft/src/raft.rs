@@ -139,7 +139,10 @@ impl<P> Raft<P> {
 
         match input {
             RaftInput::Request { from, body } => self.on_request(from, body),
-            RaftInput::RequestCancelled { from } => self.pending_fetches.remove(from),
+            RaftInput::RequestCancelled { from } => {
+                self.pending_fetches.remove(from);
+                self.disk.drop_deferred_response(from);
+            }
             RaftInput::Response { call, result } if self.failed => {
                 self.on_response_after_failure(call, result.is_ok());
             }

@@ -104,6 +104,31 @@ fn a_broker_fetches_before_its_append_is_durable_but_not_before_a_truncation_is(
 }
 
 #[test]
+fn a_broker_stops_fetching_while_64_appends_wait_for_its_disk() {
+    let mut node = broker();
+    node.announce_leader(1, 2);
+    node.is_disk_working = false;
+    for base in 0..64 {
+        let (call, _) = node.take_fetch();
+        node.respond_to_fetch(call, records(base, 1, 1), Some(base));
+    }
+    assert!(node.take_requests().is_empty());
+    node.sync_disk();
+    assert_eq!(node.take_fetch().1.offset, Offset(64));
+}
+
+#[test]
+fn a_response_that_waits_for_the_disk_is_dropped_with_its_request() {
+    let mut node = TestNode::new();
+    node.is_disk_working = false;
+    assert_eq!(node.send_begin_quorum_epoch(4, 2), None, "the new epoch is not durable");
+    let from = node.last_request_id();
+    node.handle_input(Input::RequestCancelled { from });
+    node.sync_disk();
+    assert_eq!(node.take_response(from), None);
+}
+
+#[test]
 fn responses_of_a_new_epoch_wait_for_the_disk_and_pre_votes_do_not() {
     let mut node = TestNode::new();
     node.is_disk_working = false;
