@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use common::*;
 use proptest::prelude::*;
+use quorate_protocol::batch::encode_data_batch;
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
 use quorate_storage::{LogConfig, MetadataLog, Retention, SnapshotInfo, StorageError};
 use quorate_types::{Epoch, Offset, OffsetAndEpoch, VoterSet, WallTime};
@@ -363,6 +364,31 @@ fn the_cleaner_keeps_the_latest_snapshot_and_what_the_limits_allow() {
     assert_eq!(log.cleaner().clean(&age(922), WallTime(1000)).unwrap(), Some(third.id));
     assert_eq!((log.start(), log.end()), (Offset(6), Offset(9)));
     assert_eq!(read_all_batches(&log.reader()).len(), 3);
+}
+
+#[test]
+fn a_clock_that_was_ahead_does_not_keep_old_snapshots_and_segments() {
+    const YEAR_MS: i64 = 365 * 24 * 3600 * 1000;
+    let disk = MemVfs::new();
+    let (mut log, _) = open_log(&disk).unwrap();
+    let mut snapshots = Vec::new();
+    for (base, time) in [(0, YEAR_MS), (1, YEAR_MS), (2, 100), (3, 900), (4, 950)] {
+        let (id, time) = (OffsetAndEpoch::new(base + 1, 1), WallTime(time));
+        log.append(&[encode_data_batch(Offset(base), id.epoch, time, &[b"value"]).unwrap()])
+            .unwrap();
+        log.sync().unwrap();
+
+        let mut partial = log.create_snapshot(id).unwrap().unwrap();
+        partial.append(&snapshot_content_at(time, 1, None)).unwrap();
+        snapshots.push(log.publish_snapshot(partial).unwrap().0);
+    }
+    assert_eq!(segment_names(&disk).len(), 2);
+
+    let retention = Retention { bytes: None, age_ms: Some(500) };
+    assert_eq!(log.cleaner().clean(&retention, WallTime(500)).unwrap(), None);
+    log.cleaner().clean(&retention, WallTime(1000)).unwrap();
+    assert_eq!(log.snapshots(), snapshots[3..]);
+    assert_eq!(segment_names(&disk).len(), 1);
 }
 
 #[test]

@@ -321,7 +321,9 @@ impl MetadataLog {
         for (count, header) in headers.iter().enumerate() {
             let first = *first_timestamp.get_or_insert(header.timestamp.0);
             let is_too_large = size + header.size as u64 > self.config.segment_bytes;
-            let is_too_old = header.timestamp.0.saturating_sub(first) > self.config.segment_ms;
+            // If the clock was far ahead at the first batch, the segment would otherwise never be old.
+            let span_ms = header.timestamp.0.saturating_sub(first).saturating_abs();
+            let is_too_old = span_ms > self.config.segment_ms;
             // Kafka's index files store offsets relative to the base, in 31 bits.
             let is_beyond_index = header.end_offset() - base > i64::from(i32::MAX);
             if size > 0 && (is_too_large || is_too_old || is_beyond_index) {

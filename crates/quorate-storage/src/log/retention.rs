@@ -143,10 +143,10 @@ impl RetentionCleaner {
 
         let mut oldest_segments = segments.windows(2).peekable();
         let mut earliest = None;
-        for pair in snapshots.windows(2) {
+        for (index, pair) in snapshots.windows(2).enumerate() {
             let [oldest, next] = pair else { break };
             let is_too_large = retention.bytes.is_some_and(|limit| bytes > limit);
-            if !is_too_large && !self.is_snapshot_too_old(*oldest, retention, now)? {
+            if !is_too_large && !self.is_first_too_old(&snapshots[index..], retention, now)? {
                 break;
             }
 
@@ -166,9 +166,10 @@ impl RetentionCleaner {
         Ok(earliest)
     }
 
-    fn is_snapshot_too_old(
+    /// Whether the first of these snapshots exceeds the maximum age.
+    fn is_first_too_old(
         &self,
-        snapshot: SnapshotInfo,
+        snapshots: &[SnapshotInfo],
         retention: &Retention,
         now: WallTime,
     ) -> Result<bool, StorageError> {
@@ -176,7 +177,15 @@ impl RetentionCleaner {
             return Ok(false);
         };
 
-        let header = self.reader.open_snapshot(snapshot.id)?.header()?;
-        Ok(now.0.saturating_sub(header.last_contained_log_timestamp.0) > limit)
+        // A time in the future is that of a wrong clock. Such a snapshot is at least as old as the next one, and must
+        // not keep all later ones.
+        for snapshot in snapshots {
+            let header = self.reader.open_snapshot(snapshot.id)?.header()?;
+            let age_ms = now.0.saturating_sub(header.last_contained_log_timestamp.0);
+            if age_ms >= 0 {
+                return Ok(age_ms > limit);
+            }
+        }
+        Ok(false)
     }
 }

@@ -119,8 +119,13 @@ pub fn leader_change_batch(base: i64, epoch: i32) -> Bytes {
 
 /// The content of a snapshot, with or without voters.
 pub fn snapshot_content(epoch: i32, voters: Option<VoterSet>) -> Bytes {
+    snapshot_content_at(WallTime(77), epoch, voters)
+}
+
+/// The same with the time of its last record.
+pub fn snapshot_content_at(time: WallTime, epoch: i32, voters: Option<VoterSet>) -> Bytes {
     let header = SnapshotHeader {
-        last_contained_log_timestamp: WallTime(77),
+        last_contained_log_timestamp: time,
         quorum: voters.map(|voters| (KRaftVersion::DYNAMIC, voters)),
         epochs: Vec::new(),
         recoveries: Vec::new(),
