@@ -11,6 +11,7 @@ use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{
     ApiKey, ApiVersionsResponse, DescribeClusterRequest, encode_response,
 };
+use tokio::time::timeout;
 
 /// Starts a server that reads a request and then calls `respond`. Returns its address.
 fn start_server(respond: impl FnOnce(TcpStream) + Send + 'static) -> String {
@@ -167,4 +168,27 @@ fn a_request_without_a_response_ends_with_the_connection_or_a_timeout() {
     // After a timeout the connection is closed, because the response could still arrive.
     let error = connection.send(&request).unwrap_err();
     assert!(matches!(error, ClientError::Disconnected { .. }), "{error}");
+}
+
+#[test]
+fn the_timeout_of_a_request_closes_the_connection_also_if_its_caller_has_given_up() {
+    let (closed, wait_until_closed) = tokio::sync::oneshot::channel();
+    let address = start_server_with_handshake(|stream| {
+        wait_for_close(&stream);
+        let _ = closed.send(());
+    });
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let config = ConnectionConfig {
+            request_timeout: Duration::from_millis(500),
+            ..ConnectionConfig::with_timeout(Duration::from_secs(20))
+        };
+        let connection = quorate_client::Connection::open(&address, &config).await.unwrap();
+        let request = DescribeClusterRequest::default();
+        let _ = timeout(Duration::from_millis(10), connection.send(&request)).await;
+
+        timeout(Duration::from_secs(20), wait_until_closed).await.unwrap().unwrap();
+        assert!(!connection.is_usable());
+    });
 }

@@ -11,9 +11,11 @@ use quorate_protocol::messages::{ApiKey, ApiRequest, Response};
 use quorate_sasl::Nonces;
 use quorate_types::{Address, VersionRange};
 use tokio::io::BufReader;
+use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
 use super::{ClientError, ConnectionConfig};
@@ -25,16 +27,20 @@ const WRITE_BYTES: usize = 64 * 1024;
 /// The result of a request: the response with its version.
 type ResponseResult = Result<(i16, Response), ProtocolError>;
 
+/// A response that no caller waits for any more, and the time at which its request times out.
+type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant);
+
 /// A connection to one broker or controller.
 ///
 /// Requests can be sent concurrently; the server responds to them in order. After a timeout or an invalid response the
-/// connection is closed. Use a [`Client`](super::Client) to find servers and to connect again.
+/// connection is closed, also if the caller has stopped waiting. Use a [`Client`](super::Client) to find servers and to connect again.
 #[derive(Debug)]
 pub struct Connection {
     server: Address,
     request_timeout: Duration,
     protocol: Arc<Mutex<ConnectionProtocol>>,
     requests: mpsc::UnboundedSender<(Bytes, oneshot::Sender<ResponseResult>)>,
+    abandoned_responses: mpsc::UnboundedSender<AbandonedResponse>,
     /// When the SASL session is about to expire.
     login_expires_at: Option<Instant>,
     /// When the last frame arrived.
@@ -87,14 +93,17 @@ impl Connection {
 
         let protocol = Arc::new(Mutex::new(protocol));
         let (requests, queue) = mpsc::unbounded_channel();
+        let (abandoned_responses, abandoned) = mpsc::unbounded_channel();
         let last_response_at = Arc::new(Mutex::new(Instant::now()));
-        let task =
-            tokio::spawn(run_connection(stream, queue, protocol.clone(), last_response_at.clone()));
+        let run =
+            run_connection(stream, queue, abandoned, protocol.clone(), last_response_at.clone());
+        let task = tokio::spawn(run);
         Ok(Connection {
             server: server.clone(),
             request_timeout: config.request_timeout,
             protocol,
             requests,
+            abandoned_responses,
             login_expires_at: renew_after.map(|after| Instant::now() + after),
             last_response_at,
             task: task.abort_handle(),
@@ -172,7 +181,7 @@ impl Connection {
         let response = if request_timeout == Duration::MAX {
             Ok(response.await)
         } else {
-            timeout(request_timeout, response).await
+            self.wait_for_response(response, request_timeout).await
         };
         match response {
             Ok(Ok(reply)) => reply.map_err(invalid),
@@ -182,6 +191,24 @@ impl Connection {
                 Err(ClientError::TimedOut { server: server(), api, timeout: request_timeout })
             }
         }
+    }
+
+    /// Waits for a response. If the caller stops waiting, the task of the connection continues. Otherwise callers with
+    /// shorter timeouts of their own would keep the connection to a silent server, and fill its queue.
+    async fn wait_for_response(
+        &self,
+        response: oneshot::Receiver<ResponseResult>,
+        request_timeout: Duration,
+    ) -> Result<Result<ResponseResult, RecvError>, Elapsed> {
+        let Some(deadline) = Instant::now().checked_add(request_timeout) else {
+            return Ok(response.await);
+        };
+
+        let mut guard = AbandonOnDrop { connection: self, pending: None };
+        let (response, _) = guard.pending.insert((response, deadline));
+        let result = timeout_at(deadline, response).await;
+        guard.pending = None;
+        result
     }
 
     /// Encodes a request and queues it, in the same order for all callers.
@@ -204,10 +231,26 @@ impl Drop for Connection {
     }
 }
 
+/// Passes a pending response to the task of its connection when it is dropped.
+struct AbandonOnDrop<'a> {
+    connection: &'a Connection,
+    pending: Option<AbandonedResponse>,
+}
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(pending) = self.pending.take() {
+            // The connection may be closed already.
+            let _ = self.connection.abandoned_responses.send(pending);
+        }
+    }
+}
+
 /// Sends and receives until the connection breaks. Then all callers stop waiting.
 async fn run_connection(
     stream: Box<dyn AsyncReadWrite>,
     mut queue: mpsc::UnboundedReceiver<(Bytes, oneshot::Sender<ResponseResult>)>,
+    mut abandoned: mpsc::UnboundedReceiver<AbandonedResponse>,
     protocol: Arc<Mutex<ConnectionProtocol>>,
     last_response_at: Arc<Mutex<Instant>>,
 ) {
@@ -256,7 +299,16 @@ async fn run_connection(
         }
     };
 
+    let expire = async {
+        while let Some((response, deadline)) = abandoned.recv().await {
+            if timeout_at(deadline, response).await.is_err() {
+                return;
+            }
+        }
+    };
+
     tokio::select! {
+        () = expire => {}
         () = write => {}
         () = read => {}
     }
