@@ -13,7 +13,7 @@
 //! user's quota, and all users of a client share the client's.
 //!
 //! Only the active controller has the buckets. It keeps no full buckets, so there are no more than
-//! are in use.
+//! are in use. A client can invent any number of client ids, so their number and size have limits too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +30,12 @@ const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
 
 /// The number of buckets from which on full ones are removed.
 const BUCKET_SWEEP_THRESHOLD: usize = 1024;
+
+/// The number of buckets that a sweep keeps. It drops those that would be full first.
+const BUCKETS_MAX: usize = 10_000;
+
+/// Client ids that begin with the same this many characters share a bucket.
+const CLIENT_ID_CHARS_MAX: usize = 256;
 
 /// The user and the client of a bucket; empty if the quota is not specific to one.
 type BucketOwner = (String, String);
@@ -52,6 +58,11 @@ impl TokenBucket {
 
     fn is_full(self, window: Duration, now: MonoTime) -> bool {
         self.refill(self.rate, window, now).tokens >= self.rate * window.as_secs_f64()
+    }
+
+    /// The seconds since the bucket was empty; negative if it is in debt.
+    fn credit_seconds(self, now: MonoTime) -> f64 {
+        self.tokens / self.rate + now.since(self.refilled_at).as_secs_f64()
     }
 }
 
@@ -103,10 +114,20 @@ impl ControllerMutationQuotaManager {
         let before = self.buckets.insert(owner.clone(), bucket);
         self.undo_log.push((owner.clone(), before));
         if self.buckets.len() > self.sweep_threshold {
-            let (window, now) = (self.window, bucket.refilled_at);
-            self.buckets.retain(|_, bucket| !bucket.is_full(window, now));
-            self.sweep_threshold = BUCKET_SWEEP_THRESHOLD.max(self.buckets.len() * 2);
+            self.sweep_buckets(bucket.refilled_at);
         }
+    }
+
+    fn sweep_buckets(&mut self, now: MonoTime) {
+        self.buckets.retain(|_, bucket| !bucket.is_full(self.window, now));
+
+        if self.buckets.len() > BUCKETS_MAX {
+            let mut buckets: Vec<_> = std::mem::take(&mut self.buckets).into_iter().collect();
+            buckets
+                .sort_by(|(_, a), (_, b)| a.credit_seconds(now).total_cmp(&b.credit_seconds(now)));
+            self.buckets = buckets.into_iter().take(BUCKETS_MAX).collect();
+        }
+        self.sweep_threshold = BUCKET_SWEEP_THRESHOLD.max(self.buckets.len() * 2);
     }
 }
 
@@ -217,7 +238,8 @@ fn find_mutation_quota(
             Some(_) => name.to_string(),
             None => String::new(),
         };
-        Some(((name(of_user, user), name(of_client, client)), rate))
+        let client: String = client.chars().take(CLIENT_ID_CHARS_MAX).collect();
+        Some(((name(of_user, user), name(of_client, &client)), rate))
     })
 }
 
@@ -253,6 +275,19 @@ mod tests {
         quota.roll_back_quota_tokens();
         quota.roll_back_quota_tokens();
         assert_eq!(take_quota_tokens(&mut quota, &owner, 1.0, now), 5.0);
+    }
+
+    #[test]
+    fn the_number_of_buckets_is_limited_and_the_largest_debts_stay() {
+        let mut quota = ControllerMutationQuotaManager::new(QUOTA_WINDOW);
+        let owner = ("alice".to_string(), String::new());
+        take_quota_tokens(&mut quota, &owner, 10_000.0, MonoTime(0));
+        for client in 0..30_000 {
+            take_quota_tokens(&mut quota, &(String::new(), client.to_string()), 100.0, MonoTime(0));
+            quota.commit_quota_tokens();
+            assert!(quota.buckets.len() <= 20_000);
+        }
+        assert_eq!(quota.refilled_bucket(&owner, 1.0, MonoTime(0)).tokens, -9_990.0);
     }
 
     #[test]
