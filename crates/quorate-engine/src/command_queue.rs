@@ -100,15 +100,18 @@ impl<C> CommandQueue<C> {
         }
     }
 
-    /// Removes every expired command.
-    pub fn take_expired(&mut self, now: MonoTime) -> Vec<QueuedCommand<C>> {
-        let mut all_expired = Vec::new();
+    /// Removes every command that matches.
+    pub fn take_if(
+        &mut self,
+        matches: impl Fn(&QueuedCommand<C>) -> bool,
+    ) -> Vec<QueuedCommand<C>> {
+        let mut all_taken = Vec::new();
         for queue in &mut self.queues {
-            let (expired, rest) = queue.drain(..).partition(|command| command.is_expired(now));
-            all_expired.extend::<VecDeque<_>>(expired);
+            let (taken, rest) = queue.drain(..).partition(&matches);
+            all_taken.extend::<VecDeque<_>>(taken);
             *queue = rest;
         }
-        all_expired
+        all_taken
     }
 
     /// Removes every command.

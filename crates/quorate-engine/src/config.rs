@@ -14,7 +14,8 @@ pub struct EngineConfig {
     /// Records after which a round starts no further task or command. For commands, the records of tasks do not
     /// count.
     pub round_records_max: usize,
-    /// Total [size](crate::CommandHandler::command_size) of commands after which a round starts no further one.
+    /// Total [size](crate::CommandHandler::command_size) of commands, with their records and responses, after which a
+    /// round starts no further one.
     pub round_bytes_max: usize,
     /// Records, or units of other work, after which a long command [pauses](crate::Proposal::pause).
     pub step_records_max: usize,

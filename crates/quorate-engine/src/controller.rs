@@ -57,6 +57,20 @@ pub trait CommandHandler: ReplicatedState {
         0
     }
 
+    /// The size of a record, if small commands can have large ones. It counts like that of its command. A round ends
+    /// after such records were dropped, because the work for them can be large too.
+    fn record_size(record: &Self::Record) -> usize {
+        let _ = record;
+        0
+    }
+
+    /// The size of a response, if small commands can have large ones. It counts like that of its command, and for
+    /// [`Engine::pending_response_bytes`](crate::Engine::pending_response_bytes).
+    fn response_size(response: &Self::Response) -> usize {
+        let _ = response;
+        0
+    }
+
     /// The time at which a command was received, if known. [`EngineStats::queue_time`](crate::EngineStats::queue_time)
     /// counts from then.
     fn received_at(command: &Self::Command) -> Option<MonoTime> {

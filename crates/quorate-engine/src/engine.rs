@@ -100,6 +100,14 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
+    /// Removes the matching commands from the queue, for example those whose callers are gone. They end with
+    /// [`CommandError::Expired`]. A command that was handled already is not affected.
+    pub fn cancel(&mut self, is_cancelled: impl Fn(CommandId) -> bool) {
+        for command in self.queue.take_if(|command| is_cancelled(command.id)) {
+            self.respond_with_error(command.id, CommandError::Expired);
+        }
+    }
+
     /// This node leads `epoch`, whose first record is at `start`. The engine becomes active in the first
     /// round after it has applied everything before that.
     ///
@@ -300,6 +308,12 @@ impl<C: CommandHandler> Engine<C> {
     /// How many commands and tasks are paused between two steps.
     pub fn paused_job_count(&self) -> usize {
         self.leader_state().map_or(0, |leader| leader.paused_jobs.len())
+    }
+
+    /// The total [size](CommandHandler::response_size) of the responses that wait for a commit. A [`Log`] can count it
+    /// for [`is_full`](Log::is_full).
+    pub fn pending_response_bytes(&self) -> usize {
+        self.pending_responses.bytes()
     }
 
     /// The controller.

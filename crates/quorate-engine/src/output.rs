@@ -48,7 +48,7 @@ pub enum CommandError {
     /// This node is not active. Nothing was appended.
     #[error("this node is not active")]
     NotActive,
-    /// The command expired in the queue. Nothing was appended.
+    /// The command expired in the queue, or was cancelled there. Nothing was appended.
     #[error("the command expired in the queue")]
     Expired,
     /// The command needs more records or bytes than one batch may have. Nothing was appended.

@@ -15,6 +15,7 @@ use crate::output::CommandId;
 pub(crate) struct PendingResponse<R> {
     pub id: CommandId,
     pub response: R,
+    bytes: usize,
     /// The response waits for everything before this offset.
     wait_for: Offset,
     /// The begin of the open transaction in which the response was made.
@@ -25,11 +26,12 @@ pub(crate) struct PendingResponse<R> {
 #[derive(Debug)]
 pub(crate) struct PendingResponses<R> {
     responses: VecDeque<PendingResponse<R>>,
+    bytes: usize,
 }
 
 impl<R> PendingResponses<R> {
     pub fn new() -> PendingResponses<R> {
-        PendingResponses { responses: VecDeque::new() }
+        PendingResponses { responses: VecDeque::new(), bytes: 0 }
     }
 
     /// Adds a response that depends on everything before `wait_for` and was made in the open `transaction`.
@@ -37,12 +39,15 @@ impl<R> PendingResponses<R> {
         &mut self,
         id: CommandId,
         response: R,
+        bytes: usize,
         wait_for: Offset,
         transaction: Option<Offset>,
     ) {
+        self.bytes += bytes;
         self.responses.push_back(PendingResponse {
             id,
             response,
+            bytes,
             wait_for,
             transaction_start_offset: transaction,
         });
@@ -64,7 +69,7 @@ impl<R> PendingResponses<R> {
     pub fn take_aborted(&mut self) -> Vec<CommandId> {
         let first =
             self.responses.partition_point(|pending| pending.transaction_start_offset.is_none());
-        self.responses.drain(first..).map(|pending| pending.id).collect()
+        self.take_from(first)
     }
 
     /// Removes the oldest response if everything it waits for is before `stable_end`.
@@ -73,7 +78,7 @@ impl<R> PendingResponses<R> {
         if self.responses.front()?.wait_for > stable_end {
             return None;
         }
-        self.responses.pop_front()
+        self.responses.pop_front().inspect(|ready| self.bytes -= ready.bytes)
     }
 
     /// Removes the responses to commands that may or may not be committed, when the leadership is lost and
@@ -85,7 +90,17 @@ impl<R> PendingResponses<R> {
             pending.transaction_start_offset.is_none() && pending.wait_for <= high_watermark
         };
         let committed = self.responses.partition_point(is_committed);
-        self.responses.drain(committed..).map(|pending| pending.id).collect()
+        self.take_from(committed)
+    }
+
+    fn take_from(&mut self, first: usize) -> Vec<CommandId> {
+        self.bytes -= self.responses.range(first..).map(|pending| pending.bytes).sum::<usize>();
+        self.responses.drain(first..).map(|pending| pending.id).collect()
+    }
+
+    /// The total size of the responses.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn len(&self) -> usize {

@@ -87,8 +87,31 @@ struct RoundProgress<C: CommandHandler> {
     task_records: usize,
     /// The records of dry runs. They are not appended, but take as long to make.
     dry_run_records: usize,
-    /// The total size of the commands.
+    /// The total size of the commands, their records and their responses.
     bytes: usize,
+    /// Whether the latest proposal has records with a size.
+    has_sized_records: bool,
+    /// Whether no further command starts, although no limit is reached.
+    is_over: bool,
+}
+
+impl<C: CommandHandler> RoundProgress<C> {
+    /// Counts the records and the response of a command, whether they are kept or not.
+    fn add_result_sizes(
+        &mut self,
+        job: &JobKind<C>,
+        records: &[C::Record],
+        outcome: Option<&JobOutcome<C::Response>>,
+    ) {
+        let is_command = matches!(job, JobKind::Command(_));
+        let record_bytes = if is_command { records.iter().map(C::record_size).sum() } else { 0 };
+        self.has_sized_records = record_bytes > 0;
+        self.bytes += record_bytes;
+
+        if let Some(JobOutcome::Response(response)) = outcome {
+            self.bytes += C::response_size(response);
+        }
+    }
 }
 
 impl<C: CommandHandler> From<JobKind<C>> for Job<C> {
@@ -100,7 +123,7 @@ impl<C: CommandHandler> From<JobKind<C>> for Job<C> {
 impl<C: CommandHandler> RoundContext<'_, C> {
     pub fn run_round(&mut self) -> Result<(), LeadershipLost> {
         if self.is_blocked() {
-            for command in self.queue.take_expired(self.now) {
+            for command in self.queue.take_if(|command| command.is_expired(self.now)) {
                 self.expire_command(&command);
             }
             return Ok(());
@@ -122,6 +145,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             task_records: 0,
             dry_run_records: 0,
             bytes: 0,
+            has_sized_records: false,
+            is_over: false,
         };
         let result = self.run_jobs_of_round(&mut round);
 
@@ -180,7 +205,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // The caller drives the log on the same thread, so a long round would delay replication.
         // The records of tasks do not count against commands: a task that has much to write in
         // every round would starve them.
-        if round.jobs >= self.config.round_commands_max
+        if round.is_over
+            || round.jobs >= self.config.round_commands_max
             || round.records - round.task_records + round.dry_run_records
                 >= self.config.round_records_max
             || round.bytes >= self.config.round_bytes_max
@@ -239,7 +265,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         round.jobs += 1;
 
         let base = self.leader.speculative.end();
-        let (outcome, mut proposal) = match self.call_controller(&job) {
+        let (outcome, mut proposal) = match self.call_controller(round, &job) {
             Ok(handled) => handled,
             Err(cause) => return self.fail_job(round, job.kind, cause),
         };
@@ -279,6 +305,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
     fn call_controller(
         &mut self,
+        round: &mut RoundProgress<C>,
         job: &Job<C>,
     ) -> Result<OutcomeAndProposal<C>, ErrorCause<C::Error>> {
         let has_uncommitted_steps = self.leader.has_uncommitted_steps();
@@ -317,6 +344,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             Ok(outcome) => outcome,
             Err(panic) => Err(proposal.fail_with_panic(panic)),
         };
+
+        round.add_result_sizes(&job.kind, &result.records, outcome.as_ref().ok());
 
         // The proposal's reason overrides the result, because the controller may have ignored a
         // failed push.
@@ -375,6 +404,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         round.restore_point = state.clone();
         self.leader.speculative = state;
+
+        // The controller may have to rebuild its soft state from all uncommitted records.
+        round.is_over |= round.has_sized_records;
     }
 
     /// Undoes a failed proposal and reports the error.
@@ -531,7 +563,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.
                 let transaction = self.leader.speculative.transaction_start_offset();
-                self.pending_responses.push(command.id, response, end, transaction);
+                let bytes = C::response_size(&response);
+                self.pending_responses.push(command.id, response, bytes, end, transaction);
             }
             _ => {}
         }

@@ -66,6 +66,7 @@
 #![forbid(unsafe_code)]
 
 pub mod accepted_connections;
+mod append_backlog;
 pub mod background;
 pub mod batch_cache;
 pub mod certificates;
@@ -75,6 +76,7 @@ pub mod disk;
 pub mod events;
 pub mod founding;
 pub mod io;
+pub mod log_rate_limit;
 pub mod metrics;
 pub mod quorum;
 mod quorum_log;

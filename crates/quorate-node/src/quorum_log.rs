@@ -26,6 +26,10 @@ pub(crate) struct QuorumLog<'a, C> {
     /// The place of each record in `buffer`.
     records: Vec<Range<usize>>,
     batches: Vec<PendingBatch>,
+    /// Whether the replica holds so much in memory that no command may be handled.
+    pub(crate) is_backlog_full: bool,
+    /// The size of the records that were appended to Raft.
+    pub(crate) appended_bytes: usize,
     codec: PhantomData<C>,
 }
 
@@ -46,6 +50,8 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
             buffer: Writer::default(),
             records: Vec::new(),
             batches: Vec::new(),
+            is_backlog_full: false,
+            appended_bytes: 0,
             codec: PhantomData,
         }
     }
@@ -99,7 +105,7 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
     }
 
     fn is_full(&self) -> bool {
-        self.quorum.raft().is_full()
+        self.is_backlog_full || self.quorum.raft().is_full()
     }
 
     fn append(
@@ -133,6 +139,9 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         let values = |batch: PendingBatch| self.records[batch.records].iter().map(value).collect();
         let batches: Vec<Vec<&[u8]>> = self.batches.drain(..).map(values).collect();
         let appended = self.quorum.append(self.now, epoch, self.base, &batches);
+        if appended.is_ok() {
+            self.appended_bytes += bytes.len();
+        }
 
         self.buffer.truncate(0);
         self.records.clear();

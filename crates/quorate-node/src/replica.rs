@@ -5,11 +5,13 @@
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
 //! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That waits for the
 //!    next round if this one has records to write or a fetch to send.
-//! 3. Run one round of the engine, which handles queued commands and appends their records.
+//! 3. Run one round of the engine, which handles queued commands and appends their records. It handles none while
+//!    16 MiB of records and responses wait for the disk or for a majority.
 //!
 //! The state is published before the responses that depend on it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{
@@ -23,6 +25,7 @@ use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, ReadId, RecoveryError};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
+use crate::append_backlog::AppendBacklog;
 use crate::batch_cache::EncodedBatch;
 pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;
@@ -37,6 +40,13 @@ use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// Bytes of committed batches that are applied per round: some thousand records.
 const APPLY_BYTES: usize = 128 * 1024;
+
+/// No command is handled while this many bytes of records and responses wait for the disk or for a majority. Followers
+/// fetch 1 MiB at a time, so more would only delay the commits.
+const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// How long a response may wait for its confirmation while the backlog is full.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stores the records and snapshots of a state machine.
 pub trait Codec {
@@ -170,6 +180,7 @@ pub struct Replica<C: Codec> {
     pub engine: Engine<C::Handler>,
     unconfirmed_responses: UnconfirmedResponses<<C::Handler as CommandHandler>::Response>,
     storage_monitor: StorageMonitor,
+    append_backlog: AppendBacklog,
     snapshot_loader: Option<C::SnapshotLoader>,
     published_end: Offset,
     /// Whether everything is published that was committed when this node started.
@@ -200,8 +211,9 @@ impl<C: Codec> Replica<C> {
         Ok(Replica {
             quorum: Quorum::new(quorum, recovered, rng.fork(), now, conn_ids)?,
             engine: Engine::new(controller, rng.fork(), engine),
-            unconfirmed_responses: UnconfirmedResponses::new(),
             storage_monitor: StorageMonitor::new(now.mono),
+            unconfirmed_responses: UnconfirmedResponses::new(C::Handler::response_size),
+            append_backlog: AppendBacklog::default(),
             snapshot_loader: None,
             published_end: Offset::ZERO,
             is_loaded: false,
@@ -261,8 +273,7 @@ impl<C: Codec> Replica<C> {
             self.has_more_committed = self.is_apply_postponed || self.apply_committed();
             has_progressed |= self.has_more_committed;
 
-            let mut log = QuorumLog::<C>::new(&mut self.quorum, now);
-            self.engine.process(now.mono, now.wall, &mut log);
+            has_progressed |= self.run_engine(now);
         }
         has_progressed |= self.process_engine_outputs(now);
 
@@ -294,6 +305,38 @@ impl<C: Codec> Replica<C> {
         self.engine.active_epoch().is_some()
     }
 
+    /// Runs a round of the engine, in which it handles commands unless the backlog is full. Returns whether
+    /// responses have expired.
+    fn run_engine(&mut self, now: Now) -> bool {
+        let raft = self.quorum.raft();
+        let committed = raft.high_watermark().unwrap_or_default();
+        self.append_backlog.remove_before(committed.min(raft.durable_end()));
+
+        // A leader that gets fetches but cannot connect to the voters confirms no read. Only a commit would confirm
+        // these responses then, so they must not block all commands for ever.
+        let event_count = self.events.len();
+        while self.is_backlog_full()
+            && let Some(id) = self.unconfirmed_responses.pop_expired(now.mono, CONFIRMATION_TIMEOUT)
+        {
+            let result = Err(CommandError::NotActive);
+            self.events.push_back(ReplicaEvent::CommandResponse { id, result });
+        }
+
+        let is_backlog_full = self.is_backlog_full();
+        let mut log = QuorumLog::<C>::new(&mut self.quorum, now);
+        log.is_backlog_full = is_backlog_full;
+        self.engine.process(now.mono, now.wall, &mut log);
+
+        let appended_bytes = log.appended_bytes;
+        self.append_backlog.add(self.quorum.raft().log_end(), appended_bytes);
+        self.events.len() > event_count
+    }
+
+    fn is_backlog_full(&self) -> bool {
+        let responses = self.engine.pending_response_bytes() + self.unconfirmed_responses.bytes();
+        self.append_backlog.bytes() + responses >= BACKLOG_BYTES_MAX
+    }
+
     /// Processes the events of the quorum. Returns whether there were any.
     fn process_quorum_events(&mut self, now: Now) -> bool {
         let mut any = false;
@@ -319,6 +362,9 @@ impl<C: Codec> Replica<C> {
                         Some(start) => self.engine.become_leader(epoch, start + 1),
                         None => self.engine.step_down(),
                     }
+
+                    // Another leader may replace these records, and their offsets may never be committed.
+                    self.append_backlog = AppendBacklog::default();
 
                     // The reads that would confirm these responses have failed with the epoch.
                     for id in self.unconfirmed_responses.drain() {
@@ -412,7 +458,8 @@ impl<C: Codec> Replica<C> {
                 EngineOutput::Response { id, result } => {
                     let stable_end = self.engine.stable_end();
                     let begin_read = || self.quorum.begin_linearizable_read(now);
-                    match self.unconfirmed_responses.on_result(id, result, stable_end, begin_read) {
+                    let responses = &mut self.unconfirmed_responses;
+                    match responses.on_result(now.mono, id, result, stable_end, begin_read) {
                         Some(result) => ReplicaEvent::CommandResponse { id, result },
                         None => continue,
                     }

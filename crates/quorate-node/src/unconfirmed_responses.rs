@@ -10,10 +10,11 @@
 //! This is the rule for read-only requests in section 8 of the Raft paper.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use quorate_engine::{CommandError, CommandId};
 use quorate_raft::ReadId;
-use quorate_types::Offset;
+use quorate_types::{MonoTime, Offset};
 
 struct UnconfirmedResponse<R> {
     id: CommandId,
@@ -21,6 +22,7 @@ struct UnconfirmedResponse<R> {
     /// The end of the log when the command arrived.
     log_end: Offset,
     read: ReadId,
+    waits_since: MonoTime,
 }
 
 /// The commands whose responses need a confirmation.
@@ -29,14 +31,19 @@ pub(crate) struct UnconfirmedResponses<R> {
     log_ends: BTreeMap<CommandId, Offset>,
     responses: VecDeque<UnconfirmedResponse<R>>,
     last_confirmed_read: ReadId,
+    response_size: fn(&R) -> usize,
+    /// The total size of the responses.
+    bytes: usize,
 }
 
 impl<R> UnconfirmedResponses<R> {
-    pub(crate) fn new() -> UnconfirmedResponses<R> {
+    pub(crate) fn new(response_size: fn(&R) -> usize) -> UnconfirmedResponses<R> {
         UnconfirmedResponses {
             log_ends: BTreeMap::new(),
             responses: VecDeque::new(),
             last_confirmed_read: ReadId::default(),
+            response_size,
+            bytes: 0,
         }
     }
 
@@ -49,6 +56,7 @@ impl<R> UnconfirmedResponses<R> {
     /// `None` if this replica no longer leads.
     pub(crate) fn on_result(
         &mut self,
+        now: MonoTime,
         id: CommandId,
         result: Result<R, CommandError>,
         stable_end: Offset,
@@ -59,7 +67,9 @@ impl<R> UnconfirmedResponses<R> {
                 let Some(read) = begin_read() else {
                     return Some(Err(CommandError::NotActive));
                 };
-                self.responses.push_back(UnconfirmedResponse { id, response, log_end, read });
+                self.bytes += (self.response_size)(&response);
+                let waiting = UnconfirmedResponse { id, response, log_end, read, waits_since: now };
+                self.responses.push_back(waiting);
                 None
             }
             (result, _) => Some(result),
@@ -79,11 +89,54 @@ impl<R> UnconfirmedResponses<R> {
             return None;
         }
 
-        self.responses.pop_front().map(|oldest| (oldest.id, oldest.response))
+        self.pop_oldest()
+    }
+
+    /// Drops the oldest response if it has waited for `timeout`, and returns its command.
+    pub(crate) fn pop_expired(&mut self, now: MonoTime, timeout: Duration) -> Option<CommandId> {
+        if now.since(self.responses.front()?.waits_since) < timeout {
+            return None;
+        }
+        self.pop_oldest().map(|(id, _)| id)
+    }
+
+    fn pop_oldest(&mut self) -> Option<(CommandId, R)> {
+        let oldest = self.responses.pop_front()?;
+        self.bytes -= (self.response_size)(&oldest.response);
+        Some((oldest.id, oldest.response))
+    }
+
+    /// The total size of the waiting responses.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Drops all waiting responses, and returns their commands.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = CommandId> {
+        self.bytes = 0;
         self.responses.drain(..).map(|waiting| waiting.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_counts_until_it_is_confirmed_or_has_expired() {
+        let (second, end) = (Duration::from_secs(1), Offset(7));
+        let mut responses = UnconfirmedResponses::new(String::len);
+        for (id, response) in [(1, "a"), (2, "bb"), (3, "cccc")] {
+            let (now, read) = (MonoTime::ZERO + second * id, ReadId(id.into()));
+            responses.on_command(CommandId(read.0), end);
+            responses.on_result(now, CommandId(read.0), Ok(response.into()), end, || Some(read));
+        }
+        assert_eq!(responses.bytes(), 7);
+
+        responses.on_read_confirmed(ReadId(1));
+        assert_eq!(responses.pop_confirmed(end), Some((CommandId(1), "a".into())));
+        let now = MonoTime::ZERO + 3 * second;
+        assert_eq!(responses.pop_expired(now, second), Some(CommandId(2)));
+        assert_eq!((responses.pop_expired(now, second), responses.bytes()), (None, 4));
     }
 }

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use quorate::OnEvent;
 use quorate::kafka_node::events::KafkaEvent;
 use quorate::node::events::{ConnectionErrorKind, NodeEvent};
+use quorate::node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
 use quorate::runtime::Clock;
 use quorate::types::NodeId;
 use tracing::{Level, debug, enabled, error, info, warn};
 
 use super::audit_log::AuditLog;
-use super::log_rate_limit::{EventRateLimiter, RATE_LIMIT_INTERVAL};
 use super::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
@@ -33,7 +33,7 @@ pub(super) const COLLECT_TIME: Duration = Duration::from_millis(1);
 /// dropped and all events are written.
 pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)> {
     let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
-    let limiter = Arc::new(Mutex::new(EventRateLimiter::default()));
+    let limiter = Arc::new(Mutex::new(EventRateLimiter::new(event_kind)));
     let writer_limiter = limiter.clone();
     let (audit_log, audit_writer) = AuditLog::start(clock)?;
 
@@ -114,6 +114,15 @@ fn log_suppressed_events(last: &KafkaEvent, count: u32) {
         "{count} more events of this kind within {} s, the last one: {last}",
         RATE_LIMIT_INTERVAL.as_secs()
     );
+}
+
+/// The kind of an event that any client can cause.
+fn event_kind(event: &KafkaEvent) -> Option<EventKind> {
+    match event {
+        KafkaEvent::LoginFailed { .. } => Some(EventKind::LoginFailed),
+        KafkaEvent::Node(event) => EventKind::of_node_event(event),
+        _ => None,
+    }
 }
 
 /// Logs events that were published together. If there are many topics, they are logged in one line.

@@ -15,7 +15,6 @@ mod event_log;
 mod file_descriptors;
 mod founding;
 mod log_queue;
-mod log_rate_limit;
 mod loggers;
 mod logging;
 mod process_metrics;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate::kafka_node::events::KafkaEvent;
-use quorate::node::events::{ConnectionErrorKind, NodeEvent};
-use quorate::types::MonoTime;
+use quorate_types::MonoTime;
+
+use crate::events::{ConnectionErrorKind, NodeEvent};
 
 /// How many events of a kind are logged in an interval.
 const EVENTS_MAX: u32 = 5;
@@ -18,16 +18,31 @@ const QUORUM_LEADER_EVENTS_MAX: u32 = 30;
 /// The length of an interval.
 pub const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The kind of an event.
+/// The kind of an event that any client can cause. Each kind has a limit of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum EventKind {
+#[non_exhaustive]
+pub enum EventKind {
+    /// A login has failed.
     LoginFailed,
+    /// [`NodeEvent::Connection`]
     Connection(ConnectionErrorKind),
+    /// [`NodeEvent::Fault`]
     Fault,
+    /// [`NodeEvent::QuorumLeader`]. Each forged request with a larger epoch causes one.
     QuorumLeader,
 }
 
 impl EventKind {
+    /// `None` if the event is always logged.
+    pub fn of_node_event(event: &NodeEvent) -> Option<EventKind> {
+        match event {
+            NodeEvent::Connection { kind, .. } => Some(EventKind::Connection(*kind)),
+            NodeEvent::Fault(_) => Some(EventKind::Fault),
+            NodeEvent::QuorumLeader { .. } => Some(EventKind::QuorumLeader),
+            _ => None,
+        }
+    }
+
     fn events_max(self) -> u32 {
         match self {
             EventKind::QuorumLeader => QUORUM_LEADER_EVENTS_MAX,
@@ -37,23 +52,29 @@ impl EventKind {
 }
 
 /// Counts the events of each kind.
-#[derive(Debug, Default)]
-pub struct EventRateLimiter {
-    windows: BTreeMap<EventKind, RateLimitWindow>,
+#[derive(Debug)]
+pub struct EventRateLimiter<E> {
+    event_kind: fn(&E) -> Option<EventKind>,
+    windows: BTreeMap<EventKind, RateLimitWindow<E>>,
 }
 
 #[derive(Debug)]
-struct RateLimitWindow {
+struct RateLimitWindow<E> {
     started_at: MonoTime,
     logged: u32,
     suppressed: u32,
-    last_suppressed: Option<KafkaEvent>,
+    last_suppressed: Option<E>,
 }
 
-impl EventRateLimiter {
+impl<E> EventRateLimiter<E> {
+    /// Limits the events for which `event_kind` returns a kind.
+    pub fn new(event_kind: fn(&E) -> Option<EventKind>) -> EventRateLimiter<E> {
+        EventRateLimiter { event_kind, windows: BTreeMap::new() }
+    }
+
     /// Returns the event if it is to be logged now.
-    pub fn pass_or_suppress(&mut self, now: MonoTime, event: KafkaEvent) -> Option<KafkaEvent> {
-        let Some(kind) = event_kind(&event) else {
+    pub fn pass_or_suppress(&mut self, now: MonoTime, event: E) -> Option<E> {
+        let Some(kind) = (self.event_kind)(&event) else {
             return Some(event);
         };
         let window = self.windows.entry(kind).or_insert(RateLimitWindow {
@@ -72,7 +93,7 @@ impl EventRateLimiter {
     }
 
     /// The last event and the number of suppressed ones of each kind whose interval has ended.
-    pub fn take_suppressed_events(&mut self, now: MonoTime) -> Vec<(KafkaEvent, u32)> {
+    pub fn take_suppressed_events(&mut self, now: MonoTime) -> Vec<(E, u32)> {
         let mut suppressed = Vec::new();
         self.windows.retain(|_, window| {
             let is_over = now.since(window.started_at) >= RATE_LIMIT_INTERVAL;
@@ -85,36 +106,24 @@ impl EventRateLimiter {
     }
 }
 
-/// The kind of an event that any client can cause.
-fn event_kind(event: &KafkaEvent) -> Option<EventKind> {
-    match event {
-        KafkaEvent::LoginFailed { .. } => Some(EventKind::LoginFailed),
-        KafkaEvent::Node(NodeEvent::Connection { kind, .. }) => Some(EventKind::Connection(*kind)),
-        KafkaEvent::Node(NodeEvent::Fault(_)) => Some(EventKind::Fault),
-        // Each forged request with a larger epoch causes one.
-        KafkaEvent::Node(NodeEvent::QuorumLeader { .. }) => Some(EventKind::QuorumLeader),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate::types::Epoch;
+    use quorate_types::Epoch;
 
     use super::*;
 
-    fn connection_event(kind: ConnectionErrorKind, number: u32) -> KafkaEvent {
-        KafkaEvent::Node(NodeEvent::Connection {
+    fn connection_event(kind: ConnectionErrorKind, number: u32) -> NodeEvent {
+        NodeEvent::Connection {
             listener: "A".into(),
             from: number.to_string(),
             kind,
             what: "closed".into(),
-        })
+        }
     }
 
     #[test]
     fn further_events_of_a_kind_are_counted() {
-        let mut limiter = EventRateLimiter::default();
+        let mut limiter = EventRateLimiter::new(EventKind::of_node_event);
         let start = MonoTime::ZERO;
         let mut logged = 0;
         for number in 0..1000 {
@@ -151,8 +160,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_epochs_is_limited_and_the_last_one_is_reported() {
-        let event = |epoch| NodeEvent::QuorumLeader { epoch: Epoch(epoch), leader: None }.into();
-        let mut limiter = EventRateLimiter::default();
+        let event = |epoch| NodeEvent::QuorumLeader { epoch: Epoch(epoch), leader: None };
+        let mut limiter = EventRateLimiter::new(EventKind::of_node_event);
 
         let logged =
             (1..=1000).filter_map(|epoch| limiter.pass_or_suppress(MonoTime::ZERO, event(epoch)));
@@ -164,9 +173,9 @@ mod tests {
 
     #[test]
     fn events_that_clients_cannot_cause_are_always_logged() {
-        let mut limiter = EventRateLimiter::default();
+        let mut limiter = EventRateLimiter::new(EventKind::of_node_event);
         for _ in 0..100 {
-            assert!(limiter.pass_or_suppress(MonoTime::ZERO, NodeEvent::Inactive.into()).is_some());
+            assert!(limiter.pass_or_suppress(MonoTime::ZERO, NodeEvent::Inactive).is_some());
         }
     }
 }
