@@ -56,11 +56,12 @@ pub enum RequestError {
     Overloaded,
     /// The request, its records or its response are too large. The request had no effect.
     ///
-    /// A request may have 8 MiB. It may lead to 10,000 records, which may have 8 MiB together with the response,
+    /// A request may have 8 MiB, or [`StateMachine::REQUEST_BYTES_MAX`].
+    /// It may lead to 10,000 records, which may have 8 MiB together with the response,
     /// because the log stores that for repetitions. The response to a request without records may have 30 MiB.
     #[error(
-        "the request had no effect because it exceeds a limit: 8 MiB for the request, 10,000 records, 8 MiB for the \
-         records together with the response, 30 MiB for a response without records"
+        "the request had no effect because it exceeds a limit: 8 MiB for the request unless the service sets less, \
+         10,000 records, 8 MiB for the records together with the response, 30 MiB for a response without records"
     )]
     TooLarge,
     /// An earlier attempt with this id was completed, but the service has not kept its response: it keeps 256 MiB of
@@ -148,8 +149,8 @@ impl<S: StateMachine> Client<S> {
     /// and changes nothing. The service remembers the last 100,000 requests, and all of the last minute.
     ///
     /// # Errors
-    /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with the same id, within
-    /// a minute.
+    /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with the same id. Its
+    /// timeout must end within a minute after the first submission began.
     pub async fn submit_with_id(
         &self,
         id: ServiceRequestId,

@@ -13,7 +13,10 @@ use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
 use crate::completed_requests::ServiceRequestId;
 
 /// The largest request, as the service has encoded it.
-const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The kind, the id and the flag before an encoded request.
+const SUBMIT_HEADER_BYTES: usize = 18;
 
 /// The largest response. A replica that forwards it accepts frames of 32 MiB.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
@@ -57,7 +60,7 @@ impl ClientRequest {
         let mut bytes = Vec::new();
         match self {
             ClientRequest::Submit { id, is_repeated, request } => {
-                bytes.reserve_exact(18 + request.len());
+                bytes.reserve_exact(SUBMIT_HEADER_BYTES + request.len());
                 bytes.put_u8(SUBMIT);
                 bytes.put_u128(id.0);
                 bytes.put_u8(u8::from(*is_repeated));
@@ -257,6 +260,11 @@ impl RequestOrigin {
             ..request_envelope(request.clone())
         })
     }
+}
+
+/// Whether an Envelope has more than any [`Client`](crate::Client) sends.
+pub(crate) fn is_too_large(envelope: &EnvelopeRequest) -> bool {
+    envelope.request_data.len() > SUBMIT_HEADER_BYTES + REQUEST_BYTES_MAX
 }
 
 /// The time limit of the attempt in an Envelope.

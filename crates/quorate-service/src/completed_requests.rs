@@ -6,6 +6,8 @@
 //!
 //! Responses can be large, so some are not kept. The id of their request is, because it must never take effect twice.
 //!
+//! The age of a request is measured by a [`ServiceClock`], because wall clocks jump and differ.
+//!
 //! The state is cloned in every round, so a map by id would copy several nodes for each request. Instead the
 //! [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Their index is not copied: all clones
 //! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every replica keeps the
@@ -17,6 +19,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use im::OrdMap;
 use parking_lot::Mutex;
+use quorate_types::MonoTime;
 use serde::{Deserialize, Serialize};
 
 /// At least this many requests are remembered, and all of the last [`RETENTION_MS`].
@@ -69,6 +72,30 @@ pub(crate) enum Completion {
     ResponseDropped,
 }
 
+/// The time at which a leader completes requests. It continues at the latest time in the log, with the leader's
+/// monotonic clock.
+///
+/// So it never goes back, and is never faster than real time: no request is forgotten early. It stands still only from the
+/// last request of a leader to the start of the next one, when no request is added either: there are never more than
+/// those of a minute.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ServiceClock {
+    start_ms: i64,
+    started_at: MonoTime,
+}
+
+impl ServiceClock {
+    /// The clock of a new leader, which has all requests of its predecessors.
+    pub(crate) fn start(completed: &CompletedRequests, now: MonoTime) -> ServiceClock {
+        ServiceClock { start_ms: completed.latest_ms, started_at: now }
+    }
+
+    pub(crate) fn now_ms(self, now: MonoTime) -> i64 {
+        let elapsed_ms = now.since(self.started_at).as_millis();
+        self.start_ms.saturating_add(elapsed_ms.try_into().unwrap_or(i64::MAX))
+    }
+}
+
 /// The latest completed requests. They are numbered in the order of their completion.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CompletedRequests {
@@ -81,6 +108,8 @@ pub(crate) struct CompletedRequests {
     first_with_response: u64,
     /// The size of the responses in the full chunks.
     response_bytes: usize,
+    /// The largest time of a request.
+    latest_ms: i64,
     /// The index of the full chunks, oldest first. One large table would stop the replica for long when it grows.
     tables: Arc<Vec<Arc<IndexTable>>>,
 }
@@ -182,6 +211,7 @@ impl Chunk {
 
 impl CompletedRequests {
     pub(crate) fn add(&mut self, request: ServiceRequestId, completion: &Completion, at_ms: i64) {
+        self.latest_ms = self.latest_ms.max(at_ms);
         self.forget_old_requests(at_ms);
 
         // A copy of the last chunk has no free room, and would be moved several times while it grows.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
 use quorate_node::accepted_connections::AcceptedConnections;
-use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
+use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool};
 use quorate_node::events::NodeEvent;
 use quorate_node::founding::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
 use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
@@ -25,7 +25,9 @@ use quorate_raft::{PersistentState, ReadId, RecoveryError};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid};
 use tokio::sync::watch;
 
+use crate::client::REQUEST_TIMEOUT_MAX;
 use crate::client_request::{self, ClientRequest, RequestOrigin};
+use crate::forwarder::RequestForwarder;
 use crate::service::CommittedState;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{Command, FullVersion, OnHandled, ServiceController, StateMachine};
@@ -58,12 +60,14 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 /// write its records while the leader handles the next requests.
 const ROUND_REQUESTS_MAX: usize = 32;
 
+/// The tagged fields and the elements of arrays in a frame. A request of Raft has a few for each voter.
+const REQUEST_ENTRIES_MAX: usize = 1000;
+
 /// A replica of a service.
 pub(crate) struct RunningReplica<S: StateMachine> {
     replica: Replica<ServiceController<S>>,
     connections: AcceptedConnections,
-    /// The connection to the leader.
-    forwarder: ConnectionPool,
+    forwarder: RequestForwarder,
     /// The requests that wait for the quorum, the engine or the leader.
     pending_requests: BTreeMap<u64, Responder>,
     /// The reads that wait until a majority has confirmed that this replica still leads.
@@ -116,7 +120,7 @@ impl<S: StateMachine> RunningReplica<S> {
         Ok(RunningReplica {
             replica,
             connections,
-            forwarder: ConnectionPool::new(client_id, backoff, conn_ids),
+            forwarder: RequestForwarder::new(ConnectionPool::new(client_id, backoff, conn_ids)),
             pending_requests: BTreeMap::new(),
             pending_reads: BTreeMap::new(),
             last_request_id: 0,
@@ -160,7 +164,8 @@ impl<S: StateMachine> RunningReplica<S> {
             return;
         };
 
-        let mut reader = Reader::from_shared(frame).share_all_bytes();
+        let mut reader =
+            Reader::from_shared(frame).share_all_bytes().with_entries_max(REQUEST_ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };
@@ -237,15 +242,20 @@ impl<S: StateMachine> RunningReplica<S> {
         envelope: EnvelopeRequest,
         origin: RequestOrigin,
     ) {
+        if client_request::is_too_large(&envelope) {
+            return self.respond_to_client(&to, Err(ErrorCode::MessageTooLarge));
+        }
         if !self.replica.is_active() {
-            return self.forward_to_leader(now, to, &envelope, origin);
+            return self.forward_to_leader(to, &envelope, origin);
         }
 
         match ClientRequest::decode(envelope.request_data) {
             Some(ClientRequest::Submit { id, is_repeated, request }) => {
                 let command = CommandId(self.add_pending_request(to));
                 let request = Command { id, request, is_repeated };
-                self.replica.submit(command, Priority::Admin, request, None);
+                // A retry that waits for longer than its client could find its first attempt forgotten.
+                let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
+                self.replica.submit(command, Priority::Admin, request, Some(expires_at));
             }
             Some(ClientRequest::Read) => match self.replica.quorum.begin_linearizable_read(now) {
                 Some(id) => drop(self.pending_reads.insert(id, to)),
@@ -280,38 +290,25 @@ impl<S: StateMachine> RunningReplica<S> {
 
     fn forward_to_leader(
         &mut self,
-        now: Now,
         to: Responder,
         received: &EnvelopeRequest,
         origin: RequestOrigin,
     ) {
-        let own = self.replica.quorum.config().raft.local.id;
-        let leader = self.replica.quorum.leader_address().filter(|(id, _)| *id != own);
         let cluster_id = &self.replica.quorum.config().cluster_id;
-        let envelope = origin.forwarding_envelope(&received.request_data, cluster_id);
-        let (Some((_, address)), Some(envelope)) = (leader, envelope) else {
+        let Some(envelope) = origin.forwarding_envelope(&received.request_data, cluster_id) else {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         };
         let id = self.add_pending_request(to);
         let timeout = client_request::forward_timeout(client_request::attempt_timeout(received));
-        self.forwarder.send_request(now.mono, &address, id, envelope.into(), timeout);
+        self.forwarder.forward(id, envelope, timeout);
     }
 
-    /// Passes the leader's responses on.
-    fn process_forwarded_responses(&mut self) {
-        while let Some(event) = self.forwarder.poll() {
-            let PoolEvent::Response { id, result, .. } = event else {
-                continue;
-            };
-            let Some(to) = self.pending_requests.remove(&id) else {
-                continue;
-            };
-            match result {
-                Ok(Response::Envelope(response)) => {
-                    self.send_response(&to, client_request::mark_as_forwarded(response))
-                }
-                // The leader may have handled the request.
-                _ => self.respond_to_client(&to, Err(ErrorCode::NetworkException)),
+    /// Sends queued requests to the leader, and passes its responses on.
+    fn run_forwarder(&mut self, now: MonoTime) {
+        self.forwarder.pool.tick(now);
+        while let Some((id, response)) = self.forwarder.poll(now, &self.replica.quorum) {
+            if let Some(to) = self.pending_requests.remove(&id) {
+                self.send_response(&to, response);
             }
         }
     }
@@ -350,7 +347,7 @@ impl<S: StateMachine> RunningReplica<S> {
                     for (_, to) in std::mem::take(&mut self.pending_reads) {
                         self.respond_to_client(&to, Err(ErrorCode::NotController));
                     }
-                    self.forwarder.shorten_timeouts(now.mono + EARLIER_LEADER_TIMEOUT);
+                    self.forwarder.pool.shorten_timeouts(now.mono + EARLIER_LEADER_TIMEOUT);
                     self.report_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
 
@@ -444,8 +441,12 @@ impl<S: StateMachine> RunningReplica<S> {
         self.leader_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 
+    /// Drops the requests of a connection that still wait. They would take memory and time from other clients.
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
         self.connections.remove_connection(conn);
+        self.pending_reads.retain(|_, to| to.conn() != conn);
+
+        let pending_count = self.pending_requests.len();
         self.pending_requests.retain(|id, to| {
             let is_closed = to.conn() == conn;
             if is_closed {
@@ -454,6 +455,11 @@ impl<S: StateMachine> RunningReplica<S> {
             }
             !is_closed
         });
+        if self.pending_requests.len() < pending_count {
+            let is_cancelled = |id| !self.pending_requests.contains_key(&id);
+            self.replica.engine.cancel(|command| is_cancelled(command.0));
+            self.forwarder.cancel(is_cancelled);
+        }
     }
 }
 
@@ -533,7 +539,9 @@ impl<S: StateMachine> Node for RunningReplica<S> {
                 self.on_connection_closed(now, conn)
             }
             NodeInput::Shutdown => self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
-            input if self.forwarder.accepts_input(&input) => self.forwarder.handle(now.mono, input),
+            input if self.forwarder.pool.accepts_input(&input) => {
+                self.forwarder.pool.handle(now.mono, input)
+            }
             // A replica looks up no host names.
             input => self.replica.handle(now, input),
         }
@@ -547,11 +555,10 @@ impl<S: StateMachine> Node for RunningReplica<S> {
         }
         self.record_first_leader_high_watermark();
         self.publish_leader_epoch();
-        self.forwarder.tick(now.mono);
-        self.process_forwarded_responses();
+        self.run_forwarder(now.mono);
         self.connections.drain_outputs(&mut self.outputs);
         self.replica.quorum.drain_outputs(&mut self.outputs);
-        self.forwarder.drain_outputs(&mut self.outputs);
+        self.forwarder.pool.drain_outputs(&mut self.outputs);
     }
 
     fn poll_event(&mut self) -> Option<NodeEvent> {
@@ -563,7 +570,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        let deadlines = [self.replica.deadline(), self.forwarder.deadline()];
+        let deadlines = [self.replica.deadline(), self.forwarder.pool.deadline()];
         deadlines.into_iter().flatten().min()
     }
 

@@ -27,6 +27,7 @@ use crate::backup::{self, BackupError};
 use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX, RequestError, connection_config};
 use crate::completed_requests::ServiceRequestId;
 use crate::directory;
+use crate::event_log;
 use crate::first_start::{ReplicaNode, StartMode};
 use crate::leadership::Leadership;
 use crate::options::{self, ReplicaOptions};
@@ -299,16 +300,7 @@ impl<S: StateMachine> Service<S> {
             }],
             outbound_tls: security.outbound_tls,
         };
-        let on_event = Box::new(move |event| {
-            let text = event_text(&event);
-            match event {
-                NodeEvent::Fault(_) => tracing::error!(replica = id.0, "{text}"),
-                NodeEvent::Warning(_) | NodeEvent::PeerLost { .. } => {
-                    tracing::warn!(replica = id.0, "{text}")
-                }
-                _ => tracing::info!(replica = id.0, "{text}"),
-            }
-        });
+        let on_event = Box::new(event_log::start(id, clock));
         let node = NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?;
 
         #[cfg(feature = "http")]
@@ -512,7 +504,7 @@ fn limits() -> Limits {
         // A connection that exceeds the memory is closed, and the responses to its repeated requests are written to the
         // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
         initial_response_bytes: Some(2 * 1024 * 1024),
-        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 512 * 1024,
+        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 256 * 1024,
         max_frame_bytes: 32 * 1024 * 1024,
         ..Limits::default()
     }

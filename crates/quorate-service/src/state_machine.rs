@@ -10,14 +10,17 @@ use quorate_types::{Epoch, ErrorCode, MonoTime, Offset, catch_panic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client_request::{RESPONSE_BYTES_MAX, RESPONSE_LOST};
-use crate::completed_requests::{CompletedRequests, Completion, ServiceRequestId};
+use crate::client_request::{self, RESPONSE_BYTES_MAX, RESPONSE_LOST};
+use crate::completed_requests::{CompletedRequests, Completion, ServiceClock, ServiceRequestId};
 use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
 /// A larger response to a request without records is not written to the log. A repetition computes it again.
 const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+
+/// About the memory that a waiting response takes besides its bytes.
+const RESPONSE_OVERHEAD_BYTES: usize = 128;
 
 /// The reason why a value cannot be encoded or decoded.
 pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
@@ -37,6 +40,13 @@ pub trait StateMachine: Sized + Send + 'static {
     type Request: Serialize + DeserializeOwned + Send + 'static;
     /// The response to a request, including the errors of the service.
     type Response: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The largest encoded request that is decoded; 8 MiB by default, and at most. A larger one fails with
+    /// [`RequestError::TooLarge`](crate::RequestError::TooLarge).
+    ///
+    /// The leader decodes one request at a time. That can take ten times its size, and a hundred times with types like
+    /// `serde_json::Value`. So set what your requests need, if you do not trust all clients.
+    const REQUEST_BYTES_MAX: usize = client_request::REQUEST_BYTES_MAX;
 
     /// Applies a record. The result may depend on nothing but the state and the record.
     ///
@@ -211,15 +221,15 @@ pub(crate) trait Propose<S: StateMachine> {
 
 impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     fn state(&self) -> &S::State {
-        self.soft_state().state()
+        self.soft_state().speculative.state()
     }
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         // The other replicas apply what they read from the log, so the leader does the same.
         let (encoded, record) = reload_record::<S>(record);
-        let encoded = self.soft_state_mut().store(encoded);
+        let encoded = self.soft_state_mut().speculative.store(encoded);
         Proposal::push(self, LogRecord::Change(encoded))?;
-        self.soft_state_mut().apply(&record);
+        self.soft_state_mut().speculative.apply(&record);
         Ok(())
     }
 
@@ -253,7 +263,7 @@ pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Vec<u8>, S::
 pub(crate) enum LogRecord {
     /// An encoded record of the service.
     Change(Bytes),
-    /// A request that led to the records before it, and its response.
+    /// A request that led to the records before it, its time on the [`ServiceClock`], and its response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
 }
 
@@ -324,6 +334,12 @@ pub(crate) struct Command {
     pub(crate) is_repeated: bool,
 }
 
+/// What only the leader has.
+pub(crate) struct LeaderState<S: StateMachine> {
+    speculative: SpeculativeState<S>,
+    clock: ServiceClock,
+}
+
 /// Runs a service on the engine.
 pub(crate) struct ServiceController<S> {
     pub(crate) service: S,
@@ -360,8 +376,8 @@ impl<S: StateMachine> ServiceController<S> {
     /// The changes of a request or a tick, on a state without the records that the engine has dropped.
     fn begin_changes<'a>(&self, proposal: &'a mut Proposal<'_, Self>) -> Changes<'a, S> {
         let version = &Proposal::state(proposal).state;
-        if !proposal.soft_state().is_state_of(version) {
-            *proposal.soft_state_mut() = SpeculativeState::new(version, &self.dropper);
+        if !proposal.soft_state().speculative.is_state_of(version) {
+            proposal.soft_state_mut().speculative = SpeculativeState::new(version, &self.dropper);
         }
         Changes { proposal }
     }
@@ -401,11 +417,14 @@ impl<S: StateMachine> engine::ReplicatedState for ServiceController<S> {
 impl<S: StateMachine> CommandHandler for ServiceController<S> {
     type Command = Command;
     type Response = Result<Bytes, ErrorCode>;
-    type SoftState = SpeculativeState<S>;
+    type SoftState = LeaderState<S>;
     type Task = ();
 
-    fn new_soft_state(&self, full: &FullVersion<S>, _: MonoTime) -> SpeculativeState<S> {
-        SpeculativeState::new(&full.state, &self.dropper)
+    fn new_soft_state(&self, full: &FullVersion<S>, now: MonoTime) -> LeaderState<S> {
+        LeaderState {
+            speculative: SpeculativeState::new(&full.state, &self.dropper),
+            clock: ServiceClock::start(&full.completed_requests, now),
+        }
     }
 
     fn handle(
@@ -420,6 +439,9 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             None => false,
         };
 
+        if command.request.len() > S::REQUEST_BYTES_MAX {
+            return Ok(Err(ErrorCode::MessageTooLarge));
+        }
         let Ok(Ok(request)) = catch_panic(|| S::decode(&command.request)) else {
             return Ok(Err(ErrorCode::InvalidRequest));
         };
@@ -433,7 +455,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         }
         let response = S::encode(&response)
             .unwrap_or_else(|error| panic!("the response cannot be encoded: {error}"));
-        let response = proposal.soft_state_mut().store(response);
+        let response = proposal.soft_state_mut().speculative.store(response);
         self.report_call(proposal, Some(command.id));
 
         // A request without an effect need not be remembered, unless another attempt may still arrive: that
@@ -445,7 +467,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             } else {
                 Completion::NoEffect
             };
-            let at_ms = proposal.wall_time().0;
+            let at_ms = proposal.soft_state().clock.now_ms(proposal.now());
             proposal.push(LogRecord::Completed { request: command.id, at_ms, completion })?;
         }
 
@@ -458,6 +480,18 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
 
     fn command_size(command: &Command) -> usize {
         command.request.len()
+    }
+
+    fn record_size(record: &LogRecord) -> usize {
+        match record {
+            LogRecord::Change(change) => 1 + change.len(),
+            // It shares the bytes of the response.
+            LogRecord::Completed { .. } => 0,
+        }
+    }
+
+    fn response_size(response: &Result<Bytes, ErrorCode>) -> usize {
+        RESPONSE_OVERHEAD_BYTES + response.as_ref().map_or(0, Bytes::len)
     }
 
     fn tasks(&self) -> Vec<((), Duration)> {

@@ -28,6 +28,8 @@ mod history;
 mod linearizability;
 mod model;
 mod state_checks;
+#[cfg(test)]
+mod tests;
 mod world;
 
 use std::error::Error;

@@ -108,7 +108,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.run_for(Duration::from_secs(5))
     }
 
-    fn start(&mut self) -> Result<(), InvariantViolation> {
+    pub(super) fn start(&mut self) -> Result<(), InvariantViolation> {
         for id in REPLICA_IDS {
             let spec = self.new_empty_directory(id);
             self.simulation.add_replica(MachineRole::Controller, &spec)?;

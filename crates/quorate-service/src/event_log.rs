@@ -1,0 +1,73 @@
+//! Logs the events of a replica. Those that any client can cause are limited, as on a controller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_node::events::NodeEvent;
+use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
+use quorate_runtime::Clock;
+use quorate_types::NodeId;
+
+use crate::service::event_text;
+
+/// How often the numbers of suppressed events are checked.
+const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns the function that logs an event. A task of the current tokio runtime logs the numbers of the suppressed ones
+/// until the function is dropped.
+pub(crate) fn start(replica: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send {
+    let limiter = Arc::new(Mutex::new(EventRateLimiter::new(EventKind::of_node_event)));
+
+    let weak_limiter = Arc::downgrade(&limiter);
+    tokio::spawn(async move {
+        while let Some(limiter) = weak_limiter.upgrade() {
+            let suppressed = limiter.lock().take_suppressed_events(clock.mono());
+            for (last, count) in suppressed {
+                let (seconds, last) = (RATE_LIMIT_INTERVAL.as_secs(), event_text(&last));
+                tracing::info!(
+                    replica = replica.0,
+                    "{count} more within {seconds} s, the last: {last}"
+                );
+            }
+            tokio::time::sleep(SUPPRESSED_EVENTS_INTERVAL).await;
+        }
+    });
+
+    move |event| {
+        let passed = limiter.lock().pass_or_suppress(clock.mono(), event);
+        if let Some(event) = passed {
+            log_event(replica, &event);
+        }
+    }
+}
+
+fn log_event(replica: NodeId, event: &NodeEvent) {
+    let text = event_text(event);
+    match event {
+        NodeEvent::Fault(_) => tracing::error!(replica = replica.0, "{text}"),
+        NodeEvent::Warning(_) | NodeEvent::PeerLost { .. } => {
+            tracing::warn!(replica = replica.0, "{text}")
+        }
+        _ => tracing::info!(replica = replica.0, "{text}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flood_of_failed_requests_takes_five_lines() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        let subscriber = tracing_subscriber::fmt().with_writer(File::create(&path).unwrap());
+        let _guard = tracing::subscriber::set_default(subscriber.finish());
+
+        let mut on_event = start(NodeId(1), Clock::new());
+        (0..1000).for_each(|_| on_event(NodeEvent::Fault("panicked".to_owned())));
+        assert_eq!(fs::read_to_string(path).unwrap().lines().count(), 5);
+    }
+}
