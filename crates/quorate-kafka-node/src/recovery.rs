@@ -10,13 +10,15 @@
 //! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
 //!
 //! The followers of a replaced recovery have served clients. So its changes are kept as far as acknowledged
-//! records depend on them: new topics, ISRs, leaders, and registrations of brokers.
+//! records depend on them: new topics, ISRs, leaders, registrations of brokers, and the entries of users' tables
+//! that belong to new topics or that the chosen source lacks.
 
 use std::collections::BTreeSet;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{
-    ConfigKind, MetadataImage, MetadataStateMachine, Partition, PartitionId, SnapshotRecords, Topic,
+    ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
+    SnapshotRecords, Topic,
 };
 use quorate_node::recovery::{RecoveryMargins, RecoveryPlan};
 use quorate_node::replica::{Codec, CodecError};
@@ -25,7 +27,7 @@ use quorate_protocol::records::{
     MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord, RemoveTopicRecord,
     TopicRecord, VersionedRecord,
 };
-use quorate_types::{NodeId, Offset, VoterSet};
+use quorate_types::{NodeId, Offset, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
 
@@ -44,6 +46,7 @@ pub fn recovered_snapshot(
     recovery.raise_partition_epochs(replaced)?;
     if let Some(replaced) = replaced {
         recovery.keep_changes(replaced)?;
+        recovery.keep_table_entries(replaced)?;
     }
     recovery.raise_producer_ids(replaced)?;
 
@@ -56,10 +59,10 @@ pub fn recovered_snapshot(
 #[non_exhaustive]
 pub struct RecoveryConflicts {
     /// The names of topics that both have created. That of the replaced recovery stays. A running broker
-    /// deletes its replicas of the other.
+    /// of Kafka's deletes its replicas of the other.
     pub topics: Vec<String>,
     /// The names of topics that the replaced recovery began with, and that the chosen source lacks but may
-    /// never have deleted. They are not recovered, so brokers delete their replicas.
+    /// never have deleted. They are not recovered, so Kafka's brokers delete their replicas.
     pub dropped_topics: Vec<String>,
     /// The partitions, as `topic-0`, of which no replica is known to have the records of both logs.
     /// Replicas discard the records that the recovered leader lacks.
@@ -176,6 +179,31 @@ impl ImageRecovery<'_> {
                         && added_topics.contains(&config.resource_name) =>
                 {
                     self.apply(config)?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A manager describes a topic in its tables, with or without binding the entries to it. So no entry is dropped
+    /// that only the replaced log has, at the price that one returns which the missed records have removed.
+    fn keep_table_entries(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
+        for record in records_of(replaced)? {
+            match record {
+                MetadataRecord::FeatureLevel(feature) if feature.name == Features::TABLES => {
+                    self.apply(feature)?;
+                }
+                MetadataRecord::TableEntry(entry) => {
+                    let is_missing = self.image.tables().get(&entry.table, &entry.key).is_none();
+                    let is_kept = match entry.topic_id.non_zero().map(TopicId) {
+                        Some(topic) if self.image.topics().by_id(topic).is_none() => false,
+                        Some(topic) => is_missing || self.source.topics().by_id(topic).is_none(),
+                        None => is_missing,
+                    };
+                    if is_kept {
+                        self.apply(entry)?;
+                    }
                 }
                 _ => {}
             }
