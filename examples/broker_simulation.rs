@@ -161,8 +161,10 @@ mod tests {
     use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
     use quorate::metadata::MetadataImage;
     use quorate::placement::StripedPlacer;
-    use quorate::storage::vfs::{Crash, MemVfs};
+    use quorate::storage::vfs::{Crash, MemVfs, replace_file};
     use quorate::types::Rng;
+    use quorate_sim::kafka::SourceDisk;
+    use quorate_sim::kafka::test_cluster::{STORAGE_DIRECTORY, TestCluster, broker};
     use quorate_sim::violation::{CheckResult, InvariantViolation};
 
     use super::*;
@@ -256,6 +258,34 @@ mod tests {
 
         // The requests take effect, and the workload's invariant is checked.
         assert_eq!(run(1, 0).violation.unwrap().detail, "1 topics and 1 schemas");
+    }
+
+    #[test]
+    fn a_topic_that_a_backup_lacks_is_set_aside_and_logged() {
+        let mut cluster = TestCluster::formatted(1, 1);
+        let files = Arc::new(MemVfs::new());
+        files.create_dir_all(STORAGE_DIRECTORY.as_ref()).unwrap();
+        let of_broker = files.clone();
+        cluster.set_storage(move |_, _| Box::new(Replicas::new(of_broker.clone(), || {})));
+        cluster.start_all();
+        let active = cluster.wait_until_ready();
+        let backup = SourceDisk::Backup(cluster.disk(active).copy());
+
+        // The broker has stored a topic of a later time.
+        cluster.kill(broker(1));
+        cluster.kill(active);
+        let file = |ending| {
+            PathBuf::from(format!("{STORAGE_DIRECTORY}/topic-{}-0.{ending}", Rng::new(1).uuid()))
+        };
+        replace_file(&*files, &file("1-stray"), b"earlier").unwrap();
+        replace_file(&*files, &file("records"), b"records").unwrap();
+
+        cluster.recover(active, &[backup]);
+        cluster.start(broker(1));
+        let is_set_aside = |_: &TestCluster| files.exists(&file("2-stray"));
+        assert!(cluster.run_until(std::time::Duration::from_secs(60), is_set_aside));
+        assert_eq!(files.read_all(&file("2-stray"), 99).unwrap(), b"records");
+        assert!(format!("{:?}", cluster.events(broker(1))).contains("are set aside"));
     }
 
     #[test]

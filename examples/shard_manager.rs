@@ -25,7 +25,9 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use parking_lot::Mutex;
-use quorate::broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use quorate::broker::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 use quorate::manager::{
     ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx,
 };
@@ -227,7 +229,12 @@ impl ReplicaStorage for Shards {
         Ok(())
     }
 
-    fn remove(&mut self, shard: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(
+        &mut self,
+        shard: PartitionId,
+        _: &ReplicaDirectory,
+        _: RemovalReason,
+    ) -> io::Result<()> {
         self.0.lock().remove(&shard);
         Ok(())
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use quorate::broker::replicas::{
-    AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage, SharedIsr,
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage, SharedIsr,
 };
 use quorate::{
     BrokerSpec, ClientRequest, ControllerSpec, FormatOptions, Routed, RunningBroker, Session,
@@ -60,7 +60,7 @@ impl ReplicaStorage for Leaderships {
         Ok(())
     }
 
-    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quorate::broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaStorage};
+use quorate::broker::replicas::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaStorage};
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::fetch::{
     FetchTopic, FetchableTopicResponse, PartitionData, ReplicaState,
@@ -44,15 +44,13 @@ impl ReplicaStorage for Replicas {
         directory: &ReplicaDirectory,
         assigned: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
-        let assigned: BTreeMap<_, _> = assigned.iter().map(|id| (file_name(*id), *id)).collect();
         let mut found = Vec::new();
         for entry in self.files.list(directory.path())? {
-            let path = directory.path().join(&entry.name);
-            if let Some(id) = assigned.get(&entry.name) {
-                self.open(*id, directory)?;
-                found.push(*id);
-            } else if entry.name.ends_with(FILE_ENDING) {
-                self.files.remove(&path)?;
+            if let Some(id) = parse_file_name(&entry.name) {
+                if assigned.contains(&id) {
+                    self.open(id, directory)?;
+                }
+                found.push(id);
             } else if entry.name == "replication-offset-checkpoint" {
                 // The controller would take us for the broker that has those records.
                 return Err(io::Error::other("it belongs to a stock broker; format a new one"));
@@ -67,10 +65,30 @@ impl ReplicaStorage for Replicas {
         Ok(())
     }
 
-    fn remove(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
-        let replica = self.open(partition, directory)?;
-        self.by_id.write().remove(&partition);
-        replica.lock().delete()
+    fn remove(
+        &mut self,
+        partition: PartitionId,
+        directory: &ReplicaDirectory,
+        reason: RemovalReason,
+    ) -> io::Result<()> {
+        let opened = self.by_id.write().remove(&partition);
+        match (opened, reason) {
+            (Some(replica), RemovalReason::Unknown) => replica.lock().close()?,
+            (Some(replica), _) => replica.lock().delete()?,
+            (None, _) => {}
+        }
+
+        // The file is left if the replica was not open, or may be the last copy of its records.
+        let path = directory.path().join(file_name(partition));
+        match reason {
+            _ if !self.files.exists(&path) => Ok(()),
+            RemovalReason::Deleted | RemovalReason::Moved => self.files.remove(&path),
+            RemovalReason::Unknown => {
+                let stray = |number: u32| path.with_extension(format!("{number}-stray"));
+                let unused = (1..).find(|number| !self.files.exists(&stray(*number)));
+                self.files.rename(&path, &stray(unused.unwrap_or_default()))
+            }
+        }
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
@@ -240,4 +258,10 @@ fn fetch_error(error_code: ErrorCode) -> PartitionData {
 /// The name has the topic's id, because a topic that is deleted and created again is another one.
 fn file_name(id: PartitionId) -> String {
     format!("topic-{}-{}{FILE_ENDING}", id.topic, id.index)
+}
+
+fn parse_file_name(name: &str) -> Option<PartitionId> {
+    let name = name.strip_prefix("topic-")?.strip_suffix(FILE_ENDING)?;
+    let (topic, index) = name.rsplit_once('-')?;
+    Some(PartitionId::new(TopicId(topic.parse().ok()?), index.parse().ok()?))
 }

@@ -32,7 +32,7 @@ use crate::lifecycle::{
 use crate::outbound_requests::RequestNumber;
 use crate::replicas::{
     self, DatalessReplicas, FollowerFetch, LocalReplicas, ReplicaDirectory, ReplicaStorageConfig,
-    ReplicasOutput, StorageJob, StorageJobResult,
+    ReplicasOutput, StorageJob, StorageJobResult, unknown_replica_warnings,
 };
 
 /// The id of a broker's request: the part that has sent it, and the number that this part gave it.
@@ -202,6 +202,12 @@ impl Broker {
             BrokerInput::Stop => self.lifecycle.handle(now, LifecycleInput::Stop),
         }
         self.drive(now);
+    }
+
+    /// The metadata log continues at `start` after the loss of its quorum. Call this before the images from then on are
+    /// published: the replicas that they lack are [unknown](crate::replicas::RemovalReason::Unknown), not deleted.
+    pub fn set_last_recovery(&mut self, start: Offset) {
+        self.replicas.set_last_recovery(start);
     }
 
     /// Publishes an image that contains all records before `end`. Take all outputs with
@@ -492,6 +498,10 @@ impl Broker {
                         path.display()
                     );
                     self.outputs.push_back(BrokerOutput::Warning(text));
+                }
+                ReplicasOutput::UnknownReplicas(replicas) => {
+                    let warnings = unknown_replica_warnings(replicas).into_iter();
+                    self.outputs.extend(warnings.map(BrokerOutput::Warning));
                 }
                 ReplicasOutput::DirectoryFailed { directory, path, reason } => {
                     let text = format!(

@@ -24,7 +24,8 @@ use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Rng, TopicId,
 
 use super::notifications::Notifications;
 use super::{
-    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+    AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
+    ReplicaStorage,
 };
 
 /// A property of every correct storage.
@@ -35,10 +36,10 @@ pub enum ReplicaStorageProperty {
     Succeeds,
     /// `assign` starts the ISR of a leader.
     StartsLeaders,
-    /// After `close` and a restart, `recover` finds each replica in its directory. A storage that keeps
-    /// nothing of replicas without records may find none instead.
+    /// After `close` and a restart, `recover` finds each replica in its directory, also one that is no longer assigned.
+    /// A storage that keeps nothing of replicas without records may find none instead.
     KeepsReplicas,
-    /// A replica is gone after `remove`, and after a `recover` that does not name it.
+    /// A replica is gone after `remove`, also one that is set aside.
     DeletesReplicas,
 }
 
@@ -120,7 +121,6 @@ impl Model {
         // One replica was removed while the broker was down. All others are named, so that the storage
         // shows a replica that it should have deleted before.
         let removed = self.random_partition();
-        self.replicas.remove(&removed);
         let all = (0..PARTITION_COUNT).map(|index| PartitionId::new(self.topic, index));
         let assigned: BTreeSet<_> = all.filter(|id| *id != removed).collect();
 
@@ -138,6 +138,8 @@ impl Model {
                 return Err((ReplicaStorageProperty::DeletesReplicas, format!("{path} has {id}")));
             }
         }
+
+        self.remove_replica(storage, removed)?;
 
         // The roles of the last process have ended.
         for replica in self.replicas.values_mut() {
@@ -204,8 +206,14 @@ impl Model {
 
     fn remove(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
         let id = self.random_partition();
+        self.remove_replica(storage, id)
+    }
+
+    fn remove_replica(&mut self, storage: &mut dyn ReplicaStorage, id: PartitionId) -> Outcome {
+        let reasons = [RemovalReason::Deleted, RemovalReason::Moved, RemovalReason::Unknown];
+        let reason = reasons[self.rng.index(reasons.len())];
         match self.replicas.remove(&id) {
-            Some(replica) => succeeds("remove", storage.remove(id, &replica.directory)),
+            Some(replica) => succeeds("remove", storage.remove(id, &replica.directory, reason)),
             None => Ok(()),
         }
     }
@@ -251,10 +259,15 @@ mod tests {
             }
         }
 
-        fn remove(&mut self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
+        fn remove(
+            &mut self,
+            id: PartitionId,
+            directory: &ReplicaDirectory,
+            reason: RemovalReason,
+        ) -> io::Result<()> {
             match self.1 {
                 DeletesReplicas => Ok(()),
-                _ => self.0.remove(id, directory),
+                _ => self.0.remove(id, directory, reason),
             }
         }
 

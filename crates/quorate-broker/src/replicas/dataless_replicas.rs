@@ -29,7 +29,9 @@ use quorate_types::{
 use super::follower_fetch::{
     accepted_partitions, fetch_request, fetch_response, fetching_follower,
 };
-use super::{AssignedReplica, FollowedLeader, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use super::{
+    AssignedReplica, FollowedLeader, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// A fetch to send to a leader.
@@ -266,9 +268,8 @@ impl ReplicaStorage for DatalessReplicas {
     fn recover(
         &mut self,
         directory: &ReplicaDirectory,
-        assigned: &BTreeSet<PartitionId>,
+        _: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
-        self.replicas.retain(|id, _| assigned.contains(id));
         let here = self.replicas.iter().filter(|(_, replica)| replica.directory == directory.id());
         Ok(here.map(|(id, _)| *id).collect())
     }
@@ -304,7 +305,12 @@ impl ReplicaStorage for DatalessReplicas {
         Ok(())
     }
 
-    fn remove(&mut self, partition: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(
+        &mut self,
+        partition: PartitionId,
+        _: &ReplicaDirectory,
+        _: RemovalReason,
+    ) -> io::Result<()> {
         self.replicas.remove(&partition);
         Ok(())
     }

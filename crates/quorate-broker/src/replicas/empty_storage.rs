@@ -6,7 +6,7 @@ use std::io;
 use quorate_metadata::PartitionId;
 use quorate_types::Offset;
 
-use super::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use super::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage};
 
 /// A [`ReplicaStorage`] for a worker that needs only its session and the metadata. If it gets replicas, they are empty
 /// and [in sync](super::PartitionIsr#shared-storage) without any traffic.
@@ -31,7 +31,7 @@ impl ReplicaStorage for EmptyStorage {
         Ok(())
     }
 
-    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
         Ok(())
     }
 

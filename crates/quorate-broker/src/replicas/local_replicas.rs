@@ -22,10 +22,11 @@ use quorate_types::{
 };
 
 use super::notifications::{Notification, Notifications};
+use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
-use super::storage_jobs::Job;
+use super::storage_jobs::{Job, Removal};
 use super::{
-    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole,
+    AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
     ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
 };
 use crate::isr::{CommittedIsr, IsrChange};
@@ -50,6 +51,8 @@ pub(crate) enum ReplicasOutput {
         path: PathBuf,
         used: DirectoryId,
     },
+    /// The storage is told to set these replicas aside.
+    UnknownReplicas(Vec<(PartitionId, PathBuf)>),
     DirectoryFailed {
         directory: DirectoryId,
         path: PathBuf,
@@ -104,8 +107,9 @@ pub struct LocalReplicas {
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
     under_replicated: BTreeSet<PartitionId>,
     /// The changes for the next Assign.
-    to_remove: Vec<(PartitionId, ReplicaDirectory)>,
+    to_remove: Vec<Removal>,
     to_assign: BTreeSet<PartitionId>,
+    removals: RemovalContext,
     running_job: Option<RunningJob>,
     next_lag_check: Option<MonoTime>,
     notifications: Notifications,
@@ -137,6 +141,7 @@ impl LocalReplicas {
             under_replicated: BTreeSet::new(),
             to_remove: Vec::new(),
             to_assign: BTreeSet::new(),
+            removals: RemovalContext::default(),
             running_job: None,
             next_lag_check: None,
             outputs: VecDeque::new(),
@@ -175,10 +180,15 @@ impl LocalReplicas {
         self.is_shutting_down = true;
     }
 
+    pub(crate) fn set_last_recovery(&mut self, start: Offset) {
+        self.removals.set_last_recovery(start);
+    }
+
     /// Applies a change of the metadata. The new image contains all records before `end`.
     pub(crate) fn apply_delta(&mut self, delta: &Delta, end: Offset) {
         let was_registered = self.is_registered();
         self.image = delta.after().clone();
+        self.removals.on_image(self.image_end, end);
         self.image_end = end;
 
         if was_registered != self.is_registered() {
@@ -315,7 +325,7 @@ impl LocalReplicas {
     }
 
     fn on_registration_changed(&mut self) {
-        // Older metadata is about an earlier process. It may lack replicas, which Recover would delete. It
+        // Older metadata is about an earlier process. It may lack replicas, which Recover would remove. It
         // may also name this broker as leader, although a crash has cost it the end of its log.
         if self.phase == Phase::WaitingForRegistration && self.is_registered() {
             self.phase = Phase::Recovering;
@@ -329,6 +339,7 @@ impl LocalReplicas {
     }
 
     fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
+        let found = self.remove_unassigned(found);
         let image = self.image.clone();
         let named = |id| {
             let partition = image.topics().partition(id);
@@ -368,6 +379,22 @@ impl LocalReplicas {
 
         self.phase = Phase::Running;
         self.update_all_replicas();
+    }
+
+    /// Returns the replicas that are assigned to this broker.
+    fn remove_unassigned(
+        &mut self,
+        mut found: Vec<(PartitionId, DirectoryId)>,
+    ) -> Vec<(PartitionId, DirectoryId)> {
+        let assigned = self.assigned();
+        let unassigned =
+            BTreeSet::from_iter(found.extract_if(.., |(id, _)| !assigned.contains(id)));
+        for (id, directory) in unassigned {
+            let reason = self.removals.reason_at_start(&self.image, id);
+            self.to_remove
+                .extend(self.directories.get(directory).map(|it| (id, it.clone(), reason)));
+        }
+        found
     }
 
     fn update_changed_replicas(&mut self, delta: &Delta) {
@@ -551,7 +578,8 @@ impl LocalReplicas {
         if replica.is_in_storage
             && let Some(directory) = self.directories.get(replica.directory)
         {
-            self.to_remove.push((id, directory.clone()));
+            let reason = self.removals.reason_for_change(&self.image, id);
+            self.to_remove.push((id, directory.clone(), reason));
         }
     }
 
@@ -561,6 +589,13 @@ impl LocalReplicas {
 
     /// The Assign with all changes since the last one.
     fn take_changes(&mut self) -> Job {
+        let unknown =
+            self.to_remove.iter().filter(|(.., reason)| *reason == RemovalReason::Unknown);
+        let unknown: Vec<_> = unknown.map(|(id, it, _)| (*id, it.path().to_owned())).collect();
+        if !unknown.is_empty() {
+            self.outputs.push_back(ReplicasOutput::UnknownReplicas(unknown));
+        }
+
         let changed = std::mem::take(&mut self.to_assign);
         let mut assigned: Vec<_> = changed.into_iter().filter_map(|id| self.assign(id)).collect();
 

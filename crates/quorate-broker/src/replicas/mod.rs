@@ -31,6 +31,10 @@
 //! is offline at the start, a replica that may be in it stays offline: an empty or older copy in its
 //! place could become the leader.
 //!
+//! # Removals
+//! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover finds without an
+//! assignment. The broker logs the unknown ones.
+//!
 //! # Leaders
 //! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
 //! [`PartitionIsr`] lists the rules.
@@ -48,6 +52,7 @@ mod follower_fetch;
 mod local_replicas;
 mod notifications;
 mod partition_isr;
+mod removals;
 mod replica_directory;
 mod replica_storage;
 mod shared_isr;
@@ -61,7 +66,10 @@ pub use empty_storage::EmptyStorage;
 pub use local_replicas::LocalReplicas;
 pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;
+pub(crate) use removals::unknown_replica_warnings;
 pub use replica_directory::ReplicaDirectory;
-pub use replica_storage::{AssignedReplica, FollowedLeader, ReplicaRole, ReplicaStorage};
+pub use replica_storage::{
+    AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
+};
 pub use shared_isr::SharedIsr;
 pub use storage_jobs::{StorageJob, StorageJobResult};

@@ -14,11 +14,11 @@ use super::{ReplicaDirectory, SharedIsr};
 /// The methods are called one at a time and may block. An error or a panic costs the directory of the
 /// call. The module `conformance`, with the feature of that name, tests an implementation.
 pub trait ReplicaStorage: Send {
-    /// Returns the replicas in a directory. Called once for each directory, before all other methods.
+    /// Returns all replicas in a directory. Called once for each directory, before all other methods.
     ///
-    /// Replicas that are not in `assigned` were removed while the broker was down: delete them. Leave
-    /// other files alone, because the directory may also hold the metadata log. A replica without records
-    /// may be left out of the result.
+    /// Delete nothing. Return also the replicas that are not in `assigned`, without opening them:
+    /// [`remove`](Self::remove) follows for each, and says whether it has moved or is unknown. The directory
+    /// may also hold the metadata log. A replica without records may be left out of the result.
     ///
     /// Remove damaged records only if the directory was not
     /// [closed cleanly](ReplicaDirectory::was_closed_cleanly); otherwise return an error. If several
@@ -41,11 +41,17 @@ pub trait ReplicaStorage: Send {
     /// If the directory cannot be used.
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
-    /// Deletes a replica and its records.
+    /// Stops a replica, and deletes its records or sets them aside, as `reason` says. It may never have been
+    /// assigned. Afterwards [`recover`](Self::recover) must not return it.
     ///
     /// # Errors
     /// If the directory cannot be used.
-    fn remove(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> io::Result<()>;
+    fn remove(
+        &mut self,
+        partition: PartitionId,
+        directory: &ReplicaDirectory,
+        reason: RemovalReason,
+    ) -> io::Result<()>;
 
     /// Stops writing to a directory and syncs all its replicas. Called last, once for each directory.
     ///
@@ -55,6 +61,21 @@ pub trait ReplicaStorage: Send {
     /// # Errors
     /// If the directory cannot be used. The stop is not marked as clean then.
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()>;
+}
+
+/// Why a replica leaves this broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemovalReason {
+    /// The running broker has seen the deletion of the topic. Delete the records.
+    Deleted,
+    /// The partition was reassigned to other brokers, which have its records. Delete this copy.
+    Moved,
+    /// The metadata does not explain the replica, so this may be the last copy of its records. **Set them aside,** under a
+    /// name that no replica has and that replaces nothing. Kafka's brokers rename the directory to `…-stray`.
+    ///
+    /// The metadata may have been recovered from an older source. A topic that was deleted while the broker was down
+    /// cannot be told from that.
+    Unknown,
 }
 
 /// A replica of this broker, and what it has to do.

@@ -7,7 +7,7 @@ use std::io;
 use quorate_metadata::PartitionId;
 use quorate_types::{DirectoryId, catch_panic};
 
-use super::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use super::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage};
 
 /// Work for the storage. [`run`](StorageJob::run) it and pass the result back to the broker, which has
 /// no other job until then. The [module](super) lists the jobs.
@@ -18,9 +18,11 @@ pub struct StorageJob(pub(super) Job);
 #[derive(Debug)]
 pub(super) enum Job {
     Recover { directories: Vec<ReplicaDirectory>, assigned: BTreeSet<PartitionId> },
-    Assign { removed: Vec<(PartitionId, ReplicaDirectory)>, assigned: Vec<AssignedReplica> },
+    Assign { removed: Vec<Removal>, assigned: Vec<AssignedReplica> },
     Close { directories: Vec<ReplicaDirectory> },
 }
+
+pub(super) type Removal = (PartitionId, ReplicaDirectory, RemovalReason);
 
 /// The result of a [`StorageJob`].
 #[derive(Debug)]
@@ -42,19 +44,14 @@ impl StorageJob {
                 for directory in &directories {
                     let recover = || storage.recover(directory, &assigned);
                     let replicas = call(directory, format_args!("recover it"), recover);
-
-                    // The storage may be wrong, so replicas that were not asked for are ignored.
-                    let requested = replicas
-                        .into_iter()
-                        .flatten()
-                        .filter(|partition| assigned.contains(partition));
-                    found.extend(requested.map(|partition| (partition, directory.id())));
+                    let replicas = replicas.into_iter().flatten();
+                    found.extend(replicas.map(|partition| (partition, directory.id())));
                 }
             }
             Job::Assign { removed, assigned } => {
                 // A new topic can have the name of a removed one, so removals come first.
-                for (partition, directory) in &removed {
-                    let remove = || storage.remove(*partition, directory);
+                for (partition, directory, reason) in &removed {
+                    let remove = || storage.remove(*partition, directory, *reason);
                     call(directory, format_args!("remove {partition}"), remove);
                 }
                 for replica in &assigned {

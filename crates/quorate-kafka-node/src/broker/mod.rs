@@ -172,6 +172,9 @@ impl BrokerNode {
         while let Some(event) = self.observer.poll_event() {
             any = true;
             if let KafkaEvent::Published(new) = &event {
+                if let Some(point) = self.observer.quorum().recoveries().last() {
+                    self.broker.set_last_recovery(point.start.offset);
+                }
                 self.broker.publish_image(now.mono, new.image.clone(), new.end);
             }
             self.events.push_back(event);

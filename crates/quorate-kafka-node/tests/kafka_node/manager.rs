@@ -5,13 +5,16 @@ use std::io;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use quorate_broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use quorate_broker::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 use quorate_kafka::manager::*;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
 use quorate_node::events::NodeEvent;
 use quorate_placement::StripedPlacer;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
+use quorate_sim::kafka::SourceDisk;
 use quorate_types::{NodeId, Offset};
 
 use crate::fixtures::*;
@@ -45,6 +48,7 @@ impl Manager for Search {
                     )?;
                 }
             }
+            "note" => tx.put(SCHEMAS, &name, &"note".to_owned())?,
             "break ticks" => *tx.leader_state::<bool>() = true,
             _ => panic!("a bug in the manager"),
         }
@@ -177,6 +181,32 @@ fn mistakes_of_a_manager_neither_end_the_leadership_nor_stop_fencing() {
     assert_eq!(logged.collect::<Vec<_>>(), ["request", "tick", "tick", "tick"]);
 }
 
+#[test]
+fn a_second_recovery_keeps_the_table_entries_of_both_logs() {
+    let (mut cluster, _) = running_cluster();
+    let recover_from = |cluster: &mut TestCluster, ids: &[NodeId]| {
+        (1..=3).for_each(|id| cluster.kill(controller(id)));
+        cluster.run_for(Duration::from_secs(1));
+        let sources = ids.iter().map(|id| SourceDisk::Directory(cluster.disk(*id).copy()));
+        cluster.recover(controller(1), &Vec::from_iter(sources))
+    };
+    call(&mut cluster, "create", "first").unwrap();
+    cluster.kill(broker(1));
+    call(&mut cluster, "create", "missed").unwrap();
+    cluster.run_for(Duration::from_secs(1));
+
+    recover_from(&mut cluster, &[broker(1)]);
+    cluster.start(broker(1));
+    call(&mut cluster, "create", "between").unwrap();
+    call(&mut cluster, "note", "unbound").unwrap();
+    assert!(recover_from(&mut cluster, &[controller(1), broker(2), broker(3)]).replaces_recovery());
+
+    call(&mut cluster, "create", "last").unwrap();
+    let entries = SCHEMAS.iter(cluster.image(controller(1)).unwrap());
+    let names = Vec::from_iter(entries.map(|entry| entry.unwrap().0));
+    assert_eq!(names, ["between", "first", "last", "missed", "unbound"]);
+}
+
 /// Reports when it leads and when it is closed.
 struct ReportingStorage(NodeId, Sender<(NodeId, &'static str)>);
 
@@ -197,7 +227,7 @@ impl ReplicaStorage for ReportingStorage {
         Ok(())
     }
 
-    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
         Ok(())
     }
 

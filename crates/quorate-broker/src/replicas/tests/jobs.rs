@@ -111,7 +111,7 @@ fn a_process_whose_id_another_one_has_taken_has_no_roles() {
 }
 
 #[test]
-fn a_replica_that_is_removed_during_the_recovery_is_deleted_after_it() {
+fn a_replica_that_is_removed_during_the_recovery_is_removed_after_it() {
     let mut test = TestReplicas::with_directories(&[1]);
     test.storage.on_disk = vec![(partition_id(1, 0), broker_directory(1))];
     test.log.add_topic(1, "t").add_partition(1, 0, &[2, 1], &[2]);

@@ -4,6 +4,7 @@ mod dataless_replicas;
 mod directories;
 mod isr;
 mod jobs;
+mod removals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,6 +24,7 @@ fn at(millis: u64) -> MonoTime {
 #[derive(Default)]
 struct RecordingStorage {
     calls: Vec<String>,
+    removals: Vec<(PartitionId, RemovalReason)>,
     /// The replicas that it has before the start.
     on_disk: Vec<(PartitionId, DirectoryId)>,
     replicas: BTreeMap<PartitionId, AssignedReplica>,
@@ -76,7 +78,13 @@ impl ReplicaStorage for RecordingStorage {
         self.check(&replica.directory)
     }
 
-    fn remove(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(
+        &mut self,
+        partition: PartitionId,
+        directory: &ReplicaDirectory,
+        reason: RemovalReason,
+    ) -> io::Result<()> {
+        self.removals.push((partition, reason));
         let name = self.replicas.remove(&partition).map_or("?".into(), |it| it.topic_name);
         self.calls.push(format!("remove {name}-{}", partition.index));
         self.check(directory)

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate::broker::replicas::{AssignedReplica, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use quorate::broker::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 use quorate::client::blocking::Connection;
 use quorate::metadata::{Partition, PartitionId};
 use quorate::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
@@ -77,7 +79,12 @@ impl ReplicaStorage for TestStorage {
         Ok(())
     }
 
-    fn remove(&mut self, partition: PartitionId, _: &ReplicaDirectory) -> io::Result<()> {
+    fn remove(
+        &mut self,
+        partition: PartitionId,
+        _: &ReplicaDirectory,
+        _: RemovalReason,
+    ) -> io::Result<()> {
         self.replicas.lock().retain(|_, replica| replica.partition != partition);
         Ok(())
     }

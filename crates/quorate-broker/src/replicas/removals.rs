@@ -1,0 +1,79 @@
+//! Why a replica leaves the broker, and so whether its records may be deleted.
+//!
+//! | The partition | Running broker | At the start |
+//! |---|---|---|
+//! | is not in the metadata | deleted | unknown |
+//! | has other replicas | moved | moved |
+//! | either, and a recovery of the quorum may be the cause | unknown | unknown |
+//!
+//! A recovery can undo the creation of a topic and a reassignment. The replica may then be the only one with the records.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_types::Offset;
+
+use super::RemovalReason;
+
+/// What the broker knows about the change that removes a replica.
+#[derive(Debug, Default)]
+pub(super) struct RemovalContext {
+    /// The first offset after the last recovery of the metadata log.
+    last_recovery: Option<Offset>,
+    /// Whether the image has followed from the previous one without a recovery.
+    is_continued: bool,
+}
+
+impl RemovalContext {
+    pub(super) fn set_last_recovery(&mut self, start: Offset) {
+        self.last_recovery = Some(start);
+    }
+
+    /// A new image replaces the one that ends at `previous_end`.
+    pub(super) fn on_image(&mut self, previous_end: Offset, end: Offset) {
+        // An image between the two can be missing, so the recovery need not be where the new one ends.
+        let is_recovered = |start| previous_end < start && start <= end;
+        self.is_continued = !self.last_recovery.is_some_and(is_recovered);
+    }
+
+    /// The reason for a replica that the previous image has assigned to this broker, and `image` does not.
+    pub(super) fn reason_for_change(
+        &self,
+        image: &MetadataImage,
+        id: PartitionId,
+    ) -> RemovalReason {
+        match image.topics().partition(id) {
+            _ if !self.is_continued => RemovalReason::Unknown,
+            Some(_) => RemovalReason::Moved,
+            None => RemovalReason::Deleted,
+        }
+    }
+
+    /// The reason for a replica that the storage has found, and that `image` does not assign to this broker.
+    pub(super) fn reason_at_start(&self, image: &MetadataImage, id: PartitionId) -> RemovalReason {
+        // Nothing shows whether the replica is older than a recovery.
+        match image.topics().partition(id) {
+            Some(_) if self.last_recovery.is_none() => RemovalReason::Moved,
+            _ => RemovalReason::Unknown,
+        }
+    }
+}
+
+/// The warnings about unknown replicas: one for each topic and directory.
+pub(crate) fn unknown_replica_warnings(replicas: Vec<(PartitionId, PathBuf)>) -> Vec<String> {
+    let mut partitions: BTreeMap<_, Vec<i32>> = BTreeMap::new();
+    for (id, path) in replicas {
+        partitions.entry((id.topic, path)).or_default().push(id.index);
+    }
+
+    let warnings = partitions.into_iter().map(|((topic, path), indexes)| {
+        format!(
+            "the partitions {indexes:?} of the topic with the id {topic} in {} are set aside, because the metadata \
+             does not assign them to this broker: the topic was deleted while the broker was down, or the metadata \
+             was recovered from an older source; delete their files if you do not need the records",
+            path.display()
+        )
+    });
+    warnings.collect()
+}
