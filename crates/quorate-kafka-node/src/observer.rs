@@ -61,7 +61,8 @@ pub struct ObserverNode {
 }
 
 impl ObserverNode {
-    /// Creates an observer from its recovered state. Its first image has everything that was committed before.
+    /// Creates an observer from its recovered state. Its first image has everything that the first leader that
+    /// it reaches has committed. That leader may have been replaced without knowing it.
     ///
     /// # Errors
     /// If the recovered state does not fit the configuration.

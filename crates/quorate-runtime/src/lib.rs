@@ -90,6 +90,7 @@
 #![forbid(unsafe_code)]
 
 mod acceptor;
+mod backup_output;
 mod bind;
 mod clock;
 mod connection;
@@ -117,6 +118,7 @@ pub mod tls;
 #[path = "no_tls.rs"]
 pub mod tls;
 
+pub use backup_output::BackupOutput;
 pub use bind::{SocketOptions, bind_listener};
 pub use clock::Clock;
 pub use connector::ClientSecurity;

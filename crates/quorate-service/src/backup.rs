@@ -1,8 +1,8 @@
 //! Backups: the whole state of a service in one file.
 //!
-//! A backup has the format of those of controllers ([`BackupWriter`]), and is restored by the same code
-//! ([`write_directory`]). It contains the name of the service, and a snapshot at whose end the log continues, so offsets
-//! never repeat. It contains neither voters nor the id of a deployment. The replicas that are restored from it found a
+//! A backup has the format of those of controllers ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
+//! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log continues, so offsets
+//! never repeat. It contains no voters. The replicas that are restored from it found a
 //! new deployment, so no directory of an earlier one can mix with them, not even one that was restored from the same file.
 
 use std::io;
@@ -13,15 +13,13 @@ use quorate_node::recovery::{RecoverError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
-use quorate_runtime::{Clock, os_seeded_rng};
+use quorate_runtime::{BackupOutput, Clock, os_seeded_rng};
 use quorate_storage::vfs::{OsVfs, Vfs};
-use quorate_storage::{
-    BackupWriter, BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names,
-};
+use quorate_storage::{BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
-use crate::directory::{is_of_service, restored_cluster_id};
+use crate::directory::{is_of_service, is_restored_from, restored_cluster_id, service_name};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
 
@@ -66,6 +64,7 @@ pub enum BackupError {
 pub(crate) fn write_backup<S: StateMachine>(
     full: FullState<S>,
     end: OffsetAndEpoch,
+    cluster_id: &str,
     path: &Path,
 ) -> Result<(), BackupError> {
     let now = Clock::new().now().wall;
@@ -73,12 +72,21 @@ pub(crate) fn write_backup<S: StateMachine>(
     let mut content =
         SnapshotEncoder::new(full, &header, end.epoch, now).map_err(BackupError::Record)?;
 
-    let mut writer = BackupWriter::create(&OsVfs, path, Some(end), os_seeded_rng().next_u64())?;
+    let output = BackupOutput::open(path)?;
+    let mut writer = output.begin(Some(end))?;
     while let Some(batch) = content.next_batch().map_err(BackupError::Record)? {
         writer.append_snapshot(&batch)?;
     }
-    writer.finish(S::name(), now)?;
+    output.finish(writer, cluster_id, now, reason_to_keep)?;
     Ok(())
+}
+
+/// Replicas that have lost all disks begin another deployment, without any state. Its backup must not replace theirs.
+fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
+    let (before, now) = (earlier.cluster_id(), new.cluster_id());
+    let is_restored = earlier.backup().is_some_and(|info| is_restored_from(now, info.checksum));
+    (before != now && !is_restored)
+        .then(|| format!("it belongs to {before}, and {now} was not restored from it"))
 }
 
 /// Writes a backup from the directory of a replica that is not running, for example of the only one that is left. It
@@ -86,7 +94,8 @@ pub(crate) fn write_backup<S: StateMachine>(
 ///
 /// The backup contains all records in the directory. The replica may miss the last requests that were acknowledged,
 /// unless it led the service, and may have records of requests that were not acknowledged. If several replicas are
-/// left, use the backup with the largest returned position.
+/// left, use the backup with the largest returned position. `path` is treated as by
+/// [`Service::backup`](crate::Service::backup).
 ///
 /// # Errors
 /// If the directory is in use, damaged or belongs to another service, or the backup cannot be written.
@@ -115,7 +124,7 @@ pub fn backup_from_directory<S: StateMachine>(
     };
 
     let source = LogSource::open(&OsVfs, directory)?;
-    write_backup(load_state::<S>(&source)?, source.end(), path.as_ref())?;
+    write_backup(load_state::<S>(&source)?, source.end(), source.cluster_id(), path.as_ref())?;
     Ok(source.end())
 }
 
@@ -183,10 +192,10 @@ pub fn restore<S: StateMachine>(
     let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
     let source = LogSource::open(&OsVfs, path)?;
     let info = source.backup().ok_or_else(not_a_backup)?;
-    if source.cluster_id() != S::name() {
+    if !is_of_service::<S>(source.cluster_id()) {
         return Err(BackupError::OtherService {
             path: path.to_owned(),
-            found: source.cluster_id().to_owned(),
+            found: service_name(source.cluster_id()).to_owned(),
             expected: S::name().to_owned(),
         });
     }

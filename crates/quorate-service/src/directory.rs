@@ -7,6 +7,7 @@
 //! | `NAME.empty` | has only its directory id |
 //! | `NAME.restored~CHECKSUM` | has the data of that backup, and belongs to no deployment yet |
 //! | `NAME.RANDOM` | belongs to the deployment with this id |
+//! | `NAME.RANDOM~CHECKSUM` | the same for a deployment that has begun with that backup |
 //! | `NAME` | was written by an earlier version, in which deployments had no ids |
 
 use std::path::{Path, PathBuf};
@@ -127,15 +128,23 @@ pub fn found_alone<S: StateMachine>(
     }
 
     let founding = Founding {
-        cluster_id: new_cluster_id::<S>(&mut os_seeded_rng()),
+        cluster_id: new_cluster_id::<S>(&mut os_seeded_rng(), &status),
         founders: [(id, (address, status.directory))].into(),
     };
     Ok(founding.save(&OsVfs, directory, status.key(), Clock::new().now().wall)?)
 }
 
-/// A random id for a deployment.
-pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng) -> String {
-    format!("{}.{}", S::name(), rng.uuid())
+/// A random id for a deployment that the replica with this status begins.
+pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng, status: &NodeStatus) -> String {
+    match &status.state {
+        DirectoryState::Restored { backup } => format!("{}.{}~{backup}", S::name(), rng.uuid()),
+        _ => format!("{}.{}", S::name(), rng.uuid()),
+    }
+}
+
+/// Whether the directory or the deployment with this `cluster.id` has begun with the backup that has this checksum.
+pub(crate) fn is_restored_from(cluster_id: &str, checksum: u32) -> bool {
+    cluster_id.ends_with(&format!("~{checksum:08x}"))
 }
 
 /// The `cluster.id` of a directory that is restored from the backup with this checksum.
@@ -146,6 +155,11 @@ pub(crate) fn restored_cluster_id<S: StateMachine>(checksum: u32) -> String {
 /// Whether a `cluster.id` is one of this service, of any version.
 pub(crate) fn is_of_service<S: StateMachine>(cluster_id: &str) -> bool {
     cluster_id == S::name() || split_cluster_id(cluster_id).0 == S::name()
+}
+
+/// The name of the service in a `cluster.id`.
+pub(crate) fn service_name(cluster_id: &str) -> &str {
+    split_cluster_id(cluster_id).0
 }
 
 /// The name of the service, and the rest.

@@ -46,8 +46,8 @@ impl<S: StateMachine> ReplicaNode<S> {
             return Ok(ReplicaNode::Running(Box::new(node)));
         }
 
-        let cluster_id =
-            (mode == StartMode::FoundOrJoin).then(|| new_cluster_id::<S>(&mut config.rng));
+        let cluster_id = (mode == StartMode::FoundOrJoin)
+            .then(|| new_cluster_id::<S>(&mut config.rng, &config.status));
         let discovery = Discovery::new(config.status.clone(), cluster_id, now.mono);
         let backoff = config.quorum.raft.retry_backoff;
         let node = DiscoveryNode::new(discovery, api_versions_response(None), backoff);

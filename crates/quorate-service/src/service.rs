@@ -1,7 +1,7 @@
 //! One running replica of a service.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_client::ConnectionConfig;
@@ -19,6 +19,8 @@ use quorate_runtime::{
     BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, NodeError, NodeHandle, RuntimeConfig,
     Sockets, StartError, os_seeded_rng,
 };
+use quorate_storage::MetaProperties;
+use quorate_storage::vfs::OsVfs;
 use quorate_types::{NodeId, OffsetAndEpoch, ReplicaKey};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -79,6 +81,7 @@ impl<S: StateMachine> CommittedState<S> {
 /// threads have ended; [`shutdown`](Service::shutdown) does not.
 pub struct Service<S: StateMachine> {
     node: NodeHandle,
+    directory: PathBuf,
     client: Client<S>,
     committed_state: watch::Receiver<CommittedState<S>>,
     leadership: Leadership,
@@ -311,6 +314,7 @@ impl<S: StateMachine> Service<S> {
         }
         Ok(Service {
             node,
+            directory: directory.to_owned(),
             client: Client::new(&address.to_string()).with_config(client_config),
             committed_state: committed,
             leadership: Leadership(leadership),
@@ -367,7 +371,10 @@ impl<S: StateMachine> Service<S> {
     }
 
     /// Writes the state with every change that was acknowledged before into one file, which
-    /// [`restore`](crate::restore) reads. An earlier file at this path is replaced once the new one is complete.
+    /// [`restore`](crate::restore) reads. `-`, a named pipe or a device gets it as a stream.
+    ///
+    /// An earlier backup at this path is replaced once the new one is complete, and only if it is an older one of this
+    /// deployment, or the one from which this deployment was restored.
     ///
     /// # Errors
     /// [`BackupError::Read`] if the state cannot be read, and others if the file cannot be written.
@@ -375,8 +382,11 @@ impl<S: StateMachine> Service<S> {
         let read =
             |committed: &CommittedState<S>| (committed.version.to_full_state(), committed.end);
         let (full, end) = self.read_linearizable_state(read).await?;
-        let path = path.as_ref().to_owned();
-        let write = move || backup::write_backup(full, end, &path).map(|()| end);
+        let (path, directory) = (path.as_ref().to_owned(), self.directory.clone());
+        let write = move || {
+            let cluster_id = MetaProperties::read(&OsVfs, &directory)?.cluster_id;
+            backup::write_backup(full, end, &cluster_id.unwrap_or_default(), &path).map(|()| end)
+        };
         let written = tokio::task::spawn_blocking(write).await;
         written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }

@@ -117,6 +117,34 @@ async fn a_majority_of_empty_replicas_elects_no_leader_beside_a_restored_one() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
+    let [old, empty, restored] = [(); 3].map(|()| TempDir::new().unwrap());
+    let (backup, link) = (old.path().join("words.backup"), old.path().join("link"));
+    std::os::unix::fs::symlink(&backup, &link).unwrap();
+    let replica = start_replica(&old, 1, &peers(1..=1)).await;
+    replica.submit("kept".into()).await.unwrap();
+    replica.backup(&link).await.unwrap();
+    let good = fs::read(&backup).unwrap();
+
+    // The log of a new deployment grows beyond the old one.
+    let replica = start_replica(&empty, 1, &peers(1..=1)).await;
+    for number in 0..10 {
+        replica.submit(number.to_string()).await.unwrap();
+    }
+    let error = replica.backup(&backup).await.unwrap_err();
+    assert!(error.to_string().contains("was not restored from it"), "{error}");
+    assert_eq!(fs::read(&backup).unwrap(), good);
+
+    let addresses = peers(1..=3);
+    for id in 1..=3 {
+        restore::<Words>(&backup, id, restored.path().join(id.to_string())).unwrap();
+    }
+    for replica in &start_all(&restored, &addresses).await {
+        replica.backup(&backup).await.unwrap();
+    }
+}
+
 /// Another service.
 struct Numbers;
 

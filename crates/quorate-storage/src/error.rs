@@ -175,6 +175,18 @@ pub enum StorageError {
         /// What is wrong with it, and what to do.
         problem: &'static str,
     },
+    /// A new backup does not continue the one that it would replace.
+    #[error(
+        "{} is not replaced, because it may be the last good backup: {reason}. If the present state is the \
+         right one, move the file away and repeat the backup",
+        .path.display()
+    )]
+    BackupNotReplaced {
+        /// The earlier backup.
+        path: PathBuf,
+        /// How the two differ.
+        reason: String,
+    },
     /// A small text file cannot be parsed.
     #[error("{}: {error}; {}", .path.display(), .error.recovery_hint())]
     Parse {

@@ -92,6 +92,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod manager;
 mod nodes;
 #[cfg(feature = "properties")]

@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytesize::ByteSize;
 use clap::Args;
+use quorate::backup::rehearse_recovery;
 use quorate::client::ConnectionConfig;
 use quorate::kafka_node::recovery::{find_conflicts, recovered_snapshot};
 use quorate::metadata::MetadataImage;
@@ -57,6 +58,10 @@ pub struct Recover {
     /// Write the directories. Without it nothing is changed.
     #[arg(long)]
     execute: bool,
+    /// Only test the sources: recover a controller in memory, and run it until it has committed. That needs no
+    /// configuration, and the cluster may be running.
+    #[arg(long, conflicts_with_all = ["execute", "config"])]
+    rehearse: bool,
     /// An old address that accepts connections although no controller runs there, such as that of a proxy;
     /// can be repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
@@ -75,19 +80,17 @@ pub struct Recover {
 impl Recover {
     /// Prints the plan, and executes it if that was requested.
     pub fn run(&self) -> anyhow::Result<bool> {
+        if self.rehearse {
+            return self.rehearse();
+        }
+
         let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
         self.check_configuration(&controller)?;
         let security = SecuritySettings::new(&settings, &controller)?;
 
-        let sources = sources::read_sources(&self.from)?;
-        let now = Clock::new().now().wall;
-        output::print_report(report::sources_text(&sources, now));
-        sources::check_one_history(&sources)?;
-        self.check_clock(&sources, now)?;
-        let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
-        let plan = RecoveryPlan::new(&summaries, now)?;
+        let (sources, plan) = self.plan()?;
         output::print_report(report::plan_text(&plan, &sources, &controller));
 
         let images = SourceImages::load(&plan, &sources)?;
@@ -103,8 +106,35 @@ impl Recover {
 
         write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
-        output::print_report(report::next_steps_text(self.config.as_deref(), cluster_id, &plan));
+        let has_manager = images.chosen.has_manager();
+        output::print_report(report::next_steps_text(
+            self.config.as_deref(),
+            cluster_id,
+            &plan,
+            has_manager,
+        ));
+        output::print_progress(report::owner_of_files_text(&controller.metadata_log_dir));
         Ok(true)
+    }
+
+    fn rehearse(&self) -> anyhow::Result<bool> {
+        let (sources, plan) = self.plan()?;
+        let images = SourceImages::load(&plan, &sources)?;
+        let recovered = rehearse_recovery(&plan, &images.chosen, images.replaced.as_ref())
+            .context("the rehearsal has failed")?;
+        output::print_report(report::rehearsal_text(&sources[plan.chosen], &recovered));
+        Ok(true)
+    }
+
+    fn plan(&self) -> anyhow::Result<(Vec<SurvivingLog>, RecoveryPlan)> {
+        let sources = sources::read_sources(&self.from)?;
+        let now = Clock::new().now().wall;
+        output::print_report(report::sources_text(&sources, now));
+        sources::check_one_history(&sources)?;
+        self.check_clock(&sources, now)?;
+        let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
+        let plan = RecoveryPlan::new(&summaries, now)?;
+        Ok((sources, plan))
     }
 
     fn check_configuration(&self, controller: &ControllerSettings) -> anyhow::Result<()> {

@@ -1,11 +1,14 @@
 //! What `quorate recover` tells the operator.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate::kafka_node::recovery::RecoveryConflicts;
+use quorate::metadata::MetadataImage;
 use quorate::node::recovery::RecoveryPlan;
 use quorate::settings::ControllerSettings;
-use quorate::storage::RepairNote;
+use quorate::storage::{RepairNote, file_names};
 use quorate::types::{Address, NodeId, WallTime};
 
 use super::sources::SurvivingLog;
@@ -19,8 +22,8 @@ WARNING: the cluster goes back to the time of the backup.
 - If a broker still has its __cluster_metadata-0, add its log directory as a source: it is probably newer.
   If that is damaged or older, move it away before the broker starts.
 - Newer topics stay on the disks of Kafka's brokers, in directories that end with -stray. A broker built on
-  quorate's library DELETES them when it starts, so copy its log directories first.
-- Leaders, ISRs, assignments, configurations, ACLs and credentials are those of the backup. Permissions and
+  quorate's library tells its storage to set them aside.
+- Leaders, ISRs, assignments, configurations, tables, ACLs and credentials are those of the backup. Permissions and
   passwords that were revoked since are valid again.
 - A replica that has fallen behind since can become the leader, and the others then discard the records that
   it lacks. Before the brokers start, compare each partition's offset in their replication-offset-checkpoint
@@ -93,7 +96,7 @@ pub fn plan_text(
                 .to_owned(),
         );
     }
-    if chosen.voters.ids().any(|id| chosen.brokers.contains(&id)) {
+    if chosen.has_combined_nodes {
         paragraphs.push(COMBINED_NODES_WARNING.to_owned());
     }
     if plan.point.is_from_backup {
@@ -108,16 +111,15 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
     if !conflicts.topics.is_empty() {
         text += &format!(
             "CONFLICT: both logs have created these topics: {}\n\
-             The ones of the earlier recovery stay. A running broker DELETES its replicas of the others. Stop the\n\
-             brokers that hold them before the controller starts. Kafka's brokers then keep the replicas as stray.\n\
-             A broker built on quorate's library DELETES them when it starts, so copy its log directories first.\n",
+             The ones of the earlier recovery stay. A running broker of Kafka's DELETES its replicas of the others. Stop\n\
+             the brokers that hold them before the controller starts; they then keep the replicas as stray.\n",
             escape_invisible(&conflicts.topics.join(", "))
         );
     }
     if !conflicts.dropped_topics.is_empty() {
         text += &format!(
             "CONFLICT: the earlier recovery has these topics, and the chosen log does not: {}\n\
-             They are dropped, although they may never have been deleted, and brokers DELETE their replicas.\n\
+             They are dropped, although they may never have been deleted, and Kafka's brokers DELETE their replicas.\n\
              Unless they were deleted on purpose, copy their directories first.\n",
             escape_invisible(&conflicts.dropped_topics.join(", "))
         );
@@ -133,7 +135,12 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
 }
 
 /// What to do after the directories are written.
-pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryPlan) -> String {
+pub fn next_steps_text(
+    config: Option<&Path>,
+    cluster_id: &str,
+    plan: &RecoveryPlan,
+    has_manager: bool,
+) -> String {
     let brokers = if plan.point.is_from_backup {
         "Check the replicas as described above, and start the brokers. None may still be running."
     } else {
@@ -141,6 +148,16 @@ pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryP
     };
 
     let cluster_id = escape_invisible(cluster_id);
+    if has_manager {
+        return format!(
+            "\nRecovered. The cluster has a manager, so all controllers must run in your program. Next:\n\
+             1. Start this controller.\n\
+             2. {brokers}\n\
+             3. Start each other controller with an empty directory. With found_or_join it becomes a voter by itself.\n   \
+                Otherwise format it with --cluster-id {cluster_id} --no-initial-controllers, and run `quorate quorum add`.\n\
+             Do not run `quorate recover` for them: each would be a quorum of its own."
+        );
+    }
     let Some(config) = config else {
         return format!(
             "\nRecovered. Next:\n\
@@ -161,6 +178,31 @@ pub fn next_steps_text(config: Option<&Path>, cluster_id: &str, plan: &RecoveryP
               quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
          Do not run `quorate recover` for them: each would be a quorum of its own.",
         escape_path(config)
+    )
+}
+
+/// Who can read the new files. A controller of another user would fail with them.
+pub fn owner_of_files_text(directory: &Path) -> String {
+    let user = fs::metadata(directory.join(file_names::META_PROPERTIES)).map(|file| file.uid());
+    let user =
+        user.map_or_else(|_| "this user".to_owned(), |id| format!("the user with the id {id}"));
+    let directory = directory.display();
+    format!(
+        "Only {user} can read the files. If the controller runs as another one: chown -R USER: {directory}"
+    )
+}
+
+/// What the controller of a rehearsal has.
+pub fn rehearsal_text(source: &SurvivingLog, image: &MetadataImage) -> String {
+    format!(
+        "A controller was recovered in memory from {}, and has committed. Nothing was written.\n\
+         Cluster {}: {} brokers, {} topics, {} partitions, {} table entries.",
+        escape_path(&source.path),
+        escape_invisible(source.log.cluster_id()),
+        image.brokers().count(),
+        image.topics().len(),
+        image.topics().partition_count(),
+        image.tables().len()
     )
 }
 
@@ -210,7 +252,9 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
         lines.push(format!(
             "Of the changes in {}, which has followed an earlier recovery, new topics and registrations are kept.\n\
              An ISR becomes the replicas that are in sync in both logs.\n\
-             Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.",
+             Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.\n\
+             A manager's tables keep the entries of both logs. Where both have a key, the chosen log wins, unless the\n\
+             entry belongs to a new topic.",
             escape_path(&sources[index].path)
         ));
     }
@@ -249,8 +293,9 @@ fn missed_sources<'a>(plan: &RecoveryPlan, sources: &'a [SurvivingLog]) -> Vec<&
 fn owner_text(source: &SurvivingLog) -> String {
     match source.log.owner() {
         None => "backup".to_owned(),
-        Some(owner) if source.voters.contains_id(owner.id) => format!("controller {}", owner.id),
+        Some(owner) if source.voters.contains(owner) => format!("controller {}", owner.id),
         Some(owner) if source.brokers.contains(&owner.id) => format!("broker {}", owner.id),
+        Some(owner) if source.voters.contains_id(owner.id) => format!("controller {}", owner.id),
         Some(owner) => format!("node {}", owner.id),
     }
 }

@@ -8,8 +8,7 @@ use quorate::node::recovery::SourceSummary;
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{LogFiles, LogSource, RecoveredVote, StorageError};
 use quorate::types::{
-    Address, Endpoint, EpochStart, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, ReplicaKey,
-    VoterSet, WallTime,
+    Address, Endpoint, NodeId, Offset, RecoveryPoint, ReplicaKey, VoterSet, WallTime,
 };
 
 use crate::output;
@@ -25,6 +24,8 @@ pub struct SurvivingLog {
     controller_endpoints: Vec<Endpoint>,
     /// The registered brokers.
     pub brokers: Vec<NodeId>,
+    /// Whether a voter is also a broker.
+    pub has_combined_nodes: bool,
     pub topic_count: usize,
     pub partition_count: usize,
     pub last_record_at: Option<WallTime>,
@@ -48,6 +49,14 @@ impl SurvivingLog {
             .chain(voters.iter().flat_map(|(_, voter)| voter.endpoints.clone()))
             .collect();
 
+        // The workers of a manager may have the ids of controllers, but have directories of their own.
+        let has_combined_nodes = voters.replica_keys().any(|voter| {
+            image.broker(voter.id).is_some_and(|broker| {
+                !image.has_manager()
+                    || voter.directory.is_none_or(|it| broker.directories.contains(&it))
+            })
+        });
+
         let files = LogFiles::list(log.vfs(), log.dir())?;
         let summary = SourceSummary {
             end: log.end(),
@@ -62,6 +71,7 @@ impl SurvivingLog {
             voters,
             controller_endpoints,
             brokers: image.brokers().map(|broker| broker.id).collect(),
+            has_combined_nodes,
             topic_count: image.topics().len(),
             partition_count: image.topics().partition_count(),
             last_record_at: last_record_time(&files)?,
@@ -85,42 +95,6 @@ impl SurvivingLog {
         owner.is_some_and(|owner| {
             owner.id == voter.id && voter.directory.is_none_or(|id| owner.directory == Some(id))
         })
-    }
-
-    /// The ends and epochs of the records that this log proves to be committed.
-    fn committed_ends(&self) -> impl Iterator<Item = OffsetAndEpoch> {
-        let state = self.log.state();
-        let offset = state.history.committed_end();
-        let in_log = state.history.start_of_epoch_at(offset - 1);
-        let ends = [
-            in_log.map(|start| OffsetAndEpoch { offset, epoch: start.epoch }),
-            state.latest_snapshot(),
-            self.log.backup().map(|_| self.log.end()),
-        ];
-        ends.into_iter().flatten().filter(|end| end.offset > Offset::ZERO)
-    }
-
-    /// An offset at which `other` contradicts this log. A tail that was never committed is no contradiction.
-    fn find_conflict(&self, other: &SurvivingLog) -> Option<Offset> {
-        let (own, theirs) = (&self.log.state().history, &other.log.state().history);
-
-        // An epoch has one leader, which writes one first batch.
-        let differs = |start: &&EpochStart| {
-            theirs.start_of_epoch(start.epoch).is_some_and(|other| other != **start)
-        };
-        if let Some(start) = own.starts_before(Offset(i64::MAX)).iter().find(differs) {
-            return Some(start.offset);
-        }
-
-        // The leader of a later epoch has all committed records (Raft, section 5.4).
-        let other_end = other.log.end();
-        let is_lost = |end: &OffsetAndEpoch| {
-            if other_end.offset < end.offset {
-                return other_end.epoch > end.epoch;
-            }
-            theirs.start_of_epoch_at(end.offset - 1).is_some_and(|start| start.epoch > end.epoch)
-        };
-        self.committed_ends().find(is_lost).map(|end| end.offset - 1)
     }
 }
 
@@ -170,7 +144,7 @@ pub fn check_one_history(sources: &[SurvivingLog]) -> anyhow::Result<()> {
     }
 
     for (one, other) in pairs() {
-        if let Some(offset) = one.find_conflict(other) {
+        if let Some(offset) = one.log.find_conflict(&other.log) {
             bail!(
                 "{} and {} are two histories of the cluster: they differ at offset {offset}. Nothing was \
                  written. Compare them with `quorate snapshot show`, and use only the sources of the right one",

@@ -1,7 +1,8 @@
 //! `quorate backup`: copies the committed metadata log of a running quorum into one file.
 //!
-//! 1. Fetch from offset 0, without a replica id, so the leader does not take this process for a replica.
-//! 2. If the leader offers a snapshot, fetch it.
+//! 1. Confirm the leader. One that is cut off lacks what its successor has acknowledged.
+//! 2. Fetch from offset 0, without a replica id, so the leader does not take this process for a replica. If the leader
+//!    offers a snapshot, fetch it.
 //! 3. Fetch the batches after it, up to the high watermark of the first response. That covers every change that was
 //!    acknowledged before the command began.
 //!
@@ -12,13 +13,14 @@ use std::path::PathBuf;
 use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::Args;
+use quorate::backup::reason_to_keep;
+use quorate::client::ClientError;
 use quorate::client::blocking::Client;
 use quorate::protocol::batch::{MAX_BATCH_BYTES, split_batches};
 use quorate::protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use quorate::protocol::messages::fetch_snapshot::{RequestPartitionSnapshot, RequestTopicSnapshot};
 use quorate::protocol::messages::{FetchRequest, FetchSnapshotRequest};
-use quorate::runtime::{Clock, os_seeded_rng};
-use quorate::storage::vfs::OsVfs;
+use quorate::runtime::{BackupOutput, Clock};
 use quorate::storage::{BackupInfo, BackupWriter, StorageError};
 use quorate::types::{Epoch, ErrorCode, Offset, OffsetAndEpoch, Uuid};
 
@@ -45,7 +47,8 @@ const FETCH_BYTES_MAX: i32 = MAX_BATCH_BYTES as i32;
 pub struct Backup {
     #[command(flatten)]
     client: ClientArgs,
-    /// The file. An earlier backup there is replaced when the new one is complete.
+    /// The file, a pipe, or - for the standard output. An earlier backup in the file is replaced when the new one is
+    /// complete, and only if the cluster has continued it.
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
 }
@@ -56,9 +59,7 @@ impl Backup {
         if !self.client.uses_controllers() {
             bail!("brokers do not serve the metadata log; use --bootstrap-controller");
         }
-        if self.output.is_dir() {
-            bail!("{} is a directory; --output names the file", self.output.display());
-        }
+        let output = BackupOutput::open(&self.output)?;
 
         let cluster = self.client.describe_cluster()?;
         if cluster.error_code != ErrorCode::None {
@@ -68,53 +69,57 @@ impl Backup {
 
         let cluster_id = &cluster.cluster_id;
         let (end, info) = self.client.repeat_until_success(|client| {
-            self.copy_log(&LeaderReader::find_leader(client, cluster_id)?)
+            copy_log(&LeaderReader::confirm_leader(client, cluster_id)?, &output)
         })?;
-        output::print_line(format_args!(
+        let summary = format!(
             "Wrote {} ({}): the metadata of cluster {cluster_id} up to offset {}, epoch {}.",
             self.output.display(),
             ByteSize(info.size),
             end.offset,
             end.epoch
-        ));
+        );
+        if output.is_standard_output() {
+            output::print_error(summary);
+        } else {
+            output::print_line(summary);
+        }
         Ok(true)
     }
+}
 
-    fn copy_log(
-        &self,
-        leader: &LeaderReader<'_>,
-    ) -> Result<(OffsetAndEpoch, BackupInfo), RemoteError> {
-        let created_at = Clock::new().now().wall;
-        let first = leader.fetch(OffsetAndEpoch::default())?;
-        let committed_end = Offset(first.high_watermark);
-        if committed_end <= Offset::ZERO {
-            return Err(retriable("the leader has committed nothing in its epoch yet"));
-        }
-
-        let offered = OffsetAndEpoch::new(first.snapshot_id.end_offset, first.snapshot_id.epoch);
-        let snapshot_id = (offered.offset > Offset::ZERO).then_some(offered);
-        let serial = os_seeded_rng().next_u64();
-        let mut writer = BackupWriter::create(&OsVfs, &self.output, snapshot_id, serial)?;
-        if let Some(id) = snapshot_id {
-            leader.copy_snapshot(id, &mut writer)?;
-        }
-
-        while writer.end().offset < committed_end {
-            let start = writer.end();
-            for batch in split_batches(leader.fetch(start)?.records.unwrap_or_default()) {
-                let batch = batch.map_err(StorageError::from)?;
-
-                // A later leader may replace the batches above the high watermark.
-                if batch.base_offset() < committed_end {
-                    writer.append_batch(&batch)?;
-                }
-            }
-            if writer.end() == start {
-                return Err(retriable("the leader no longer has the records after its snapshot"));
-            }
-        }
-        Ok((writer.end(), writer.finish(leader.cluster_id, created_at)?))
+fn copy_log(
+    leader: &LeaderReader<'_>,
+    output: &BackupOutput,
+) -> Result<(OffsetAndEpoch, BackupInfo), RemoteError> {
+    let created_at = Clock::new().now().wall;
+    let first = leader.fetch(OffsetAndEpoch::default())?;
+    let committed_end = Offset(first.high_watermark);
+    if committed_end <= Offset::ZERO {
+        return Err(retriable("the leader has committed nothing in its epoch yet"));
     }
+
+    let offered = OffsetAndEpoch::new(first.snapshot_id.end_offset, first.snapshot_id.epoch);
+    let snapshot_id = (offered.offset > Offset::ZERO).then_some(offered);
+    let mut writer = output.begin(snapshot_id)?;
+    if let Some(id) = snapshot_id {
+        leader.copy_snapshot(id, &mut writer)?;
+    }
+
+    while writer.end().offset < committed_end {
+        let start = writer.end();
+        for batch in split_batches(leader.fetch(start)?.records.unwrap_or_default()) {
+            let batch = batch.map_err(StorageError::from)?;
+
+            // A later leader may replace the batches above the high watermark.
+            if batch.base_offset() < committed_end {
+                writer.append_batch(&batch)?;
+            }
+        }
+        if writer.end() == start {
+            return Err(retriable("the leader no longer has the records after its snapshot"));
+        }
+    }
+    Ok((writer.end(), output.finish(writer, leader.cluster_id, created_at, reason_to_keep)?))
 }
 
 /// Reads the log of the leader of one epoch.
@@ -125,25 +130,23 @@ struct LeaderReader<'a> {
 }
 
 impl<'a> LeaderReader<'a> {
-    /// Learns the epoch from the refusal of a fetch in epoch 0, which never has a leader.
-    fn find_leader(client: &'a Client, cluster_id: &'a str) -> Result<Self, RemoteError> {
-        let unattached = LeaderReader { client, cluster_id, epoch: Epoch(0) };
-        let refusal = unattached.send_fetch(OffsetAndEpoch::default())?;
-        Ok(LeaderReader { epoch: Epoch(refusal.current_leader.leader_epoch.max(0)), ..unattached })
+    fn confirm_leader(client: &'a Client, cluster_id: &'a str) -> Result<Self, RemoteError> {
+        let confirmed = client.committed_metadata_end(cluster_id);
+        if let Err(ClientError::FetchRefused { error, .. }) = &confirmed {
+            check_error(*error)?;
+        }
+        Ok(LeaderReader { client, cluster_id, epoch: confirmed?.epoch })
     }
 
     fn fetch(&self, from: OffsetAndEpoch) -> Result<PartitionData, RemoteError> {
-        let partition = self.send_fetch(from)?;
-        check_error(partition.error_code)?;
-        Ok(partition)
-    }
-
-    fn send_fetch(&self, from: OffsetAndEpoch) -> Result<PartitionData, RemoteError> {
         let request = fetch_request(self.cluster_id, self.epoch, from);
         let response = self.client.send_to_controller(&request)?;
         check_error(response.error_code)?;
         let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
-        partitions.next().ok_or_else(|| retriable("the response does not contain the log"))
+        let partition =
+            partitions.next().ok_or_else(|| retriable("the response does not contain the log"))?;
+        check_error(partition.error_code)?;
+        Ok(partition)
     }
 
     fn copy_snapshot(

@@ -15,23 +15,23 @@ use crate::process_cluster::{CLUSTER_ID, ProcessCluster, controller_properties};
 const STAYS_OBSERVER: &str = "stays an observer; `quorate quorum add` makes it a voter";
 
 /// The variables and directories of the controllers 1, 2 and 3.
-struct Containers {
-    ports: Vec<u16>,
+pub struct Containers {
+    pub ports: Vec<u16>,
     directory: PathBuf,
 }
 
 impl Containers {
-    fn new(directory: &tempfile::TempDir) -> Containers {
+    pub fn new(directory: &tempfile::TempDir) -> Containers {
         let ports = (0..3).map(|_| free_port()).collect();
         Containers { ports, directory: directory.path().to_owned() }
     }
 
-    fn data(&self, id: usize) -> PathBuf {
+    pub fn data(&self, id: usize) -> PathBuf {
         self.directory.join(format!("data-{id}"))
     }
 
     /// The program with the variables of a controller, and no others.
-    fn command(&self, id: usize, arguments: &[&str]) -> Command {
+    pub fn command(&self, id: usize, arguments: &[&str]) -> Command {
         let voters: Vec<String> =
             (1..).zip(&self.ports).map(|(id, port)| format!("{id}@localhost:{port}")).collect();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -52,12 +52,12 @@ impl Containers {
         Process::spawn_with_log(command, self.directory.join(format!("{id}.log")))
     }
 
-    fn start(&self, id: usize) -> Process {
+    pub fn start(&self, id: usize) -> Process {
         self.spawn(id, &mut self.command(id, &["start"]))
     }
 
     /// Runs `quorate quorum` in the container of a controller.
-    fn quorum(&self, id: usize, arguments: &[&str]) -> Output {
+    pub fn quorum(&self, id: usize, arguments: &[&str]) -> Output {
         let addresses: Vec<String> =
             self.ports.iter().map(|it| format!("localhost:{it}")).collect();
         let options = ["--bootstrap-controller", &addresses.join(","), "--timeout", "20"];
@@ -92,7 +92,7 @@ impl Containers {
     }
 
     /// Waits until the voters are the present directories of these controllers.
-    fn wait_for_voters(&self, ids: &[usize]) {
+    pub fn wait_for_voters(&self, ids: &[usize]) {
         let are_voters = || {
             let expected: Vec<_> = ids.iter().map(|id| self.directory_id(*id)).collect();
             expected.iter().all(Option::is_some) && self.voters() == expected
@@ -102,7 +102,7 @@ impl Containers {
         assert!(wait_until(are_voters), "{:?}\n{}", self.voters(), [1, 2, 3].map(log).join("\n"));
     }
 
-    fn lose_disk(&self, id: usize, process: &mut Process) {
+    pub fn lose_disk(&self, id: usize, process: &mut Process) {
         process.kill();
         fs::remove_dir_all(self.data(id)).unwrap();
     }

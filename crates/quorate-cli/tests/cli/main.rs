@@ -1,6 +1,7 @@
 //! Runs the program `quorate` as operators do.
 
 mod audit;
+mod backup;
 mod cluster;
 mod damaged_files;
 mod data_dir;
@@ -13,6 +14,7 @@ mod metrics;
 mod process;
 mod process_cluster;
 mod recover;
+mod recover_embedded;
 mod snapshot;
 mod untrusted_text;
 

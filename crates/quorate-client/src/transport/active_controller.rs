@@ -75,9 +75,7 @@ impl ClientInner {
             } else {
                 let response = self.send_unless_frozen(&server, request).await?;
                 if !is_not_controller_response(&response) {
-                    let mut known = self.controllers.lock();
-                    known.once_active.insert(address.clone());
-                    known.active = Some(address);
+                    self.remember_active_controller(address);
                     return server.convert_response::<R>(response);
                 }
 
@@ -135,6 +133,12 @@ impl ClientInner {
         let response =
             self.send_unless_frozen(server, &RenewDelegationTokenRequest::default()).await?;
         Ok(is_not_controller_response(&response))
+    }
+
+    pub(super) fn remember_active_controller(&self, address: Address) {
+        let mut known = self.controllers.lock();
+        known.once_active.insert(address.clone());
+        known.active = Some(address);
     }
 
     fn forget_active_controller(&self, address: &Address) {

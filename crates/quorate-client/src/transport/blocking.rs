@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_protocol::messages::{ApiKey, ApiRequest};
-use quorate_types::{ErrorCode, NodeId, VersionRange};
+use quorate_types::{ErrorCode, NodeId, OffsetAndEpoch, VersionRange};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{ClientError, ConnectionConfig, PartitionLeader};
@@ -57,6 +57,11 @@ impl Client {
     /// See [`Client::uses_controllers`](super::Client::uses_controllers).
     pub fn uses_controllers(&self) -> Result<bool, ClientError> {
         self.runtime.block_on(self.client.uses_controllers())
+    }
+
+    /// See [`Client::committed_metadata_end`](super::Client::committed_metadata_end).
+    pub fn committed_metadata_end(&self, cluster_id: &str) -> Result<OffsetAndEpoch, ClientError> {
+        self.runtime.block_on(self.client.committed_metadata_end(cluster_id))
     }
 
     /// See [`Client::send`](super::Client::send).

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::messages::{ApiKey, ApiRequest};
-use quorate_types::{Address, Backoff, ErrorCode, LeaderEpoch, MonoTime, NodeId, Rng};
+use quorate_types::{
+    Address, Backoff, ErrorCode, LeaderEpoch, MonoTime, NodeId, OffsetAndEpoch, Rng,
+};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -218,6 +220,21 @@ impl Client {
         } else {
             self.shared.send(&server, request).await
         }
+    }
+
+    /// An end of the metadata log that covers every change which was acknowledged before this call, and the epoch of the
+    /// leader that has committed it. The servers must be controllers, which may be Kafka's.
+    ///
+    /// It waits for the leader's next commit, which takes up to half a second in an idle cluster, so a leader that is cut
+    /// off never passes. The client needs the permission to fetch the log.
+    ///
+    /// # Errors
+    /// If no leader is confirmed within `request_timeout`, or all servers refuse this client.
+    pub async fn committed_metadata_end(
+        &self,
+        cluster_id: &str,
+    ) -> Result<OffsetAndEpoch, ClientError> {
+        self.shared.confirm_leader(cluster_id).await
     }
 
     /// Like [`send_to_controller`](Self::send_to_controller), for a request that is safe to repeat. It is repeated

@@ -86,6 +86,14 @@ pub enum ClientError {
     /// There is no such broker in the cluster's metadata.
     #[error("the cluster has no broker {0}, or it is not running")]
     UnknownBroker(NodeId),
+    /// A controller does not serve the metadata log to this client.
+    #[error("{server} refuses to send the metadata log: {error}")]
+    FetchRefused {
+        /// The controller.
+        server: Address,
+        /// Its error.
+        error: quorate_types::ErrorCode,
+    },
     /// The controllers have no leader.
     #[error("{server} knows no active controller: {reason}")]
     NoController {

@@ -5,6 +5,7 @@ pub mod blocking;
 mod client;
 mod connection;
 mod error;
+mod leader_confirmation;
 mod probe;
 mod server_search;
 mod stream;

@@ -56,6 +56,7 @@ use quorate_types::{MonoTime, NodeId};
 pub use self::node::{DiscoveryNode, Handover};
 pub use self::other_clusters::{OtherClusters, request_cluster_id};
 use self::rule::Decision;
+pub(crate) use self::status::FOUNDERS_FILE;
 pub use self::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, StatusRequest};
 use crate::io::Address;
 

@@ -22,7 +22,7 @@ use crate::io::Address;
 use crate::quorum::KRAFT_VERSIONS;
 
 /// The file with the founders, beside `meta.properties`.
-const FOUNDERS_FILE: &str = "founders";
+pub(crate) const FOUNDERS_FILE: &str = "founders";
 
 /// The tag of both fields. Kafka numbers its own tags from 0.
 const STATUS_TAG: u32 = 10_000;

@@ -9,6 +9,9 @@
 //! | has not restarted since a recovery from a backup | A running broker deletes the topics that vanish. |
 //! | is in a larger epoch | It may have followed old voters, and the leader would take their epoch. |
 //!
+//! A broker that fetches without an id names its directory, and only the second row applies to it. A fetcher without a
+//! directory is always served, because its log cannot be a source.
+//!
 //! Old voters are far behind in their epoch, and no response tells them the new one. They can still learn it,
 //! from a broker or from a request that reaches their address, and then elect a leader of a larger epoch. So a
 //! recovered node believes an epoch only from a peer that is shown to have the recovered log:
@@ -29,12 +32,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_protocol::codec::{RawTaggedField, UnknownTags};
 use quorate_protocol::messages::{
     BeginQuorumEpochResponse, EndQuorumEpochResponse, FetchResponse, FetchSnapshotResponse,
-    Response, UpdateRaftVoterResponse, VoteResponse,
+    Request, Response, UpdateRaftVoterResponse, VoteResponse,
 };
 use quorate_raft::rpc::{self, PeerResponse};
 use quorate_raft::{OutboundId, RaftInput, Role, RpcError};
 use quorate_types::{
-    Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, RecoveryPoint,
+    DirectoryId, Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
+    RecoveryPoint,
 };
 
 use super::outbound_requests::PeerRequest;
@@ -92,6 +96,14 @@ impl PeerLog {
         };
         PeerLog { start, last_recovery: tags_of_error(response).and_then(decode) }
     }
+}
+
+/// The directory that a fetch names. Raft's request has it only together with a replica id.
+pub(super) fn fetcher_directory(request: &Request) -> Option<DirectoryId> {
+    let Request::Fetch(fetch) = request else {
+        return None;
+    };
+    fetch.topics.first()?.partitions.first()?.replica_directory_id.non_zero().map(DirectoryId)
 }
 
 /// Requests of peers.
@@ -154,6 +166,32 @@ impl Quorum {
         }
     }
 
+    /// The response that refuses a broker without an id whose log is newer than the source of a recovery.
+    pub(super) fn refuse_newer_directory(
+        &mut self,
+        now: Now,
+        request: &rpc::Request,
+        directory: Option<DirectoryId>,
+    ) -> Option<Response> {
+        let (rpc::Request::Fetch(fetch), Some(directory)) = (request, directory) else {
+            return None;
+        };
+        let end = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
+        let point = self.first_recovery_after(end)?;
+
+        // As for a broker with an id, Raft rejects a fetch of another epoch, and names the leader.
+        let is_served = self.raft.role() == Role::Leader && fetch.epoch >= self.raft.epoch();
+        let is_newer = !point.is_from_backup && point.lacks_records_of(end);
+        if fetch.replica.is_some() || !is_served || !is_newer {
+            return None;
+        }
+
+        let broker = format!("the broker with the directory id {directory}");
+        let warning = refused_broker_warning(now, &broker, &newer_log_reason(point), end, point);
+        self.warn_about(now, NodeId(-1), warning);
+        Some(FetchResponse { error_code: REFUSAL, ..Default::default() }.into())
+    }
+
     /// The warning about a fetch that is refused; see the table of the [module](self).
     fn reason_to_refuse_fetch(
         &self,
@@ -176,7 +214,6 @@ impl Quorum {
         let registration = self.recovery_checks.registrations.get(&id);
         let has_restarted = registration.is_some_and(|offset| *offset >= point.start.offset);
         let is_newer = point.lacks_records_of(end);
-        let can_recover_again = is_newer && is_replaceable(point.start.epoch, now.wall);
         let source = point.source;
 
         let reason = if point.is_from_backup && !has_restarted {
@@ -185,25 +222,13 @@ impl Quorum {
                  delete the topics that the backup lacks"
             )
         } else if !point.is_from_backup && is_newer {
-            format!("has a newer log than the source of the recovery, which ends at {source}")
+            newer_log_reason(point)
         } else if fetch.epoch > self.raft.epoch() {
             format!("is in epoch {}, which it may have from old controllers", fetch.epoch)
         } else {
             return None;
         };
-
-        let give_up = "stop that broker, delete its __cluster_metadata-0, and start it";
-        let advice = if can_recover_again {
-            format!(
-                "stop the controllers, and recover again with that broker's directory as a source, \
-                 together with those of all controllers and all other brokers; or, to give up its newer records, {give_up}"
-            )
-        } else {
-            give_up.to_owned()
-        };
-        Some(format!(
-            "broker {id} {reason}; it gets no metadata, and its log ends at {end}; {advice}"
-        ))
+        Some(refused_broker_warning(now, &format!("broker {id}"), &reason, end, point))
     }
 
     /// The recovery that a log with that end would have to follow first.
@@ -334,6 +359,29 @@ impl Quorum {
         self.send_to_peer(now, PeerRequest { id, to: peer.clone(), body, timeout });
         id
     }
+}
+
+fn newer_log_reason(point: &RecoveryPoint) -> String {
+    format!("has a newer log than the source of the recovery, which ends at {}", point.source)
+}
+
+fn refused_broker_warning(
+    now: Now,
+    broker: &str,
+    reason: &str,
+    end: OffsetAndEpoch,
+    point: &RecoveryPoint,
+) -> String {
+    let give_up = "stop that broker, delete its __cluster_metadata-0, and start it";
+    let advice = if point.lacks_records_of(end) && is_replaceable(point.start.epoch, now.wall) {
+        format!(
+            "stop the controllers, and recover again with that broker's directory as a source, \
+             together with those of all controllers and all other brokers; or, to give up its newer records, {give_up}"
+        )
+    } else {
+        give_up.to_owned()
+    };
+    format!("{broker} {reason}; it gets no metadata, and its log ends at {end}; {advice}")
 }
 
 fn old_controller_warning(id: NodeId, end: OffsetAndEpoch, point: &RecoveryPoint) -> String {

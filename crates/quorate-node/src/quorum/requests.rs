@@ -21,6 +21,7 @@ use super::conversions::{
     unchecked_replica_key,
 };
 use super::disk_replacement::replacement_from_wire;
+use super::recovered_log::fetcher_directory;
 use super::responses::fetch_snapshot_response_to_wire;
 use super::{Quorum, QuorumEvent};
 use crate::io::Now;
@@ -88,6 +89,7 @@ impl Quorum {
                 max_wait.min(Duration::from_millis(fetch.max_wait_ms.try_into().unwrap_or(0)));
         }
 
+        let directory = fetcher_directory(&request);
         let checked = match request {
             Request::Vote(request) => self.vote_request_from_wire(request),
             Request::BeginQuorumEpoch(request) => {
@@ -110,7 +112,10 @@ impl Quorum {
 
         match checked {
             Ok(body) => {
-                if let Some(refusal) = self.refuse_old_request(now, &body) {
+                let refusal = self.refuse_old_request(now, &body);
+                if let Some(refusal) =
+                    refusal.or_else(|| self.refuse_newer_directory(now, &body, directory))
+                {
                     return self.queue_response(token, refusal);
                 }
 

@@ -21,6 +21,7 @@ use quorate_protocol::batch::BatchView;
 use quorate_protocol::snapshot::SnapshotReader;
 use quorate_types::{OffsetAndEpoch, WallTime};
 
+use super::LogSource;
 use crate::error::{IoContext, StorageError};
 use crate::vfs::{OpenMode, Vfs, VfsFile, read_chunk};
 
@@ -80,9 +81,12 @@ impl<'a> BackupWriter<'a> {
         serial: u64,
     ) -> Result<BackupWriter<'a>, StorageError> {
         // A wrong path could name a segment or a configuration. An empty file is what `mktemp` leaves.
-        let is_empty = || vfs.read_all(path, 0).is_ok();
-        if vfs.exists(path) && !is_empty() && !is_backup(vfs, path) {
-            return Err(invalid(path, "only a backup is replaced; choose another file"));
+        if vfs.exists(path) {
+            let file = vfs.open(path, OpenMode::Read).context("read", path)?;
+            let start = read_chunk(&*file, 0, MAGIC.len() as u64).context("read", path)?;
+            if !MAGIC.starts_with(&start) {
+                return Err(invalid(path, "only a backup is replaced; choose another file"));
+            }
         }
 
         let mut temporary = path.as_os_str().to_owned();
@@ -137,11 +141,19 @@ impl<'a> BackupWriter<'a> {
         self.write(batch.bytes())
     }
 
-    /// Completes the file, makes it durable, and gives it its name. That replaces an earlier backup.
+    /// Completes the file, makes it durable, reads it back, and gives it its name.
+    ///
+    /// That replaces an earlier backup, unless that is intact and has more records, or `reason_to_keep` returns a
+    /// reason. It gets the earlier backup and the new one.
     ///
     /// # Errors
-    /// If the snapshot is incomplete, or the file cannot be written.
-    pub fn finish(mut self, cluster_id: &str, at: WallTime) -> Result<BackupInfo, StorageError> {
+    /// [`StorageError::BackupNotReplaced`]. Also if the snapshot is incomplete, or the file cannot be written.
+    pub fn finish(
+        mut self,
+        cluster_id: &str,
+        at: WallTime,
+        reason_to_keep: impl FnOnce(&LogSource, &LogSource) -> Option<String>,
+    ) -> Result<BackupInfo, StorageError> {
         self.check_snapshot_is_complete()?;
         if cluster_id.len() as u64 > CLUSTER_ID_BYTES_MAX {
             return Err(invalid(&self.path, "the cluster id is too long"));
@@ -160,11 +172,41 @@ impl<'a> BackupWriter<'a> {
 
         // The content is durable before the rename. Otherwise a crash could cost both backups.
         self.file.sync().context("sync", &self.path)?;
+        self.check_may_replace(reason_to_keep)?;
         self.vfs.rename(&self.temporary, &self.path).context("replace", &self.path)?;
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         self.vfs.sync_dir(parent).context("sync", parent)?;
         Ok(BackupInfo { created_at: at, checksum, size: self.size })
+    }
+
+    /// A job that runs every night also runs after a disaster, when the earlier backup is needed.
+    fn check_may_replace(
+        &self,
+        reason_to_keep: impl FnOnce(&LogSource, &LogSource) -> Option<String>,
+    ) -> Result<(), StorageError> {
+        let new = LogSource::open(self.vfs, &self.temporary)?;
+        if !self.vfs.exists(&self.path) {
+            return Ok(());
+        }
+        let earlier = match LogSource::open(self.vfs, &self.path) {
+            Ok(earlier) => earlier,
+            // Nothing can be restored from it.
+            Err(StorageError::InvalidBackup { .. }) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+
+        let (before, now) = (earlier.end(), new.end());
+        let has_gone_back = now.offset < before.offset || now.epoch < before.epoch;
+        let reason = reason_to_keep(&earlier, &new).or_else(|| {
+            has_gone_back.then(|| format!("its log ends at {before}, but the present one at {now}"))
+        });
+        match reason {
+            Some(reason) => {
+                Err(StorageError::BackupNotReplaced { path: self.path.clone(), reason })
+            }
+            None => Ok(()),
+        }
     }
 
     fn check_snapshot_is_complete(&self) -> Result<(), StorageError> {

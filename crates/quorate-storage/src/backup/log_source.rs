@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_types::{Epoch, OffsetAndEpoch, ReplicaKey};
+use quorate_types::{Epoch, EpochStart, Offset, OffsetAndEpoch, ReplicaKey};
 
 use super::backup_file::{self, BackupInfo, BackupParts};
 use super::file_view::FileView;
@@ -35,7 +35,7 @@ const ATTEMPTS_MAX: usize = 3;
 ///
 /// let mut backup = BackupWriter::create(&disk, path, None, 42)?;
 /// backup.append_batch(&BatchView::new(batch)?)?;
-/// backup.finish("my-cluster", WallTime(8))?;
+/// backup.finish("my-cluster", WallTime(8), |_earlier, _new| None)?;
 ///
 /// let source = LogSource::open(&disk, path)?;
 /// assert_eq!((source.cluster_id(), source.end()), ("my-cluster", OffsetAndEpoch::new(1, 1)));
@@ -120,6 +120,42 @@ impl LogSource {
             RecoveredVote::Known(vote) => vote.epoch.max(self.state.last_epoch()),
             _ => self.state.last_epoch(),
         }
+    }
+
+    /// An offset at which `other` contradicts this log. A tail that was never committed is no contradiction.
+    pub fn find_conflict(&self, other: &LogSource) -> Option<Offset> {
+        let (own, theirs) = (&self.state().history, &other.state().history);
+
+        // An epoch has one leader, which writes one first batch.
+        let differs = |start: &&EpochStart| {
+            theirs.start_of_epoch(start.epoch).is_some_and(|other| other != **start)
+        };
+        if let Some(start) = own.starts_before(Offset(i64::MAX)).iter().find(differs) {
+            return Some(start.offset);
+        }
+
+        // The leader of a later epoch has all committed records (Raft, section 5.4).
+        let other_end = other.end();
+        let is_lost = |end: &OffsetAndEpoch| {
+            if other_end.offset < end.offset {
+                return other_end.epoch > end.epoch;
+            }
+            theirs.start_of_epoch_at(end.offset - 1).is_some_and(|start| start.epoch > end.epoch)
+        };
+        self.committed_ends().find(is_lost).map(|end| end.offset - 1)
+    }
+
+    /// The ends and epochs of the records that this log proves to be committed.
+    fn committed_ends(&self) -> impl Iterator<Item = OffsetAndEpoch> {
+        let state = self.state();
+        let offset = state.history.committed_end();
+        let in_log = state.history.start_of_epoch_at(offset - 1);
+        let ends = [
+            in_log.map(|start| OffsetAndEpoch { offset, epoch: start.epoch }),
+            state.latest_snapshot(),
+            self.backup().map(|_| self.end()),
+        ];
+        ends.into_iter().flatten().filter(|end| end.offset > Offset::ZERO)
     }
 
     fn open_backup(vfs: &dyn Vfs, path: &Path) -> Result<LogSource, StorageError> {

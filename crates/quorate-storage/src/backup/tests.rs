@@ -44,7 +44,7 @@ fn begin_backup(disk: &MemVfs, end: i64) -> BackupWriter<'_> {
 #[test]
 fn every_changed_or_missing_byte_of_a_backup_is_noticed() {
     let disk = disk();
-    begin_backup(&disk, 12).finish("cluster", WallTime(8)).unwrap();
+    begin_backup(&disk, 12).finish("cluster", WallTime(8), |_, _| None).unwrap();
     assert_eq!(LogSource::open(&disk, path()).unwrap().end(), OffsetAndEpoch::new(12, 2));
 
     let bytes = disk.read_all(path(), u64::MAX).unwrap();
@@ -62,12 +62,31 @@ fn every_changed_or_missing_byte_of_a_backup_is_noticed() {
 #[test]
 fn an_earlier_backup_stays_until_the_next_one_is_complete() {
     let disk = disk();
-    begin_backup(&disk, 11).finish("cluster", WallTime(8)).unwrap();
+    begin_backup(&disk, 11).finish("cluster", WallTime(8), |_, _| None).unwrap();
     drop(begin_backup(&disk, 12));
     assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1);
 
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(LogSource::open(&disk, path()).unwrap().end().offset, Offset(11));
+}
+
+#[test]
+fn an_intact_backup_is_not_replaced_by_an_older_or_unwanted_one() {
+    let disk = disk();
+    let finish = |end, reason: Option<&str>| {
+        begin_backup(&disk, end).finish("cluster", WallTime(8), |_, _| reason.map(str::to_owned))
+    };
+    finish(12, Some("there is no earlier one")).unwrap();
+    let good = disk.read_all(path(), u64::MAX).unwrap();
+
+    for refused in [finish(11, None), finish(13, Some("another cluster"))] {
+        assert!(refused.unwrap_err().to_string().contains("may be the last good backup"));
+    }
+    assert_eq!(disk.read_all(path(), u64::MAX).unwrap(), good);
+    assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1);
+
+    replace_file(&disk, path(), &good[..good.len() - 1]).unwrap();
+    finish(11, Some("the earlier one is damaged")).unwrap();
 }
 
 #[test]

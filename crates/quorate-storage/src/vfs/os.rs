@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,19 +13,17 @@ use super::{DirEntry, LockGuard, OpenMode, Vfs, VfsFile};
 const FILE_MODE: u32 = 0o600;
 
 /// The operating system's file system. Files are synced with `fdatasync`. Only the owner has access to new
-/// files.
+/// files. Files and directories that root creates get the owner of their directory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsVfs;
 
 impl Vfs for OsVfs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true);
-        if mode != OpenMode::Read {
-            options.write(true).create(true).mode(FILE_MODE);
-        }
-        options.truncate(mode == OpenMode::Truncate);
-        Ok(Arc::new(OsFile(options.open(path)?)))
+        let file = match mode {
+            OpenMode::Read => File::open(path)?,
+            OpenMode::Write | OpenMode::Truncate => open_or_create(path, mode)?,
+        };
+        Ok(Arc::new(OsFile(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -59,11 +57,14 @@ impl Vfs for OsVfs {
             self.create_dir_all(parent)?;
         }
 
-        // The name of the new directory is an entry of its parent.
         match fs::create_dir(dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            _ => self.sync_dir(parent_directory(dir).unwrap_or(Path::new("."))),
+            Ok(()) => inherit_directory_owner(dir),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
         }
+
+        // The name of the new directory is an entry of its parent.
+        self.sync_dir(parent_directory(dir).unwrap_or(Path::new(".")))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -81,8 +82,7 @@ impl Vfs for OsVfs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>> {
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).mode(FILE_MODE).truncate(false).open(path)?;
+        let file = open_or_create(path, OpenMode::Write)?;
         try_lock_file(&file)?;
         Ok(Box::new(OsLock(file)))
     }
@@ -104,6 +104,46 @@ impl Vfs for OsVfs {
         };
         Ok(Some(space).filter(|space| space.total_bytes > 0))
     }
+}
+
+fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(FILE_MODE);
+
+    // Only a new file may change its owner. An existing name may be a link to any file of root.
+    match options.clone().create_new(true).open(path) {
+        Ok(file) => {
+            if let Some((user, group)) = owner_to_inherit(path) {
+                // A root without that capability keeps the file, and can use it.
+                let _ = fchown(&file, Some(user), Some(group));
+            }
+            Ok(file)
+        }
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            options.create(true).truncate(mode == OpenMode::Truncate).open(path)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn inherit_directory_owner(dir: &Path) {
+    if let Some((user, group)) = owner_to_inherit(dir) {
+        let _ = lchown(dir, Some(user), Some(group));
+    }
+}
+
+/// The user and the group of the directory, if root has created `path` in that of another user.
+///
+/// Operators format, recover and back up with `sudo`. The node or the nightly job, which runs as the owner of the
+/// directory, could not read those files otherwise.
+fn owner_to_inherit(path: &Path) -> Option<(u32, u32)> {
+    const ROOT: u32 = 0;
+    if fs::symlink_metadata(path).ok()?.uid() != ROOT {
+        return None;
+    }
+
+    let directory = fs::metadata(parent_directory(path).unwrap_or(Path::new("."))).ok()?;
+    (directory.uid() != ROOT).then(|| (directory.uid(), directory.gid()))
 }
 
 /// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It belongs to the

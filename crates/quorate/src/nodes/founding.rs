@@ -97,7 +97,7 @@ impl ControllerSpec {
     /// | is empty | are all empty | founds the cluster with them, which gets a random id |
     /// | is empty | have a cluster | joins it, and becomes a voter when it has the log |
     /// | is empty | do not all respond | waits without a time limit, and logs for whom |
-    /// | belongs to a cluster | | starts at once |
+    /// | belongs to a cluster, or was written by `quorate recover` | | starts at once |
     ///
     /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL they need PLAIN,
     /// and with an authorizer they must be super users: a new cluster has neither SCRAM users nor ACLs.
@@ -280,7 +280,7 @@ impl ControllerSpec {
     fn read_founding(&self, cluster_id: &str) -> Result<Founding, StartError> {
         match Founding::read(&*self.vfs, &self.metadata_log_dir, cluster_id) {
             Ok(founding) => Ok(founding),
-            // Kafka, `format` or a recovery has written the directory, and the id shows that it is the right one.
+            // Kafka or `format` has written the directory, and the id shows that it is the right one.
             Err(StorageError::Io { error, .. })
                 if error.kind() == io::ErrorKind::NotFound && self.cluster_id == cluster_id =>
             {
@@ -288,7 +288,8 @@ impl ControllerSpec {
             }
             Err(error) => Err(StartError::other(format!(
                 "{error}; this is not the directory of a controller that has founded or joined its \
-                 cluster. Use an empty directory, or ControllerSpec::start for a formatted one"
+                 cluster, or was recovered. Keep it: it may be a broker's, or need ControllerSpec::start. \
+                 To join a running cluster, use another, empty directory"
             ))),
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod founding;
 mod http;
 pub(crate) mod log_directories;
 mod observer;
+mod observer_updates;
 mod running_node;
 
 use std::io;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_client::{ClientError, Connection, ConnectionConfig};
+use quorate_client::{Client, ClientError, Connection, ConnectionConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::observer::ObserverNode;
@@ -34,6 +34,7 @@ use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::observer_updates::UpdateSender;
 use super::{FormatOptions, connection_config, run_blocking};
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
@@ -138,6 +139,9 @@ impl ObserverSpec {
     }
 
     fn start_node(self, cluster_id: String, tokio: &Handle) -> Result<Observer, ObserverError> {
+        let servers = Vec::from_iter(self.bootstrap_servers.iter().map(Address::to_string));
+        let client = Client::connect_lazily(&servers.join(","), connection_config(&self.security))?;
+
         let clock = Clock::new();
         let (log, recovered, snapshots) = match &self.log_dir {
             Some(path) => open_observer_directory(path, &cluster_id, clock)?,
@@ -151,7 +155,7 @@ impl ObserverSpec {
         };
         let config = QuorumConfig {
             raft,
-            cluster_id,
+            cluster_id: cluster_id.clone(),
             listener: self.controller_listener,
             bootstrap_servers: self.bootstrap_servers,
             batch_cache_bytes: BATCH_CACHE_BYTES,
@@ -166,19 +170,9 @@ impl ObserverSpec {
         }
 
         let (sender, updates) = mpsc::channel(PENDING_UPDATES_MAX);
-        let mut sent = MetadataImage::default();
+        let sender = UpdateSender::start(sender, client, cluster_id, tokio);
         let on_event = move |event| match event {
-            KafkaEvent::Published(new) => {
-                let delta = Delta::new(sent.clone(), new.image);
-                // Without a change of anything but the offset there is no update.
-                if !delta.is_empty() {
-                    sent = delta.after().clone();
-                    let end = new.end;
-                    // Waits if too many updates are pending. Nobody receives them while the observer is being
-                    // stopped.
-                    let _ = sender.blocking_send(MetadataUpdate { delta, end });
-                }
-            }
+            KafkaEvent::Published(new) => sender.lock().on_published(*new),
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
             KafkaEvent::Node(lost @ NodeEvent::PeerLost { .. }) => {
                 tracing::warn!("observer: {lost}")
@@ -437,7 +431,8 @@ impl MetadataUpdate {
 /// Follows the metadata of a cluster, whose controllers may be those of Kafka or of quorate.
 ///
 /// It fetches the metadata log as brokers do, but does not register, so the cluster does not depend on it. The
-/// first update contains the whole metadata, and each of the others what has changed. The records of one fetch
+/// first update contains the whole metadata, with every change that was acknowledged before the start. For that it waits
+/// for the leader's next commit, up to half a second. Each of the others has what has changed. The records of one fetch
 /// are one update. If updates are not received, the observer stops fetching until they are.
 ///
 /// An observer finds new leaders by itself. While no controller can be reached it keeps trying, and logs

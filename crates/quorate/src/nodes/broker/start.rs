@@ -295,12 +295,10 @@ impl BrokerSpec {
         let (vfs, path) = (Arc::new(OsVfs), &self.metadata_log_dir);
         let files = LogDirectory::open(vfs, path, &self.cluster_id, self.node, self.log.clone())?;
         let state = initial_raft_state(&files.recovered_state, self.static_voters.clone(), false)?;
-        let local = if self.is_from_addresses {
-            ReplicaKey::new(ANONYMOUS_REPLICA_ID, None)
-        } else {
-            ReplicaKey::new(self.node, Some(files.id))
-        };
-        Ok(OpenedLog { log: files.log, state, local })
+
+        // A recovered quorum learns from the directory id that this log can be a source.
+        let id = if self.is_from_addresses { ANONYMOUS_REPLICA_ID } else { self.node };
+        Ok(OpenedLog { log: files.log, state, local: ReplicaKey::new(id, Some(files.id)) })
     }
 
     fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {

@@ -101,7 +101,7 @@ fn a_controller_refuses_wrong_addresses_and_a_directory_that_was_formatted_in_an
 
     format_directory(log_dir(data.path(), 2), 2);
     let refused = wait_for_start(&runtime, start(&runtime, &addresses, 2, data.path()));
-    assert!(refused.err().unwrap().to_string().contains("Use an empty directory"));
+    assert!(refused.err().unwrap().to_string().contains("use another, empty directory"));
 }
 
 #[test]

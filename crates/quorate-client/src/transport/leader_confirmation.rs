@@ -1,0 +1,231 @@
+//! Finds the leader of the metadata log, and confirms that it has not been replaced.
+//!
+//! A leader that is cut off serves its log for seconds after its successor has acknowledged changes. Kafka's protocol has
+//! no linearizable read, so the client collects the evidence of Raft's section 8 itself:
+//!
+//! 1. It asks the leader for the end of its log, with a fetch beyond that end.
+//! 2. It waits until the high watermark is beyond that end. A majority has then fetched a record that was appended after
+//!    step 1, so no later leader existed before. An idle leader appends one every `metadata.max.idle.interval.ms`.
+//! 3. If the leader appends nothing, DescribeQuorum has to show two further fetches of a majority. One is not enough,
+//!    because it may have been sent before step 1.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_protocol::messages::describe_quorum::{RequestPartitionData, RequestTopicData};
+use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
+use quorate_protocol::messages::{DescribeQuorumRequest, FetchRequest};
+use quorate_types::{Address, Epoch, ErrorCode, Offset, OffsetAndEpoch, Uuid};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::client::ClientInner;
+use super::{ClientError, Connection, ConnectionConfig};
+
+const METADATA_TOPIC: &str = "__cluster_metadata";
+
+/// The time between two requests to the leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause before the next search from one server.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A leader that appends nothing for this time is asked for its voters. It is four times Kafka's default interval.
+const IDLE_TIME: Duration = Duration::from_secs(2);
+
+/// Beyond the end of every log.
+const PROBE_OFFSET: i64 = i64::MAX / 2;
+
+/// What a controller says about the log.
+struct LogPosition {
+    epoch: Epoch,
+    /// `None` unless it leads the epoch of the request.
+    end: Option<Offset>,
+    high_watermark: Offset,
+    leader: Option<Address>,
+}
+
+/// The fetches of each voter that DescribeQuorum has shown, by their timestamps.
+type VoterFetches = BTreeMap<i32, BTreeSet<i64>>;
+
+impl ClientInner {
+    /// Starts from all servers at once, so that neither a silent one nor a replaced leader delays the result.
+    pub(super) async fn confirm_leader(
+        &self,
+        cluster_id: &str,
+    ) -> Result<OffsetAndEpoch, ClientError> {
+        let mut searches = JoinSet::new();
+        for server in self.metadata().servers() {
+            searches.spawn(search_until_timeout(
+                server,
+                cluster_id.to_owned(),
+                self.config.clone(),
+            ));
+        }
+
+        let mut failures = Vec::new();
+        while let Some(Ok(result)) = searches.join_next().await {
+            match result {
+                Ok((leader, end)) => {
+                    self.remember_active_controller(leader);
+                    return Ok(end);
+                }
+                Err(error) => failures.push(error),
+            }
+        }
+
+        // What a server has responded says more than that another one is down.
+        let rank = |error: &ClientError| {
+            (error.is_transient(), matches!(error, ClientError::Connect { .. }))
+        };
+        Err(failures.into_iter().min_by_key(rank).unwrap_or(ClientError::NoMetadata))
+    }
+}
+
+/// Retries while there is an election or a server is down.
+async fn search_until_timeout(
+    server: Address,
+    cluster_id: String,
+    config: ConnectionConfig,
+) -> Result<(Address, OffsetAndEpoch), ClientError> {
+    let reason = "no majority of the voters confirms a leader".to_owned();
+    let mut last_error = ClientError::NoController { server: server.clone(), reason };
+    let attempts = async {
+        loop {
+            match find_and_confirm(&server, &cluster_id, &config).await {
+                Err(error) if error.is_transient() => last_error = error,
+                result => return result,
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+
+    let result = timeout(config.request_timeout, attempts).await;
+    result.unwrap_or(Err(last_error))
+}
+
+/// Follows the controllers from `server` to the leader. Returns its address, its high watermark and its epoch.
+async fn find_and_confirm(
+    server: &Address,
+    cluster_id: &str,
+    config: &ConnectionConfig,
+) -> Result<(Address, OffsetAndEpoch), ClientError> {
+    let mut connection = Connection::open_address(server, config).await?;
+
+    // Epoch 0 never has a leader, so the response names the present one.
+    let known = request_position(&connection, cluster_id, Epoch(0)).await?;
+    let position = request_position(&connection, cluster_id, known.epoch).await?;
+    if let (None, Some(leader)) = (position.end, known.leader) {
+        connection = Connection::open_address(&leader, config).await?;
+    }
+
+    let offset = confirm(&connection, cluster_id, known.epoch).await?;
+    Ok((connection.server().clone(), OffsetAndEpoch { offset, epoch: known.epoch }))
+}
+
+/// The steps of the [module](self). Returns the high watermark.
+async fn confirm(
+    leader: &Connection,
+    cluster_id: &str,
+    epoch: Epoch,
+) -> Result<Offset, ClientError> {
+    let idle_at = Instant::now() + IDLE_TIME;
+    let (mut first_end, mut fetches) = (None, VoterFetches::new());
+    loop {
+        let position = request_position(leader, cluster_id, epoch).await?;
+        let end = position.end.ok_or_else(|| no_leader(leader, "an election is in progress"))?;
+        let first_end = *first_end.get_or_insert(end);
+        if position.high_watermark > first_end {
+            return Ok(position.high_watermark);
+        }
+
+        let is_idle = position.high_watermark == end && Instant::now() >= idle_at;
+        if is_idle && has_fetching_majority(leader, epoch, &mut fetches).await? {
+            return Ok(position.high_watermark);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn request_position(
+    controller: &Connection,
+    cluster_id: &str,
+    epoch: Epoch,
+) -> Result<LogPosition, ClientError> {
+    let partition = FetchPartition {
+        current_leader_epoch: epoch.0,
+        fetch_offset: PROBE_OFFSET,
+        last_fetched_epoch: epoch.0,
+        ..Default::default()
+    };
+    let topic = FetchTopic {
+        topic: METADATA_TOPIC.into(),
+        topic_id: Uuid::METADATA_TOPIC,
+        partitions: vec![partition],
+        ..Default::default()
+    };
+    let cluster_id = Some(cluster_id.to_owned());
+    let request = FetchRequest { cluster_id, topics: vec![topic], ..Default::default() };
+    let response = controller.send(&request).await?;
+
+    let partition = response.responses.first().and_then(|topic| topic.partitions.first());
+    let Some(partition) = partition.filter(|_| response.error_code.is_none()) else {
+        let (server, error) = (controller.server().clone(), response.error_code);
+        return Err(ClientError::FetchRefused { server, error });
+    };
+
+    let is_leader = partition.error_code.is_none() && partition.diverging_epoch.epoch == epoch.0;
+    let leader = response.node_endpoints.first().and_then(|leader| {
+        Some(Address::new(leader.host.clone(), u16::try_from(leader.port).ok()?))
+    });
+    Ok(LogPosition {
+        epoch: Epoch(partition.current_leader.leader_epoch.max(0)),
+        end: is_leader.then_some(Offset(partition.diverging_epoch.end_offset)),
+        high_watermark: Offset(partition.high_watermark),
+        leader,
+    })
+}
+
+/// Whether a majority of the voters has fetched twice since the first call with these `fetches`.
+async fn has_fetching_majority(
+    leader: &Connection,
+    epoch: Epoch,
+    fetches: &mut VoterFetches,
+) -> Result<bool, ClientError> {
+    let topic = RequestTopicData {
+        topic_name: METADATA_TOPIC.into(),
+        partitions: vec![RequestPartitionData::default()],
+        ..Default::default()
+    };
+    let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
+    let response = leader.send(&request).await?;
+    if response.error_code == ErrorCode::ClusterAuthorizationFailed {
+        let reason = "its leader appends no records, so only DescribeQuorum can confirm it; allow this \
+                      client Describe on the cluster, or leave metadata.max.idle.interval.ms at its default";
+        return Err(no_leader(leader, reason));
+    }
+
+    let quorum = response.topics.first().and_then(|topic| topic.partitions.first());
+    let quorum = quorum.filter(|it| it.error_code.is_none() && it.leader_epoch == epoch.0);
+    let quorum = quorum.ok_or_else(|| no_leader(leader, "an election is in progress"))?;
+
+    let mut fetching_count = 0;
+    for voter in &quorum.current_voters {
+        let times = fetches.entry(voter.replica_id).or_default();
+        if times.last().is_none_or(|last| is_later_fetch(*last, voter.last_fetch_timestamp)) {
+            times.insert(voter.last_fetch_timestamp);
+        }
+        fetching_count += usize::from(voter.replica_id == quorum.leader_id || times.len() > 2);
+    }
+    Ok(2 * fetching_count > quorum.current_voters.len())
+}
+
+/// A leader may compute a timestamp from an age, so that of one fetch can vary by milliseconds. An idle follower fetches
+/// twice a second.
+fn is_later_fetch(earlier_ms: i64, later_ms: i64) -> bool {
+    later_ms.saturating_sub(earlier_ms) >= 250
+}
+
+fn no_leader(controller: &Connection, reason: &str) -> ClientError {
+    ClientError::NoController { server: controller.server().clone(), reason: reason.to_owned() }
+}

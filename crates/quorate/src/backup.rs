@@ -1,0 +1,143 @@
+//! Backups of Kafka's metadata: which one may replace another, and whether one can be restored.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::recovery::recovered_snapshot;
+use quorate_metadata::MetadataImage;
+use quorate_metadata::directory::StoredMetadata;
+use quorate_node::quorum::KRAFT_VERSIONS;
+use quorate_node::recovery::{RecoveryPlan, write_directory};
+use quorate_runtime::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
+use quorate_storage::vfs::MemVfs;
+use quorate_storage::{LogSource, MetaProperties};
+use quorate_types::{DirectoryId, Endpoint, NodeId, Voter, VoterSet};
+
+use crate::ControllerSpec;
+use crate::manager::{ApiError, Manager, Plugins, Tx};
+
+/// How long the controller of a rehearsal may take to load the metadata and to commit.
+const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Why a new backup must not replace an earlier one; `None` if it continues it. Pass this function to
+/// [`BackupOutput::finish`](quorate_runtime::BackupOutput::finish).
+///
+/// The cluster id is not enough. Controllers that have lost all disks bootstrap an empty cluster with the same id, and
+/// its log grows beyond the old one.
+pub fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
+    if earlier.cluster_id() != new.cluster_id() {
+        let (before, now) = (earlier.cluster_id(), new.cluster_id());
+        return Some(format!(
+            "it belongs to cluster {before}, but the controllers to cluster {now}"
+        ));
+    }
+    if let Some(offset) = earlier.find_conflict(new).or_else(|| new.find_conflict(earlier)) {
+        return Some(format!(
+            "the log of the controllers has diverged from it at offset {offset}, so they have lost their disks or \
+             were started from old copies"
+        ));
+    }
+
+    let (end, history) = (earlier.end(), &new.state().history);
+    let next_recovery = history.recoveries().iter().find(|point| point.is_after(end));
+    if let Some(point) = next_recovery.filter(|point| point.lacks_records_of(end)) {
+        let source = point.source;
+        return Some(format!(
+            "it ends at {end}, but the cluster was recovered from a log that ends at {source}"
+        ));
+    }
+
+    // An epoch with the same first batch proves one history. A recovery, or a snapshot of Kafka's, lists no epochs.
+    let last_epoch = earlier.state().history.start_of_epoch(end.epoch);
+    if last_epoch.is_some() && last_epoch == history.start_of_epoch(end.epoch) {
+        return None;
+    }
+    has_lost_all_topics(earlier, new).then(|| "the cluster has none of its topics".to_owned())
+}
+
+fn has_lost_all_topics(earlier: &LogSource, new: &LogSource) -> bool {
+    let image_of = |log: &LogSource| {
+        StoredMetadata::read(log.vfs(), log.dir()).map(|found| found.image).unwrap_or_default()
+    };
+
+    // One image at a time, since each may be large.
+    let ids = Vec::from_iter(image_of(earlier).topics().iter().map(|topic| topic.id()));
+    let now = image_of(new);
+    !ids.is_empty() && ids.iter().all(|id| now.topics().by_id(*id).is_none())
+}
+
+/// Recovers a controller in memory, and runs it until it has committed. Returns its metadata. `image` and `replaced` are
+/// those of the sources that the plan names.
+///
+/// The controller opens no file and no socket, so it cannot disturb a running cluster. The call blocks.
+///
+/// # Errors
+/// If the recovery cannot be written, or the controller does not become active.
+pub fn rehearse_recovery(
+    plan: &RecoveryPlan,
+    image: &MetadataImage,
+    replaced: Option<&MetadataImage>,
+) -> Result<MetadataImage, StartError> {
+    let spec = recover_in_memory(plan, image, replaced)?;
+
+    // The controller has no sockets, so nothing has to drive this runtime.
+    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime =
+        RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
+    let (sender, committed) = crossbeam_channel::bounded(1);
+    let start = plan.point.start.offset;
+    let on_event = Box::new(move |event| {
+        if let KafkaEvent::Published(metadata) = event
+            && metadata.end > start
+        {
+            let _ = sender.try_send(metadata.image);
+        }
+    });
+    let controller = spec.start_with_listeners(Vec::new(), &runtime, 0, on_event)?;
+
+    let image = committed.recv_timeout(REHEARSAL_TIMEOUT);
+    let stopped = controller.shutdown();
+    tokio.shutdown_background();
+    stopped.map_err(StartError::other)?;
+    image.map_err(|_| StartError::other("the recovered controller has committed nothing"))
+}
+
+fn recover_in_memory(
+    plan: &RecoveryPlan,
+    image: &MetadataImage,
+    replaced: Option<&MetadataImage>,
+) -> Result<ControllerSpec, StartError> {
+    let (node, path) = (NodeId(1), Path::new("/rehearsal"));
+    let directory = Some(DirectoryId(os_seeded_rng().uuid()));
+    let endpoint =
+        Endpoint { name: "CONTROLLER".into(), host: "rehearsal.invalid".into(), port: 1 };
+    let mut spec = ControllerSpec::new(node, "rehearsal", path.to_owned(), endpoint.clone());
+    spec.vfs = Arc::new(MemVfs::new());
+    if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
+        spec.settings.plugins = Plugins::default().with_manager(IdleManager);
+    }
+
+    let voter = Voter { directory, endpoints: vec![endpoint], kraft_versions: KRAFT_VERSIONS };
+    let voters = VoterSet::default().with_voter(node, voter);
+    let mut content =
+        recovered_snapshot(plan, image, replaced, Some(voters)).map_err(StartError::other)?;
+    let meta =
+        MetaProperties { cluster_id: Some(spec.cluster_id.clone()), node: Some(node), directory };
+    write_directory(&*spec.vfs, path, &meta, plan.point.start, &mut *content, plan.time, &mut drop)
+        .map_err(StartError::other)?;
+    Ok(spec)
+}
+
+/// A controller does not start with tables unless it has a manager. No request reaches this one.
+struct IdleManager;
+
+impl Manager for IdleManager {
+    type Request = ();
+    type Response = ();
+
+    fn handle(&self, _: &mut Tx<'_>, (): ()) -> Result<(), ApiError> {
+        Ok(())
+    }
+}
