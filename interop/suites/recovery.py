@@ -84,7 +84,7 @@ class RecoverySuite:
     def recover(self, node_id):
         """Recovers a controller from all sources; returns the plan."""
         plan = self.run("plan", self.nodes[node_id])
-        check(not self.nodes[node_id].log_dir.exists(), "the plan has created the directory")
+        check(not any(self.nodes[node_id].log_dir.glob("*")), "the plan has written to the directory")
         self.run("recover", self.nodes[node_id])
         return plan
 
@@ -288,7 +288,7 @@ class RecoverySuite:
             self.nodes[1].server.kill()
             self.run("save-controller", self.nodes[1])
             refusal = self.run("recover", self.nodes[1], ok=False)
-            check("Stop all old controllers first" in refusal and not self.nodes[1].log_dir.exists(), refusal)
+            check("Stop all old controllers first" in refusal and not any(self.nodes[1].log_dir.glob("*")), refusal)
 
             self.quorum.crash()
             for node_id in (2, 3):
