@@ -80,8 +80,11 @@ impl ControllerNode {
 
         let worker = match request {
             Request::Fetch(fetch) => {
-                let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
-                partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
+                // Without a replica id the directory names no replica. A recovered quorum needs it to spare a newer log.
+                if fetch.replica_id.max(fetch.replica_state.replica_id) >= 0 {
+                    let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
+                    partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
+                }
 
                 // The version decides which of the two fields counts.
                 self.authorize_replica_id(fetch.replica_id, &authorizer)?;
