@@ -9,7 +9,7 @@
 //!   for its files.
 //! - If all connections together hold too much memory, those are closed that have held most for longest
 //!   without progress. A peer that reads its responses makes progress. One that holds less than an equal share
-//!   is never closed.
+//!   is never closed, and those of a protected listener are closed last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -257,7 +257,9 @@ impl SharedQuotas {
         // A pending Fetch is idle for long, but closing it frees nothing. All below the share stay within the target.
         let share_bytes = target_bytes / holding.len().max(1);
         holding.retain(|((bytes, _), _)| *bytes > share_bytes);
-        holding.sort_by_key(|((_, weight), _)| Reverse(*weight));
+        holding.sort_by_key(|((_, weight), it)| {
+            (state.is_protected(it.listener_index), Reverse(*weight))
+        });
 
         for (_, connection) in holding {
             if self.memory_bytes.load(Ordering::Relaxed) <= target_bytes {
