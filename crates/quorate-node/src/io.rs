@@ -130,6 +130,8 @@ pub fn is_urgent_request(frame: &[u8]) -> bool {
                     | ApiKey::Vote
                     | ApiKey::BeginQuorumEpoch
                     | ApiKey::EndQuorumEpoch
+                    // A follower sends its next Fetch only after the response.
+                    | ApiKey::UpdateRaftVoter
                     | ApiKey::BrokerHeartbeat
             )
         )

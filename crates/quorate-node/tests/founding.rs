@@ -5,10 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::founding::{
-    Answer, DirectoryState, Discovery, DiscoveryOutput, Founding, NodeStatus, StatusRequest,
+    Answer, DirectoryState, Discovery, DiscoveryNode, DiscoveryOutput, Founding, NodeStatus,
+    StatusRequest,
 };
-use quorate_node::io::Address;
-use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use quorate_node::io::{AcceptedPeer, Address, ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_protocol::codec::RawTaggedField;
+use quorate_protocol::messages::{
+    ApiVersionsRequest, ApiVersionsResponse, RequestHeader, encode_request,
+};
 use quorate_storage::MetaProperties;
 use quorate_storage::vfs::{MemVfs, Vfs};
 use quorate_types::{DirectoryId, MonoTime, NodeId, Rng, WallTime};
@@ -318,5 +322,26 @@ fn all_nodes_agree_although_any_of_them_crashes_or_loses_its_disk_at_any_moment(
                 }
             }
         }
+    }
+}
+
+#[test]
+fn a_node_without_a_cluster_does_not_decode_any_number_of_tags() {
+    for (tag_count, is_answered) in [(1, true), (1000, false)] {
+        let now = Now { mono: MonoTime::ZERO, wall: WallTime(0) };
+        let discovery = Discovery::new(empty(1), None, now.mono);
+        let mut node = DiscoveryNode::new(discovery, Default::default(), Duration::from_secs(1));
+
+        let field = |tag| RawTaggedField { tag, data: vec![0; 32].into() };
+        let unknown_tags = (0..tag_count).map(field).collect();
+        let request = ApiVersionsRequest { unknown_tags, ..Default::default() };
+        let header = RequestHeader { api_key: 18, api_version: 3, ..Default::default() };
+        let (conn, frame) = (ConnId::Accepted(1), encode_request(&header, &request).unwrap());
+
+        node.handle(now, NodeInput::Accepted { conn, peer: AcceptedPeer::default() });
+        node.handle(now, NodeInput::Frame { conn, frame });
+        node.drive(now);
+        let mut outputs = std::iter::from_fn(|| node.poll());
+        assert_eq!(outputs.any(|it| matches!(it, NodeOutput::Send { .. })), is_answered);
     }
 }

@@ -120,7 +120,13 @@ fn requests_count_until_the_node_drops_them_although_their_connections_are_close
         assert!(0 < kept && kept <= MEMORY_BYTES, "{kept} bytes of {request_bytes}");
 
         // What the cluster depends on does not wait behind them.
-        for api in [ApiKey::Fetch, ApiKey::Vote, ApiKey::BrokerHeartbeat, ApiKey::DescribeQuorum] {
+        for api in [
+            ApiKey::Fetch,
+            ApiKey::Vote,
+            ApiKey::UpdateRaftVoter,
+            ApiKey::BrokerHeartbeat,
+            ApiKey::DescribeQuorum,
+        ] {
             assert!(server.responds_to(api, 200), "{api}");
         }
 

@@ -80,11 +80,14 @@ impl ControllerNode {
         let Some(PendingAudit { mut event, restricted_bytes, .. }) = self.take_audit(to) else {
             return;
         };
+        let describes_nothing = matches!(&outcome, RequestOutcome::Responded(Response::DescribeConfigs(response))
+            if response.results.iter().all(|result| !result.error_code.is_none()));
         let is_reported = event.set_outcome(outcome);
 
         // A caller without permissions can also get other errors than denials, such as for duplicates or a timeout.
-        let is_rejected =
-            event.has_denials() || (is_administrative(event.api) && !event.has_changes());
+        let is_rejected = event.has_denials()
+            || describes_nothing
+            || (is_administrative(event.api) && !event.has_changes());
         if let Some(bytes) = restricted_bytes.filter(|_| is_rejected) {
             self.rejection_quota.add_rejection(&event.client.principal, bytes);
         }

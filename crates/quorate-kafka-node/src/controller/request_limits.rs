@@ -3,7 +3,8 @@
 //! A request is handled in one piece on the thread that Raft and the heartbeats need too. Its time and its memory follow
 //! from its entries, such as topics, and each entry of a denied request gets an error of its own. So:
 //!
-//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries.
+//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries. Only CLUSTER_ACTION lifts
+//!    both limits, for requests about partitions.
 //! 2. A principal with restricted permissions has a quota for requests that were denied or changed nothing. Beyond it,
 //!    only its small requests are decoded, and those that a permission on the cluster allows as a whole.
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use quorate_kafka::authorizer::required_cluster_operation;
 use quorate_kafka::{Principal, RequestContext};
+use quorate_metadata::AclOperation;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Reader};
 use quorate_protocol::messages::{ApiKey, Request};
@@ -30,18 +32,18 @@ const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 /// A request up to this size is always decoded, so that its sender learns why it is denied.
 const ALWAYS_DECODED_BYTES_MAX: usize = 1024;
 
-/// The maximum size of a request in bytes.
-fn max_request_bytes(api: ApiKey) -> usize {
-    match api {
-        // A broker may lead any number of partitions.
-        ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs => usize::MAX,
-        // These may contain long texts, of which at max 8 MiB can be written.
-        ApiKey::CreateTopics
-        | ApiKey::AlterConfigs
-        | ApiKey::IncrementalAlterConfigs
-        | ApiKey::AlterPartitionReassignments => 10 << 20,
-        _ => 2 << 20,
-    }
+/// The size of the requests of observers and workers, except those about partitions. It allows about a thousand
+/// log directories, which the controller compares with each other.
+const NODE_REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// The entries of a partition in the request of a worker: its topic, itself and its ISR. Each has at most 20 bytes.
+const WORKER_ENTRIES_PER_PARTITION: usize = 8;
+const WORKER_BYTES_PER_ENTRY: usize = 20;
+
+/// The most that a request may have.
+struct RequestLimits {
+    bytes: usize,
+    entries: usize,
 }
 
 /// The bytes of rejected requests in the current interval, by principal.
@@ -98,15 +100,12 @@ impl ControllerNode {
         context: &RequestContext,
     ) -> Result<Request, (ErrorCode, String)> {
         let api = to.api();
-        self.check_request_size(api, frame_bytes, context)
+        let limits = self.request_limits(api, frame_bytes, context);
+        self.check_request_size(api, frame_bytes, limits.bytes, context)
             .map_err(|reason| (ErrorCode::InvalidRequest, reason))?;
 
-        let is_of_broker = matches!(api, ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs)
-            && self.authorize(api, context).is_ok();
-        let entries_max = if is_of_broker { usize::MAX } else { ENTRIES_MAX };
-
         // This reader copies. A value that shared the frame would hold it for as long as it stays in the metadata.
-        let mut reader = Reader::new(body).with_entries_max(entries_max);
+        let mut reader = Reader::new(body).with_entries_max(limits.entries);
         let decoded = self
             .catch_panic(api, |_| Request::decode(api, to.api_version(), &mut reader))
             .map_err(|error| (error.code, format!("{api} cannot be decoded")))?;
@@ -122,13 +121,62 @@ impl ControllerNode {
         })
     }
 
-    fn check_request_size(
+    fn request_limits(
         &self,
         api: ApiKey,
         frame_bytes: usize,
         context: &RequestContext,
+    ) -> RequestLimits {
+        let is_broker = || {
+            let controller = self.replica.engine.controller();
+            let authorizer = controller.authorizer_for(&self.published_image, context);
+            authorizer.allows_cluster(AclOperation::CLUSTER_ACTION)
+        };
+        let usual = RequestLimits { bytes: 2 << 20, entries: ENTRIES_MAX };
+
+        match api {
+            // These have no arrays. Anybody may send them, and they use no quota.
+            ApiKey::ApiVersions | ApiKey::DescribeCluster => {
+                RequestLimits { entries: 100, ..usual }
+            }
+
+            // These may contain long texts, of which at max 8 MiB can be written.
+            ApiKey::CreateTopics
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::AlterPartitionReassignments => RequestLimits { bytes: 10 << 20, ..usual },
+
+            // A broker may lead any number of partitions, and a worker as many as exist.
+            ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs => {
+                if is_broker() {
+                    return RequestLimits { bytes: usize::MAX, entries: usize::MAX };
+                }
+                if self.authorize(api, context).is_err() {
+                    return usual;
+                }
+                let partition_count = self.published_image.topics().partition_count();
+                let entries = ENTRIES_MAX + partition_count * WORKER_ENTRIES_PER_PARTITION;
+                RequestLimits { bytes: entries * WORKER_BYTES_PER_ENTRY, entries }
+            }
+
+            // The size comes first, so that the usual Fetch or heartbeat needs no lookup of ACLs.
+            _ if frame_bytes > NODE_REQUEST_BYTES_MAX
+                && NodePermission::for_api(api).is_some()
+                && !is_broker() =>
+            {
+                RequestLimits { bytes: NODE_REQUEST_BYTES_MAX, ..usual }
+            }
+            _ => usual,
+        }
+    }
+
+    fn check_request_size(
+        &self,
+        api: ApiKey,
+        frame_bytes: usize,
+        bytes_max: usize,
+        context: &RequestContext,
     ) -> Result<(), String> {
-        let bytes_max = max_request_bytes(api);
         if frame_bytes > bytes_max {
             return Err(format!("{api} of {frame_bytes} bytes exceeds the limit of {bytes_max}"));
         }

@@ -138,6 +138,20 @@ impl ControllerNode {
 
     /// Unwraps a request that a broker forwards.
     fn handle_envelope(&mut self, now: Now, to: &Responder, body: &Bytes, broker: RequestContext) {
+        let reject = |node: &mut Self, error: ApiError| {
+            to.for_invalid_envelope().send_envelope_response(
+                error.code,
+                None,
+                &mut node.connections,
+            );
+        };
+
+        // An Envelope has no size limit of its own, so that of a denied caller is not decoded.
+        let authorize = |node: &mut Self| node.authorize_and_audit(to, &broker, None);
+        if let Err(error) = self.catch_panic(ApiKey::Envelope, authorize).flatten() {
+            return reject(self, error);
+        }
+
         // The inner request shares the frame, so that it counts towards the memory limit while it is queued.
         let mut reader = Reader::from_shared(body).share_all_bytes().with_entries_max(ENTRIES_MAX);
         let envelope = match EnvelopeRequest::decode(to.api_version(), &mut reader) {
@@ -150,7 +164,6 @@ impl ControllerNode {
 
         let forwarder = Caller::from(&broker);
         let unwrapped = self.catch_panic(ApiKey::Envelope, |node| {
-            node.authorize_and_audit(to, &broker, None)?;
             let (inner, inner_body, client) = unwrap_envelope(to, &envelope, broker)?;
 
             // An Envelope must not bypass the limits of its client.
@@ -164,10 +177,7 @@ impl ControllerNode {
             Ok((inner, inner_body, request, client)) => {
                 self.handle_request(now, inner, inner_body, request, client, Some(forwarder))
             }
-            Err(error) => {
-                let to = to.for_invalid_envelope();
-                to.send_envelope_response(error.code, None, &mut self.connections);
-            }
+            Err(error) => reject(self, error),
         }
     }
 
@@ -277,9 +287,11 @@ impl ControllerNode {
             Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
                 let message = "SaslAuthenticate request received after successful authentication";
                 let error = ApiError::new(ErrorCode::IllegalSaslState, message);
+                self.rejection_quota.add_rejection(&context.principal, body.len());
                 self.reject_request(&to, request, &error);
             }
             Request::DescribeDelegationToken(_) | Request::DescribeUserScramCredentials(_) => {
+                self.rejection_quota.add_rejection(&context.principal, body.len());
                 self.reject_request(&to, request, &ErrorCode::UnknownServerError.into());
             }
 

@@ -500,3 +500,29 @@ fn a_later_commit_confirms_a_response_without_records() {
     cluster.run_for(FRAME_DELAY);
     assert_eq!(cluster.received_count(conn), 1);
 }
+
+#[test]
+fn versions_of_raft_requests_without_endpoints_get_a_response() {
+    use messages::{begin_quorum_epoch, end_quorum_epoch, fetch_snapshot, vote};
+
+    macro_rules! request {
+        ($module:ident :: $request:ident, $topic:ident, $name:ident) => {{
+            let topic = $module::$topic {
+                $name: "__cluster_metadata".into(),
+                partitions: vec![Default::default()],
+                ..Default::default()
+            };
+            Request::from($module::$request { topics: vec![topic], ..Default::default() })
+        }};
+    }
+    let requests = [
+        request!(vote::VoteRequest, RequestTopicData, topic_name),
+        request!(begin_quorum_epoch::BeginQuorumEpochRequest, RequestTopicData, topic_name),
+        request!(end_quorum_epoch::EndQuorumEpochRequest, RequestTopicData, topic_name),
+        request!(fetch_snapshot::FetchSnapshotRequest, RequestTopicSnapshot, name),
+    ];
+
+    let (mut cluster, active) = TestCluster::running(1, 0);
+    let unanswered = requests.iter().filter(|it| cluster.call_version(active, 0, it).is_none());
+    assert_eq!(unanswered.map(Request::key).collect::<Vec<_>>(), []);
+}

@@ -14,6 +14,7 @@ use crate::authorization::{
     acl, cluster_requests, create_acls, envelope, error_codes, set_authorizer,
 };
 use crate::fixtures::*;
+use crate::request_limits::alter_partitions;
 
 const DENIED: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
 const ANONYMOUS: &str = "User:ANONYMOUS";
@@ -97,9 +98,8 @@ fn requests_of(id: NodeId, epoch: i32) -> Vec<(i16, Request)> {
 }
 
 fn is_denied(cluster: &mut TestCluster, version: i16, request: &Request) -> bool {
-    // A fetch of version 14 that is allowed gets no response, because that cannot name the leader's address.
-    let response = cluster.call_version(controller(1), version, request);
-    response.is_some_and(|response| error_codes(&response).iter().all(|error| *error == DENIED))
+    let response = cluster.call_version(controller(1), version, request).unwrap();
+    error_codes(&response).iter().all(|error| *error == DENIED)
 }
 
 fn can_read_log(cluster: &mut TestCluster) -> bool {
@@ -310,11 +310,28 @@ fn a_revoked_permission_ends_on_an_open_connection() {
 #[test]
 fn large_requests_in_the_name_of_another_worker_use_up_the_quota_of_rejections() {
     let (mut cluster, id) = cluster_with(vec![worker_acl(broker(1))]);
-    let rack = Some("x".repeat(30_000));
+    let rack = Some("x".repeat(15_000));
     let forged = BrokerRegistrationRequest { broker_id: broker(2).0, rack, ..Default::default() };
     let forged = Request::from(forged);
 
     // The quota may begin again once meanwhile.
-    assert!((0..200).any(|_| cluster.call(id, &forged).is_none()));
+    assert!(cluster.call(id, &forged).is_some());
+    assert!((0..400).any(|_| cluster.call(id, &forged).is_none()));
     assert!(can_speak_for(&mut cluster, broker(1)));
+}
+
+#[test]
+fn a_worker_cannot_send_requests_of_any_size_in_its_own_name() {
+    let (mut cluster, id) = cluster_with(vec![worker_acl(NodeId(0))]);
+    assert!(cluster.call(id, &alter_partitions(1000)).is_some());
+
+    // The controller would compare each failed directory with each registered one.
+    let directories = vec![Uuid::METADATA_TOPIC; 100_000];
+    let requests: [Request; 3] = [
+        alter_partitions(110_000),
+        BrokerRegistrationRequest { log_dirs: directories.clone(), ..Default::default() }.into(),
+        BrokerHeartbeatRequest { offline_log_dirs: directories, ..Default::default() }.into(),
+    ];
+    let answered = requests.iter().filter(|request| cluster.call(id, request).is_some());
+    assert_eq!(answered.map(Request::key).collect::<Vec<_>>(), []);
 }

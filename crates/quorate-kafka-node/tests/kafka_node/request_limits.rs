@@ -6,8 +6,10 @@ use bytes::Bytes;
 use quorate_protocol::codec::{RawTaggedField, UnknownTags};
 use quorate_protocol::messages::alter_partition::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::{
-    AlterPartitionRequest, ApiVersionsRequest, CreateTopicsRequest, ElectLeadersRequest, Request,
-    RequestHeader, Response, elect_leaders, encode_request,
+    AlterPartitionRequest, ApiVersionsRequest, CreateTopicsRequest, DescribeClusterRequest,
+    DescribeConfigsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest,
+    EnvelopeRequest, Request, RequestHeader, Response, SaslAuthenticateRequest, elect_leaders,
+    encode_request,
 };
 use quorate_types::{ErrorCode, NodeId};
 
@@ -24,10 +26,14 @@ fn large_create() -> CreateTopicsRequest {
     request
 }
 
-fn alter_partitions(count: usize) -> Request {
+pub fn alter_partitions(count: usize) -> Request {
     let partition = RequestPartitionData { new_isr_with_epochs: Vec::new(), ..Default::default() };
     let topic = RequestTopicData { partitions: vec![partition; count], ..Default::default() };
     AlterPartitionRequest { topics: vec![topic], ..Default::default() }.into()
+}
+
+fn unknown_tags(count: u32) -> UnknownTags {
+    (0..count).map(|tag| RawTaggedField { tag, data: Bytes::from_static(&[0; 32]) }).collect()
 }
 
 fn is_closed_by(cluster: &mut TestCluster, node: NodeId, request: &Request) -> bool {
@@ -78,8 +84,7 @@ fn only_a_broker_may_name_any_number_of_partitions() {
 #[test]
 fn a_header_with_very_many_tags_closes_the_connection() {
     let (mut cluster, active) = TestCluster::running(1, 0);
-    let field = |tag| RawTaggedField { tag, data: Bytes::from_static(&[0; 32]) };
-    let unknown_tags: UnknownTags = (0..101).map(field).collect();
+    let unknown_tags = unknown_tags(101);
     let header = RequestHeader { api_key: 18, api_version: 3, unknown_tags, ..Default::default() };
     let frame = encode_request(&header, &ApiVersionsRequest::default()).unwrap();
     assert!(cluster.frame_closes_connection(active, frame));
@@ -120,4 +125,32 @@ fn the_quota_of_a_forwarded_client_holds_on_every_controller_and_affects_nobody_
         assert!(!is_refused("alice"));
         assert!((0..12).all(|_| !is_refused("ANONYMOUS")), "a super user has no quota");
     }
+}
+
+#[test]
+fn no_api_lets_a_principal_without_permissions_keep_sending_large_requests() {
+    let tags = || unknown_tags(10_000);
+    let requests: [Request; 5] = [
+        ApiVersionsRequest { unknown_tags: tags(), ..Default::default() }.into(),
+        DescribeClusterRequest { unknown_tags: tags(), ..Default::default() }.into(),
+        DescribeConfigsRequest { unknown_tags: tags(), ..Default::default() }.into(),
+        DescribeUserScramCredentialsRequest { unknown_tags: tags(), ..Default::default() }.into(),
+        SaslAuthenticateRequest { unknown_tags: tags(), ..Default::default() }.into(),
+    ];
+
+    let unlimited = requests.iter().filter(|request| {
+        let (mut cluster, active) = cluster_that_allows(None);
+        (0..20).all(|_| cluster.call(active, request).is_some())
+    });
+    assert_eq!(unlimited.map(Request::key).collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn an_envelope_is_denied_before_it_is_decoded() {
+    let (mut cluster, active) = cluster_that_allows(None);
+    let request = EnvelopeRequest { unknown_tags: unknown_tags(100_001), ..Default::default() };
+    let Some(Response::Envelope(response)) = cluster.call(active, &request.into()) else {
+        panic!("it was decoded")
+    };
+    assert_eq!(response.error_code, ErrorCode::ClusterAuthorizationFailed);
 }

@@ -26,6 +26,9 @@ use crate::sasl_logins::{LoginOutcome, SaslLogins};
 /// After this time a peer counts as silent for one round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// ApiVersions has only a few tagged fields, and no other request is decoded here.
+const ENTRIES_MAX: usize = 100;
+
 /// The listener to which peers connect.
 const PEER_LISTENER_INDEX: usize = 0;
 
@@ -151,7 +154,7 @@ impl DiscoveryNode {
             return;
         }
 
-        let mut reader = Reader::from_shared(frame);
+        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };

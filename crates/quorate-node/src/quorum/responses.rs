@@ -72,8 +72,14 @@ impl Quorum {
             return;
         };
 
+        let has_endpoints = request.version >= first_version_with_endpoints(&response);
         if let Some(leadership) = leadership_in_response(&mut response) {
             self.select_leader_endpoint(leadership, &request.listener);
+
+            // The response could not be encoded with them.
+            if !has_endpoints {
+                leadership.endpoints.clear();
+            }
         }
 
         let listener = &request.listener;
@@ -249,6 +255,15 @@ impl Quorum {
         }
 
         self.queue_response(to.0, Response::FetchSnapshot(response));
+    }
+}
+
+/// The first version of a response that can name the leader's endpoint.
+fn first_version_with_endpoints(response: &rpc::Response) -> i16 {
+    match response {
+        rpc::Response::Fetch(_) => 16,
+        rpc::Response::UpdateVoter(_) => 0,
+        _ => 1,
     }
 }
 
