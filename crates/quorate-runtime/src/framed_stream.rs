@@ -24,13 +24,16 @@ use crate::tls::ServerTls;
 /// - Frames that are being received or sent may hold `max_bytes`. Above that, the streams that have held most for
 ///   longest without progress fail.
 /// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped. Produce requests may
-///   hold half of `max_bytes`; Fetch, Metadata and all others a sixteenth each. Further ones wait.
+///   hold half of `max_bytes`; the fetches of followers, those of consumers, Metadata and all others a sixteenth each.
+///   Further ones wait.
 pub struct StreamMemory {
     quotas: ConnectionQuotas,
     // A Produce waits for the next Fetch of the followers, and a forwarded request for the controller. With one pool
     // they would hold up what they wait for.
     produce: MemoryPool,
-    fetch: MemoryPool,
+    // A client chooses how long its Fetch waits, so it could keep the followers out of a common pool.
+    follower_fetch: MemoryPool,
+    consumer_fetch: MemoryPool,
     metadata: MemoryPool,
     others: MemoryPool,
 }
@@ -42,18 +45,20 @@ impl StreamMemory {
         StreamMemory {
             quotas: ConnectionQuotas::new(clock, &limits),
             produce: MemoryPool::new(max_bytes / 2),
-            fetch: MemoryPool::new(max_bytes / 16),
+            follower_fetch: MemoryPool::new(max_bytes / 16),
+            consumer_fetch: MemoryPool::new(max_bytes / 16),
             metadata: MemoryPool::new(max_bytes / 16),
             others: MemoryPool::new(max_bytes / 16),
         }
     }
 
     /// Waits until there is room for a request. A stream has one at a time, so a small one needs none.
-    async fn reserve(&self, request: &[u8]) -> Option<OwnedSemaphorePermit> {
+    async fn reserve(&self, request: &[u8], can_replicate: bool) -> Option<OwnedSemaphorePermit> {
         let pool = match api_of_request(request) {
             _ if request.len() <= SMALL_REQUEST_BYTES_MAX => return None,
             Some(ApiKey::Produce) => &self.produce,
-            Some(ApiKey::Fetch) => &self.fetch,
+            Some(ApiKey::Fetch) if can_replicate => &self.follower_fetch,
+            Some(ApiKey::Fetch) => &self.consumer_fetch,
             Some(ApiKey::Metadata) => &self.metadata,
             _ => &self.others,
         };
@@ -72,6 +77,7 @@ pub struct FramedStream {
     permit: ConnectionPermit,
     /// The reservation of the request that is being handled.
     request: Option<OwnedSemaphorePermit>,
+    can_replicate: bool,
 }
 
 impl FramedStream {
@@ -95,8 +101,21 @@ impl FramedStream {
         // These quotas limit only the memory, so the listener and the address do not matter.
         let permit = memory.quotas.add_connection(0, Ipv4Addr::UNSPECIFIED.into());
         let permit = permit.map_err(|_| io::Error::other("there are too many connections"))?;
-        let buffer = BytesMut::new();
-        Ok(FramedStream { stream, buffer, certificate_subject, memory, permit, request: None })
+        Ok(FramedStream {
+            stream,
+            buffer: BytesMut::new(),
+            certificate_subject,
+            memory,
+            permit,
+            request: None,
+            can_replicate: false,
+        })
+    }
+
+    /// Sets whether the peer may fetch as a follower. Then its fetches do not wait for the [memory](StreamMemory) of
+    /// consumers.
+    pub fn set_can_replicate(&mut self, can_replicate: bool) {
+        self.can_replicate = can_replicate;
     }
 
     /// The subject of the client's trusted certificate, if it has presented one.
@@ -113,7 +132,7 @@ impl FramedStream {
         self.request = None;
         loop {
             if let Some(frame) = peek_frame(&self.buffer, bytes_max)? {
-                let reserving = async { Ok(self.memory.reserve(frame).await) };
+                let reserving = async { Ok(self.memory.reserve(frame, self.can_replicate).await) };
                 self.request = unless_closed(&self.permit, reserving).await?;
                 self.permit.release_memory(4 + frame.len());
                 return next_frame(&mut self.buffer, bytes_max);

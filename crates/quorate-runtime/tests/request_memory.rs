@@ -16,7 +16,9 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::NodeMetrics;
 use quorate_protocol::messages::ApiKey;
-use quorate_runtime::{Clock, Limits, ListenerSocket, NodeHandle, RuntimeConfig};
+use quorate_runtime::{
+    Clock, FramedStream, Limits, ListenerSocket, NodeHandle, RuntimeConfig, StreamMemory,
+};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetadataLog};
 use quorate_types::MonoTime;
@@ -56,6 +58,14 @@ impl Node for StalledNode {
     }
 }
 
+/// A request of that size with its prefix.
+fn frame(api: ApiKey, bytes: usize) -> Vec<u8> {
+    let mut frame = (bytes as u32).to_be_bytes().to_vec();
+    frame.extend(api.code().to_be_bytes());
+    frame.resize(4 + bytes, 0);
+    frame
+}
+
 struct Server {
     node: NodeHandle<NodeMetrics>,
     kept: Arc<Mutex<Vec<Bytes>>>,
@@ -88,13 +98,9 @@ impl Server {
 
     /// Sends a request of that size on a new connection.
     fn send(&self, api: ApiKey, bytes: usize) -> TcpStream {
-        let mut frame = (bytes as u32).to_be_bytes().to_vec();
-        frame.extend(api.code().to_be_bytes());
-        frame.resize(4 + bytes, 0);
-
         let mut stream = self.connect();
         // The server may have closed the connection because of its memory limit.
-        let _ = stream.write_all(&frame);
+        let _ = stream.write_all(&frame(api, bytes));
         stream
     }
 
@@ -155,4 +161,25 @@ fn silent_connections_without_a_login_count_towards_the_memory_limit() {
 
     assert_eq!(oldest.read(&mut [0]).unwrap(), 0, "it is closed");
     assert!(server.responds_to(ApiKey::ApiVersions, 100));
+}
+
+#[tokio::test]
+async fn the_waiting_fetches_of_consumers_hold_up_no_follower() {
+    let memory = Arc::new(StreamMemory::new(Clock::new(), MEMORY_BYTES));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+
+    // Two of these requests fill a pool, and none gets a response.
+    let mut held = Vec::new();
+    for (can_replicate, is_read) in [(false, true), (false, true), (false, false), (true, true)] {
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().await.unwrap();
+        client.write_all(&frame(ApiKey::Fetch, MEMORY_BYTES / 32)).unwrap();
+        let mut stream = FramedStream::accept(socket, None, false, memory.clone()).await.unwrap();
+        stream.set_can_replicate(can_replicate);
+
+        let wait = if is_read { TIMEOUT } else { Duration::from_millis(100) };
+        let read = tokio::time::timeout(wait, stream.read_frame(MEMORY_BYTES)).await;
+        assert_eq!(matches!(read, Ok(Ok(Some(_)))), is_read, "request {}", held.len());
+        held.push(stream);
+    }
 }

@@ -111,6 +111,7 @@ impl ClientConnection {
                 if !login.map_err(|_| format!("no login within {} ms", timeout.as_millis()))?? {
                     return Ok(None);
                 }
+                stream.set_can_replicate(session.can_replicate());
                 (stream, session)
             }
             ConnectionState::Open(stream, session) => (stream, session),

@@ -55,6 +55,10 @@ impl Session {
         self.client.is_authenticated()
     }
 
+    pub(super) fn can_replicate(&self) -> bool {
+        self.client.can_replicate(&self.broker.router.load())
+    }
+
     /// The size of the largest frame to accept next. It is small until the client has logged in.
     pub fn frame_bytes_max(&self) -> usize {
         if self.client.is_authenticated() {
