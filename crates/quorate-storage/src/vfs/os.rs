@@ -151,11 +151,16 @@ fn owner_to_inherit(path: &Path) -> Option<(u32, u32)> {
 /// closes the same file elsewhere.
 #[cfg(all(target_os = "linux", feature = "write"))]
 fn try_lock_file(file: &File) -> io::Result<()> {
+    set_lock(file, nix::libc::F_WRLCK as nix::libc::c_short)
+}
+
+#[cfg(all(target_os = "linux", feature = "write"))]
+fn set_lock(file: &File, kind: nix::libc::c_short) -> io::Result<()> {
     use nix::fcntl::{FcntlArg, fcntl};
     use nix::libc;
 
     let whole_file = libc::flock {
-        l_type: libc::F_WRLCK as libc::c_short,
+        l_type: kind,
         l_whence: libc::SEEK_SET as libc::c_short,
         l_start: 0,
         l_len: 0,
@@ -220,8 +225,34 @@ impl VfsFile for OsFile {
     }
 }
 
-/// Closing the file releases the lock.
 #[derive(Debug)]
-struct OsLock(#[allow(dead_code, reason = "held, not used")] File);
+struct OsLock(#[allow(dead_code, reason = "only held without the feature `write`")] File);
+
+/// Closing the file is not enough. A child process that another thread is starting shares it until its `exec`.
+impl Drop for OsLock {
+    fn drop(&mut self) {
+        #[cfg(all(target_os = "linux", feature = "write"))]
+        let _ = set_lock(&self.0, nix::libc::F_UNLCK as nix::libc::c_short);
+        #[cfg(not(target_os = "linux"))]
+        let _ = self.0.unlock();
+    }
+}
 
 impl LockGuard for OsLock {}
+
+#[cfg(all(test, feature = "write"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_although_a_child_process_shares_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(".lock");
+        let file = open_or_create(&path, OpenMode::Write).unwrap();
+        try_lock_file(&file).unwrap();
+
+        let _inherited = file.try_clone().unwrap();
+        drop(OsLock(file));
+        OsVfs.lock(&path).unwrap();
+    }
+}
