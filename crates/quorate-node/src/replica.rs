@@ -258,6 +258,9 @@ impl<C: Codec> Replica<C> {
     pub fn begin_round(&mut self, now: Now) {
         self.storage_monitor.tick(now, &mut self.quorum);
         self.quorum.tick(now);
+        if self.quorum.is_snapshot_retry_due(now) {
+            self.start_due_snapshot(now);
+        }
         self.engine_has_run = false;
         self.has_more_committed = false;
     }
@@ -488,11 +491,14 @@ impl<C: Codec> Replica<C> {
 
         let committed = self.quorum.raft().high_watermark();
         self.is_loaded |= committed.is_some_and(|committed| end >= committed);
+        self.start_due_snapshot(now);
+    }
 
+    fn start_due_snapshot(&mut self, now: Now) {
         // A snapshot while the log is still being loaded would slow that down, and soon be followed
         // by another.
         let snapshot = if self.is_loaded { self.engine.snapshot() } else { None };
-        self.quorum.on_state_published(now, end, snapshot, |state, header, id| {
+        self.quorum.on_state_published(now, self.published_end, snapshot, |state, header, id| {
             C::snapshot_content(state.clone(), header, id, now.wall)
         });
     }

@@ -9,7 +9,8 @@
 //! 4. The file is synced and published, and Raft may serve it to followers.
 //! 5. Once a minute old snapshots and the log segments before later ones are deleted.
 //!
-//! If a snapshot cannot be written, the node reports a warning and waits until the next one is due.
+//! If a snapshot cannot be written, the node reports a warning. It retries if the storage was the cause, and otherwise
+//! waits until the next one is due.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -32,6 +33,10 @@ const LARGE_CHANGE_RECORDS: i64 = 1500;
 
 /// How long a due snapshot waits for the end of a large change.
 const SNAPSHOT_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], because an attempt may fill the disk.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// When snapshots are written and deleted. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,6 +113,18 @@ pub(crate) struct SnapshotScheduler {
     /// Since when a snapshot is due and waits for the end of a large change.
     delayed_since: Option<MonoTime>,
     next_clean_at: MonoTime,
+    /// Set until a snapshot succeeds.
+    failure: Option<SnapshotFailure>,
+    /// The error of the last cleanup.
+    pub(crate) clean_error: Option<DiskJobError>,
+}
+
+/// The storage has failed the last snapshots.
+#[derive(Debug)]
+struct SnapshotFailure {
+    error: DiskJobError,
+    count: u32,
+    retry_at: MonoTime,
 }
 
 impl SnapshotScheduler {
@@ -131,6 +148,8 @@ impl SnapshotScheduler {
             current_snapshot: None,
             delayed_since: None,
             next_clean_at: now + first,
+            failure: None,
+            clean_error: None,
             config,
         }
     }
@@ -155,6 +174,7 @@ impl SnapshotScheduler {
     pub(crate) fn on_log_reset(&mut self) {
         self.applied_bytes = AppliedBytes::new(Offset::ZERO);
         self.current_snapshot = None;
+        self.failure = None;
     }
 
     /// A snapshot was loaded, which counts like a written one.
@@ -172,7 +192,8 @@ impl SnapshotScheduler {
         let applied = self.applied_bytes.take_applied_bytes(end);
         self.trigger.add_applied_bytes(applied);
 
-        if self.current_snapshot.is_some() || !self.trigger.is_snapshot_due(now) {
+        let is_due = self.trigger.is_snapshot_due(now) || self.is_retry_due(now);
+        if self.current_snapshot.is_some() || !is_due {
             self.delayed_since = None;
             return false;
         }
@@ -218,10 +239,34 @@ impl SnapshotScheduler {
             Ok(SnapshotProgress::Complete) => SnapshotStep::Finish,
             ended => {
                 self.current_snapshot = None;
+                self.failure.take_if(|_| ended.is_ok());
                 return ended.map(|_| None);
             }
         };
         Ok(Some(DiskJob::Snapshot { id, step }))
+    }
+
+    /// A snapshot has ended with an error. A retry would not change an error of its content.
+    pub(crate) fn on_snapshot_failed(&mut self, now: MonoTime, error: DiskJobError) {
+        let earlier = self.failure.take().map_or(0, |failure| failure.count);
+        if matches!(error, DiskJobError::Storage(_)) {
+            let delay = RETRY_DELAY_MIN.saturating_mul(2u32.saturating_pow(earlier));
+            let retry_at = now + delay.min(RETRY_DELAY_MAX);
+            self.failure =
+                Some(SnapshotFailure { error, count: earlier.saturating_add(1), retry_at });
+        }
+    }
+
+    /// Whether a failed snapshot is due again, also without new records.
+    pub(crate) fn is_retry_due(&self, now: MonoTime) -> bool {
+        self.current_snapshot.is_none()
+            && self.failure.as_ref().is_some_and(|failure| failure.retry_at <= now)
+    }
+
+    /// The error that keeps the log from being shortened: of a snapshot and its retry, or of the last cleanup.
+    pub(crate) fn lasting_error(&self) -> Option<&DiskJobError> {
+        let repeated = self.failure.as_ref().filter(|failure| failure.count > 1);
+        repeated.map(|failure| &failure.error).or(self.clean_error.as_ref())
     }
 
     /// The cleanup job, if it is due.

@@ -1,12 +1,12 @@
 //! Watches the storage of a node. A failed write stops the node; this notices the faults that fail no write.
 //!
 //! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that job does not return
-//! while any earlier one hangs.
+//! while any earlier one hangs. A thread that completes earlier jobs is only slow.
 //!
 //! | Finding | The node |
 //! |---|---|
 //! | the thread of the log hangs, or the last segment is not in place | is not ready, acknowledges nothing, and gives up its leadership |
-//! | the background thread hangs, or another file is lost or corrupt | is not ready |
+//! | the background thread hangs, another file is lost or corrupt, or snapshots keep failing | is not ready |
 //! | the disk is nearly full | stays ready, because it works |
 //!
 //! Each finding is logged when it begins and when it ends.
@@ -23,7 +23,7 @@ use crate::quorum::Quorum;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread hangs if its job has not returned after so many intervals. They are counted and not measured, so that a
+/// A thread hangs if it has completed no job for so many intervals. They are counted and not measured, so that a
 /// pause of the whole process is not blamed on the disk.
 const HANGING_INTERVALS: u32 = 5;
 
@@ -37,6 +37,7 @@ pub struct StorageMonitor {
     /// Where the verification of the log continues. It stays at a damaged batch.
     verified_end: Offset,
     verify_error: Option<DiskJobError>,
+    snapshot_error: Option<DiskJobError>,
     reported_fault: Option<String>,
     has_reported_nearly_full: bool,
 }
@@ -44,7 +45,7 @@ pub struct StorageMonitor {
 /// The job that a disk thread has to return.
 #[derive(Debug, Default)]
 struct ThreadCheck {
-    /// For how many intervals it has been pending; `None` if it has returned.
+    /// For how many intervals it has been pending without progress of the thread; `None` if it has returned.
     pending_intervals: Option<u32>,
 }
 
@@ -54,6 +55,11 @@ impl ThreadCheck {
         let intervals = self.pending_intervals.map_or(0, |count| count.saturating_add(1));
         self.pending_intervals = Some(intervals);
         intervals == 0
+    }
+
+    /// The thread has completed an earlier job.
+    fn on_progress(&mut self) {
+        self.pending_intervals = self.pending_intervals.map(|_| 0);
     }
 
     fn is_hanging(&self) -> bool {
@@ -71,6 +77,7 @@ impl StorageMonitor {
             last_file_check: None,
             verified_end: Offset::ZERO,
             verify_error: None,
+            snapshot_error: None,
             reported_fault: None,
             has_reported_nearly_full: false,
         }
@@ -87,6 +94,15 @@ impl StorageMonitor {
                 self.background_thread = ThreadCheck::default();
                 self.verified_end = *result.as_ref().unwrap_or(&self.verified_end);
                 self.verify_error = result.err();
+            }
+            NodeInput::Disk(done) => {
+                match done {
+                    DiskDone::Durable { .. } | DiskDone::Installed { .. } => {
+                        self.log_thread.on_progress();
+                    }
+                    _ => self.background_thread.on_progress(),
+                }
+                return quorum.handle(now, NodeInput::Disk(done));
             }
             input => return quorum.handle(now, input),
         }
@@ -159,7 +175,12 @@ impl StorageMonitor {
             return hanging("a read, a deletion or the writing of a snapshot");
         }
 
-        let error = check.and_then(|it| it.error.as_ref()).or(self.verify_error.as_ref())?;
+        let Some(error) = check.and_then(|it| it.error.as_ref()).or(self.verify_error.as_ref())
+        else {
+            let error = self.snapshot_error.as_ref()?;
+            let text = format!("snapshots cannot be written or deleted, so the log grows: {error}");
+            return Some((StorageFault::Damaged, text));
+        };
         let consequence = if self.are_writes_blocked() {
             "; until then the node acknowledges nothing"
         } else {
@@ -169,6 +190,7 @@ impl StorageMonitor {
     }
 
     fn report_changes(&mut self, quorum: &mut Quorum) {
+        self.snapshot_error = quorum.snapshot_error().cloned();
         let fault =
             self.fault().map(|(fault, text)| format!("the storage of this node {fault}: {text}"));
         if fault != self.reported_fault {

@@ -381,6 +381,15 @@ impl Survey {
         }
     }
 
+    /// The addresses without a response that are neither named nor those of voters.
+    pub fn other_failures(&self) -> impl Iterator<Item = &String> {
+        let voters = self.voters();
+        let failed = self.results.iter().filter(|(_, result)| result.is_err());
+        failed.map(|(address, _)| address).filter(move |address| {
+            !self.named.contains(address) && voters.values().flatten().all(|it| it != *address)
+        })
+    }
+
     /// The named addresses without a response.
     pub fn named_failures(&self) -> impl Iterator<Item = (&String, &SurveyError)> {
         let named = self.results.iter().filter(|(address, _)| self.named.contains(address));

@@ -137,9 +137,8 @@ fn a_voter_that_has_lost_its_directory_is_a_problem_and_an_observer_is_a_note() 
     assert_must_not_stop(&cluster, leader, &[]);
 }
 
-#[test]
-fn a_recovery_on_every_controller_is_a_split_brain() {
-    let (mut cluster, ..) = healthy_cluster(false);
+/// Kills the controllers, and recovers each from its own directory.
+fn recover_every_controller(cluster: &mut ProcessCluster) {
     (1..=3).for_each(|id| cluster.process_mut(id).kill());
     for id in 1..=3 {
         let (config, old) = (format!("c{id}.properties"), format!("old-{id}"));
@@ -148,9 +147,15 @@ fn a_recovery_on_every_controller_is_a_split_brain() {
         let output = run_quorate(cluster.path(), &arguments);
         assert!(output.status.success(), "{output:?}");
     }
+}
 
-    // A controller stops if it finds a later recovery while it starts.
-    for id in 1..=3 {
+#[test]
+fn a_recovery_on_every_controller_is_a_split_brain() {
+    let (mut cluster, ..) = healthy_cluster(false);
+    recover_every_controller(&mut cluster);
+
+    // The earliest recovery finds the later ones.
+    for id in [3, 2, 1] {
         cluster.start(id);
         assert!(cluster.process(id).wait_for_log(" loaded"), "{}", cluster.logs());
     }
@@ -169,6 +174,37 @@ fn a_recovery_on_every_controller_is_a_split_brain() {
 
     (2..=3).for_each(|id| cluster.stop(id));
     assert!(wait_until(|| health(&cluster) == Some(0)), "{}", cluster.logs());
+
+    // An address that is only known is a note, and one that is named is a problem.
+    let third = format!("localhost:{}", cluster.ports[2]);
+    let output = run_quorate(cluster.path(), &["health", "--bootstrap-controller", &first]);
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&third), "{output:?}");
+    wait_for(&cluster, "health", 1, &["2 problems:", "cannot be reached", &third]);
+}
+
+#[test]
+fn a_split_brain_is_noticed_with_tls_sasl_and_an_authorizer() {
+    const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/tls");
+    let security = format!(
+        "listener.security.protocol.map=CONTROLLER:SASL_SSL\n\
+         ssl.truststore.type=PEM\nssl.truststore.location={TLS_DIR}/ca.pem\n\
+         ssl.keystore.type=PEM\nssl.keystore.location={TLS_DIR}/server.pem\n\
+         sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.controller.protocol=PLAIN\n\
+         listener.name.controller.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
+         required username=\"node\" password=\"secret\" user_node=\"secret\";\n\
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:node\n"
+    );
+
+    let (mut cluster, ..) = healthy_cluster(false);
+    recover_every_controller(&mut cluster);
+    for id in [2, 1] {
+        let config = cluster.path().join(format!("c{id}.properties"));
+        fs::write(&config, fs::read_to_string(&config).unwrap() + &security).unwrap();
+        cluster.start(id);
+    }
+    for id in [1, 2] {
+        assert!(cluster.process(id).wait_for_log("Split brain"), "{}", cluster.logs());
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_kafka_node::health::ProblemKind;
-use quorate_node::io::Address;
+use quorate_node::io::{Address, NodeFailure};
 use quorate_node::metrics::Readiness;
 use quorate_sim::kafka::SourceDisk;
 use quorate_storage::vfs::MemVfs;
@@ -41,29 +41,64 @@ fn start_standalone(cluster: &mut TestCluster, cluster_id: &str, machine: NodeId
     cluster.start(machine);
 }
 
-#[test]
-fn controllers_that_were_all_recovered_warn_and_continue() {
+/// Recovers each of three controllers from its own directory, and starts it. All recovered logs have the same start, except
+/// that of an `earlier` controller, which has missed an epoch.
+fn recover_each(earlier: Option<NodeId>) -> TestCluster {
     let (mut cluster, _) = TestCluster::running(3, 0);
     let ids = cluster.ids();
     cluster.run_for(Duration::from_secs(2));
+    if let Some(earlier) = earlier {
+        cluster.kill(earlier);
+        ids.iter().filter(|id| **id != earlier).for_each(|id| cluster.start(*id));
+        cluster.run_for(Duration::from_secs(10));
+    }
+
     cluster.disable_invariants();
     ids.iter().for_each(|id| cluster.kill(*id));
-    for id in &ids {
-        cluster.recover(*id, &[SourceDisk::Directory(cluster.disk(*id).copy())]);
+    for id in ids {
+        cluster.recover(id, &[SourceDisk::Directory(cluster.disk(id).copy())]);
     }
+    cluster.disable_invariants();
     cluster.run_for(Duration::from_secs(1));
-    assert_eq!(kinds(&mut cluster, &ids), [ProblemKind::SplitBrain]);
+    cluster
+}
 
-    cluster.run_for(DETECTION_TIME);
-    for id in &ids {
-        assert!(has_noticed(&cluster, *id) && !warnings(&cluster, *id, "Split brain").is_empty());
-        assert_eq!(kinds(&mut cluster, &[*id]), [ProblemKind::SplitBrain]);
+#[test]
+fn controllers_that_were_all_recovered_warn_and_continue() {
+    for earlier in [Some(controller(1)), None] {
+        let mut cluster = recover_each(earlier);
+        let ids = cluster.ids();
+        assert_eq!(kinds(&mut cluster, &ids), [ProblemKind::SplitBrain]);
+
+        for restarted in [&[][..], &ids[..1], &ids[2..], &ids] {
+            restarted.iter().for_each(|id| cluster.start(*id));
+            cluster.run_for(DETECTION_TIME);
+            for id in &ids {
+                assert_eq!(cluster.failure(*id), None, "{earlier:?}, {restarted:?}");
+                assert!(has_noticed(&cluster, *id));
+                assert!(!warnings(&cluster, *id, "Split brain").is_empty());
+                assert_eq!(kinds(&mut cluster, &[*id]), [ProblemKind::SplitBrain]);
+            }
+        }
+
+        ids[1..].iter().for_each(|id| cluster.kill(*id));
+        cluster.run_for(DETECTION_TIME);
+        assert_eq!(kinds(&mut cluster, &ids), []);
+        assert_eq!(cluster.metrics(ids[0]).node.quorum.readiness, Readiness::Ready);
     }
+}
 
-    ids[1..].iter().for_each(|id| cluster.kill(*id));
-    cluster.run_for(DETECTION_TIME);
-    assert_eq!(kinds(&mut cluster, &ids), []);
-    assert_eq!(cluster.metrics(ids[0]).node.quorum.readiness, Readiness::Ready);
+#[test]
+fn a_recovered_controller_stops_if_its_log_was_the_source_of_another_recovery() {
+    let mut cluster = recover_each(None);
+    let (one, two) = (controller(1), controller(2));
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.recover(two, &[SourceDisk::Directory(cluster.disk(one).copy())]);
+
+    cluster.start(one);
+    cluster.run_for(Duration::from_secs(2));
+    assert!(matches!(cluster.failure(one), Some(NodeFailure::QuorumRecovered { .. })));
+    assert_eq!(cluster.active_controller(), Some(two));
 }
 
 #[test]

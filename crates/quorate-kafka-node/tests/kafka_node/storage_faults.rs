@@ -6,7 +6,7 @@ use quorate_node::metrics::{Readiness, StorageFault};
 use quorate_types::NodeId;
 
 use crate::fixtures::*;
-use crate::health::warnings;
+use crate::health::{quorum_health, warnings};
 use crate::health_property::{Fault, SEGMENT, can_commit};
 
 const DETECTION_TIME: Duration = Duration::from_secs(7);
@@ -97,4 +97,58 @@ fn hanging_disks_are_not_blamed_on_the_network_and_no_recovery_is_advised() {
             assert!(is_hanging || voters.iter().all(|it| !it.is_unreachable), "{voters:?}");
         }
     }
+}
+
+#[test]
+fn a_slow_disk_that_completes_its_writes_does_not_hang() {
+    let (mut cluster, voter) = TestCluster::running(1, 0);
+    for _ in 0..10 {
+        cluster.set_disk_hung(voter, true);
+        cluster.run_for(Duration::from_millis(3_900));
+        cluster.set_disk_hung(voter, false);
+        cluster.run_for(Duration::from_micros(1));
+    }
+    assert_eq!(warnings(&cluster, voter, "the storage of this node"), [""; 0]);
+}
+
+#[test]
+fn snapshots_that_keep_failing_are_a_fault_until_a_retry_succeeds() {
+    let mut cluster = TestCluster::formatted(1, 0);
+    let voter = controller(1);
+    cluster.config(voter).snapshot_config.max_bytes_between_snapshots = 1;
+    cluster.config(voter).snapshot_config.expansion_factor = 0;
+    cluster.config(voter).noop_interval = None;
+    cluster.start(voter);
+    cluster.wait_until_ready();
+    cluster.run_for(DETECTION_TIME);
+
+    // There is space for the change, but not for its snapshot. Only retries follow, because the log does not grow.
+    cluster.disk(voter).set_space_left(Some(300));
+    assert!(can_commit(&mut cluster));
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(warnings(&cluster, voter, "a snapshot could not be written").len(), 1);
+    assert_eq!(readiness(&cluster, voter), Readiness::Ready);
+
+    cluster.run_for(DETECTION_TIME);
+    assert_eq!(readiness(&cluster, voter), Readiness::Storage(StorageFault::Damaged));
+    assert!(quorum_health(&mut cluster, &[voter])[0].to_string().contains(".checkpoint.part"));
+
+    cluster.disk(voter).set_space_left(None);
+    cluster.run_for(DETECTION_TIME * 2);
+    assert_eq!(readiness(&cluster, voter), Readiness::Ready);
+}
+
+#[test]
+fn the_checks_of_an_idle_node_change_no_file() {
+    let mut cluster = TestCluster::formatted(1, 0);
+    let voter = controller(1);
+    cluster.config(voter).noop_interval = None;
+    cluster.start(voter);
+    cluster.wait_until_ready();
+    cluster.run_for(DETECTION_TIME);
+
+    let (files, syncs) = (cluster.disk(voter).files(), cluster.disk(voter).sync_count());
+    cluster.run_for(Duration::from_secs(60));
+    assert_eq!(cluster.disk(voter).files(), files);
+    assert!(cluster.disk(voter).sync_count() - syncs <= 2 * 60);
 }

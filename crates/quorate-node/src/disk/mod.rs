@@ -458,6 +458,7 @@ impl DiskWorker {
             DiskWrite::SaveFounding { founding, owner, at } => {
                 let (vfs, directory) = self.log.vfs_and_log_dir();
                 founding.save(&*vfs, &directory, owner, at)?;
+                self.log.on_meta_properties_written()?;
             }
 
             DiskWrite::Append { batches } => {

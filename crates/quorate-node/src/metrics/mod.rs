@@ -93,7 +93,7 @@ pub struct StorageMetrics {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StorageFault {
-    /// An operation has not returned for 5 s.
+    /// No operation has returned for 5 s.
     Hanging,
     /// A file is missing, replaced or corrupt, or cannot be used.
     Damaged,

@@ -24,6 +24,9 @@
 //! Errors carry the start of the recovered log in a tagged field, on which an old controller stops. Only a
 //! response has that effect, so it takes as much to forge as the evidence of a history check. Nothing here
 //! applies to a log that was never recovered, except for that field.
+//!
+//! A recovered controller stops only if the other recovery has continued its log. Recoveries that know nothing of each
+//! other are a split brain, and the later one need not be the right one. So their controllers ignore each other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +53,7 @@ use crate::recovery::is_replaceable;
 /// the whole response, which then names no epoch.
 const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
 
-/// The tagged field of a response with the offset (`int64`) and epoch (`int32`) of the last recovery.
+/// The tagged field of a response with a [`LastRecovery`]. Each of its parts is an offset (`int64`) and an epoch (`int32`).
 const RECOVERY_TAG: u32 = 10_002;
 
 /// The time between two warnings about one node.
@@ -76,7 +79,15 @@ pub(super) struct RecoveryChecks {
 #[derive(Debug, Default)]
 pub(super) struct PeerLog {
     start: Option<Offset>,
-    last_recovery: Option<OffsetAndEpoch>,
+    last_recovery: Option<LastRecovery>,
+}
+
+/// The last recovery of a peer's log.
+#[derive(Debug, Clone, Copy)]
+struct LastRecovery {
+    start: OffsetAndEpoch,
+    /// The end of the newest log whose records it has taken.
+    newest_source: OffsetAndEpoch,
 }
 
 impl PeerLog {
@@ -92,7 +103,12 @@ impl PeerLog {
         let decode = |tags: &mut UnknownTags| {
             let field = tags.as_slice().iter().find(|field| field.tag == RECOVERY_TAG)?;
             let mut bytes = &field.data[..];
-            Some(OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?))
+            let mut next =
+                || Some(OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?));
+            let start = next()?;
+
+            // Earlier versions send only the start.
+            Some(LastRecovery { start, newest_source: next().unwrap_or(start) })
         };
         PeerLog { start, last_recovery: tags_of_error(response).and_then(decode) }
     }
@@ -266,9 +282,14 @@ impl Quorum {
             return;
         };
         if let Some(tags) = tags_of_error(response) {
+            let replaced_ends = point.replaced_logs.iter().map(|log| *log.end());
+            let newest_source = replaced_ends.fold(point.source, Ord::max);
+
             let mut data = BytesMut::new();
-            data.put_i64(point.start.offset.0);
-            data.put_i32(point.start.epoch.0);
+            for part in [point.start, newest_source] {
+                data.put_i64(part.offset.0);
+                data.put_i32(part.epoch.0);
+            }
             tags.insert(RawTaggedField { tag: RECOVERY_TAG, data: data.freeze() });
         }
     }
@@ -285,15 +306,18 @@ impl Quorum {
         peer_log: &PeerLog,
         result: PeerResult,
     ) -> Option<PeerResult> {
-        if let Some(start) = peer_log.last_recovery
-            && self.on_peer_recovered(now, peer, start, &result)
+        let is_other_quorum =
+            peer_log.last_recovery.is_some_and(|theirs| self.check_other_quorum(now, peer, theirs));
+        if let Some(theirs) = peer_log.last_recovery
+            && !is_other_quorum
+            && self.on_peer_recovered(now, peer, theirs.start, &result)
         {
             return Some(Err(RpcError::Refused(REFUSAL)));
         }
         let Some(first_offset) = self.recoveries().last().map(|point| point.start.offset) else {
             return Some(result);
         };
-        let has_recovered_log = peer_log.start >= Some(first_offset);
+        let has_recovered_log = !is_other_quorum && peer_log.start >= Some(first_offset);
         let filter = |result| if has_recovered_log { result } else { Err(RpcError::Disconnected) };
 
         if let Some((call, held)) = self.recovery_checks.unconfirmed.remove(&request) {
@@ -314,6 +338,31 @@ impl Quorum {
             }
             _ => Some(result),
         }
+    }
+
+    /// Whether this is a recovered controller, and the peer may belong to a recovery that has not continued its log.
+    fn check_other_quorum(&mut self, now: Now, peer: &Address, theirs: LastRecovery) -> bool {
+        let Some(own) = self.recoveries().last().filter(|_| self.config.raft.is_controller) else {
+            return false;
+        };
+
+        // Recoveries within one second have the same start. The only voter needs no response of a peer, and would stop
+        // if it compared their logs.
+        let local = self.config.raft.local;
+        if theirs.start == own.start {
+            return self.raft.voters().len() == 1 && self.raft.voters().contains(local);
+        }
+        if !own.is_after(theirs.newest_source) {
+            return false;
+        }
+
+        let warning = format!(
+            "the log at {peer} comes from another recovery of this cluster, and is ignored; it continues at {}, \
+             and this one at {}; both quorums accept changes, so keep one and stop the controllers of the other",
+            theirs.start, own.start
+        );
+        self.warn_about(now, local.id, warning);
+        true
     }
 
     /// The peer's log was recovered at `start`. Returns whether this node stops because of that.

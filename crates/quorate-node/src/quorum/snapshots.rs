@@ -73,7 +73,17 @@ impl Quorum {
 
         let content = content(state, &header, id);
         let first = self.snapshot_scheduler.begin_snapshot(now.mono, id, content);
-        self.continue_snapshot(first.map(Some));
+        self.continue_snapshot(now, first.map(Some));
+    }
+
+    /// Whether to call [`on_state_published`](Quorum::on_state_published) although the state has not changed.
+    pub(crate) fn is_snapshot_retry_due(&self, now: Now) -> bool {
+        self.snapshot_scheduler.is_retry_due(now.mono)
+    }
+
+    /// Why snapshots cannot be written or deleted.
+    pub(crate) fn snapshot_error(&self) -> Option<&DiskJobError> {
+        self.snapshot_scheduler.lasting_error()
     }
 
     /// A step of writing a snapshot has finished.
@@ -90,7 +100,7 @@ impl Quorum {
         }
 
         let next = self.snapshot_scheduler.on_snapshot_step_done(id, result);
-        self.continue_snapshot(next);
+        self.continue_snapshot(now, next);
     }
 
     /// Starts to load a snapshot, which replaces the applied state.
@@ -172,6 +182,7 @@ impl Quorum {
         now: Now,
         result: Result<Option<OffsetAndEpoch>, DiskJobError>,
     ) {
+        self.snapshot_scheduler.clean_error = result.as_ref().err().cloned();
         match result {
             Ok(None) => {}
             Ok(Some(earliest)) => {
@@ -188,12 +199,13 @@ impl Quorum {
     }
 
     /// Runs the next step of a snapshot, if there is one, or reports why it ended.
-    fn continue_snapshot(&mut self, next: Result<Option<DiskJob>, DiskJobError>) {
+    fn continue_snapshot(&mut self, now: Now, next: Result<Option<DiskJob>, DiskJobError>) {
         match next {
             Ok(job) => self.outputs.extend(job.map(NodeOutput::Disk)),
             Err(error) => {
                 let text = format!("a snapshot could not be written: {error}");
                 self.events.push_back(QuorumEvent::Warning(text));
+                self.snapshot_scheduler.on_snapshot_failed(now.mono, error);
             }
         }
     }

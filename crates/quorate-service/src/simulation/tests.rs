@@ -1,15 +1,19 @@
 //! The bounds of a replica under faults: its memory, and the time for which it remembers requests.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
+use quorate_node::io::{AcceptedPeer, ConnId, Node, NodeInput};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics, Readiness, StorageFault};
 use quorate_protocol::messages::{ApiKey, ApiRequest, Request, RequestHeader, Response};
 use quorate_raft::Role;
 use quorate_sim::cluster::Process;
 use quorate_sim::disk::DiskHealth;
 use quorate_sim::faults::CrashKind;
+use quorate_sim::machine::DIRECTORY;
+use quorate_storage::vfs::Vfs;
 use quorate_types::{ErrorCode, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +123,12 @@ impl Cluster<'_> {
         };
         let (leaders, others): (Vec<NodeId>, _) = machines.keys().copied().partition(is_leader);
         (leaders[0], others)
+    }
+
+    fn metrics(&self, id: NodeId) -> NodeMetrics {
+        let simulation = &self.world.simulation;
+        let node = simulation.machines[&id].process.as_ref().unwrap();
+        node.metrics(simulation.clock(id), EventLoopMetrics::default()).unwrap()
     }
 
     fn send_input(&mut self, to: NodeId, input: NodeInput) {
@@ -325,4 +335,39 @@ fn the_age_of_a_request_does_not_depend_on_wall_clocks() {
             }
         }
     });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_or_loses_the_log_is_not_ready_and_resigns() {
+    let segment = Path::new(DIRECTORY).join("__cluster_metadata-0/00000000000000000000.log");
+    let moved = Path::new(DIRECTORY).join("moved");
+
+    for fault in [StorageFault::Hanging, StorageFault::Damaged] {
+        with_cluster(|mut cluster| {
+            let (leader, _) = cluster.roles();
+            assert_eq!(cluster.metrics(leader).quorum.readiness, Readiness::Ready);
+
+            let disk = cluster.world.simulation.machines[&leader].disk.vfs().clone();
+            match fault {
+                StorageFault::Hanging => {
+                    cluster.world.simulation.set_disk_health(leader, DiskHealth::Hanging);
+                }
+                _ => disk.rename(&segment, &moved).unwrap(),
+            }
+            cluster.run_for(15 * SECOND);
+            assert_eq!(cluster.metrics(leader).quorum.readiness, Readiness::Storage(fault));
+            assert_ne!(cluster.roles().0, leader);
+            cluster.complete_request();
+
+            match fault {
+                StorageFault::Hanging => {
+                    cluster.world.simulation.set_disk_health(leader, DiskHealth::Good);
+                }
+                _ => disk.rename(&moved, &segment).unwrap(),
+            }
+            cluster.run_for(10 * SECOND);
+            let NodeMetrics { quorum, storage, .. } = cluster.metrics(leader);
+            assert_eq!(quorum.readiness, Readiness::Ready, "{fault:?}: {storage:?}");
+        });
+    }
 }

@@ -55,6 +55,17 @@ impl SmallFiles {
 }
 
 impl MetadataLog {
+    /// The owner of the log has written `meta.properties`, so the checks expect its current content.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn on_meta_properties_written(&mut self) -> Result<(), StorageError> {
+        let path = self.log_dir.join(file_names::META_PROPERTIES);
+        let content = self.vfs.read_all(&path, SMALL_FILE_BYTES_MAX).context("read", &path)?;
+        self.small_files.on_replaced(path, content);
+        Ok(())
+    }
+
     /// Checks that the next start would find the batches that are appended now.
     ///
     /// # Errors

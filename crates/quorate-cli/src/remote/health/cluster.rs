@@ -29,6 +29,15 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings 
     if survey.leader().is_some() {
         findings.check_observers(survey);
     }
+
+    // A removed controller stays registered, and a bootstrap server may be a name that only the controllers resolve.
+    let unchecked: Vec<&str> = survey.other_failures().map(String::as_str).collect();
+    if !unchecked.is_empty() {
+        findings.notes.push(format!(
+            "These known addresses are not those of voters, and gave no report: {}. To require one, name it.",
+            unchecked.join(", ")
+        ));
+    }
     if survey.voters().len() == 2 {
         let note = "With two voters no failure is tolerated: a majority needs both.";
         findings.notes.push(note.into());
