@@ -16,7 +16,7 @@ use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
 use quorate_runtime::{BackupOutput, Clock, os_seeded_rng};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names};
-use quorate_types::{DirectoryId, NodeId, Offset, OffsetAndEpoch};
+use quorate_types::{DirectoryId, EpochHistory, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
 use crate::directory::{is_of_service, is_restored_from, restored_cluster_id, service_name};
@@ -60,15 +60,34 @@ pub enum BackupError {
     },
 }
 
+/// Writes the state of the running replica that uses `directory`.
+pub(crate) fn backup_running_replica<S: StateMachine>(
+    full: FullState<S>,
+    end: OffsetAndEpoch,
+    directory: &Path,
+    path: &Path,
+) -> Result<(), BackupError> {
+    let cluster_id = MetaProperties::read(&OsVfs, directory)?.cluster_id.unwrap_or_default();
+
+    // The state is in memory, and its backup is needed most when the log is damaged.
+    let history = LogSource::open(&OsVfs, directory).map(|log| log.state().history.clone());
+    write_backup(full, end, &cluster_id, &history.unwrap_or_default(), path)
+}
+
 /// Writes a state into a file, which becomes visible when it is complete.
-pub(crate) fn write_backup<S: StateMachine>(
+fn write_backup<S: StateMachine>(
     full: FullState<S>,
     end: OffsetAndEpoch,
     cluster_id: &str,
+    history: &EpochHistory,
     path: &Path,
 ) -> Result<(), BackupError> {
     let now = Clock::new().now().wall;
-    let header = SnapshotHeader { last_contained_log_timestamp: now, ..SnapshotHeader::default() };
+    let header = SnapshotHeader {
+        last_contained_log_timestamp: now,
+        epochs: history.starts_before(end.offset).to_vec(),
+        ..SnapshotHeader::default()
+    };
     let mut content =
         SnapshotEncoder::new(full, &header, end.epoch, now).map_err(BackupError::Record)?;
 
@@ -81,12 +100,19 @@ pub(crate) fn write_backup<S: StateMachine>(
     Ok(())
 }
 
-/// Replicas that have lost all disks begin another deployment, without any state. Its backup must not replace theirs.
+/// Replicas that have lost all disks begin another deployment, without any state. Replicas that are started from old
+/// copies keep the id, but their log diverges. Neither backup may replace the earlier one.
 fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     let (before, now) = (earlier.cluster_id(), new.cluster_id());
+    if before == now {
+        let offset = earlier.find_conflict(new).or_else(|| new.find_conflict(earlier))?;
+        return Some(format!(
+            "the log of the service has diverged from it at offset {offset}, so its replicas were started from old copies"
+        ));
+    }
+
     let is_restored = earlier.backup().is_some_and(|info| is_restored_from(now, info.checksum));
-    (before != now && !is_restored)
-        .then(|| format!("it belongs to {before}, and {now} was not restored from it"))
+    (!is_restored).then(|| format!("it belongs to {before}, and {now} was not restored from it"))
 }
 
 /// Writes a backup from the directory of a replica that is not running, for example of the only one that is left. It
@@ -124,7 +150,8 @@ pub fn backup_from_directory<S: StateMachine>(
     };
 
     let source = LogSource::open(&OsVfs, directory)?;
-    write_backup(load_state::<S>(&source)?, source.end(), source.cluster_id(), path.as_ref())?;
+    let (full, history) = (load_state::<S>(&source)?, &source.state().history);
+    write_backup(full, source.end(), source.cluster_id(), history, path.as_ref())?;
     Ok(source.end())
 }
 

@@ -19,8 +19,6 @@ use quorate_runtime::{
     BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, NodeError, NodeHandle, RuntimeConfig,
     Sockets, StartError, os_seeded_rng,
 };
-use quorate_storage::MetaProperties;
-use quorate_storage::vfs::OsVfs;
 use quorate_types::{NodeId, OffsetAndEpoch, ReplicaKey};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -373,8 +371,8 @@ impl<S: StateMachine> Service<S> {
     /// Writes the state with every change that was acknowledged before into one file, which
     /// [`restore`](crate::restore) reads. `-`, a named pipe or a device gets it as a stream.
     ///
-    /// An earlier backup at this path is replaced once the new one is complete, and only if it is an older one of this
-    /// deployment, or the one from which this deployment was restored.
+    /// An earlier backup at this path is replaced once the new one is complete, and only if the log of this
+    /// deployment continues it, or this deployment was restored from it.
     ///
     /// # Errors
     /// [`BackupError::Read`] if the state cannot be read, and others if the file cannot be written.
@@ -383,10 +381,8 @@ impl<S: StateMachine> Service<S> {
             |committed: &CommittedState<S>| (committed.version.to_full_state(), committed.end);
         let (full, end) = self.read_linearizable_state(read).await?;
         let (path, directory) = (path.as_ref().to_owned(), self.directory.clone());
-        let write = move || {
-            let cluster_id = MetaProperties::read(&OsVfs, &directory)?.cluster_id;
-            backup::write_backup(full, end, &cluster_id.unwrap_or_default(), &path).map(|()| end)
-        };
+        let write =
+            move || backup::backup_running_replica(full, end, &directory, &path).map(|()| end);
         let written = tokio::task::spawn_blocking(write).await;
         written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }

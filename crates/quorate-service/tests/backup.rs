@@ -145,6 +145,37 @@ async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_was_started_from_an_old_copy_does_not_replace_a_backup() {
+    let (directory, addresses) = (TempDir::new().unwrap(), peers(1..=1));
+    let (data, backup) = (directory.path().join("1"), directory.path().join("words.backup"));
+    let replica = start_replica(&directory, 1, &addresses).await;
+    replica.submit("first".into()).await.unwrap();
+    replica.backup(&backup).await.unwrap();
+    drop(replica);
+    let old_copy = read_files(&data);
+
+    let replica = start_replica(&directory, 1, &addresses).await;
+    replica.submit("only in the backup".into()).await.unwrap();
+    replica.backup(&backup).await.unwrap();
+    let good = fs::read(&backup).unwrap();
+    drop(replica);
+
+    // The copy uses the same epoch again, and its log grows beyond the backup.
+    read_files(&data).keys().for_each(|path| fs::remove_file(path).unwrap());
+    old_copy.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let replica = start_replica(&directory, 1, &addresses).await;
+    for number in 0..10 {
+        replica.submit(number.to_string()).await.unwrap();
+    }
+    let running = replica.backup(&backup).await;
+    drop(replica);
+    for result in [running, backup_from_directory::<Words>(&data, &backup)] {
+        assert!(result.unwrap_err().to_string().contains("has diverged from it"));
+    }
+    assert_eq!(fs::read(&backup).unwrap(), good);
+}
+
 /// Another service.
 struct Numbers;
 
