@@ -188,7 +188,7 @@ impl LocalReplicas {
     pub(crate) fn apply_delta(&mut self, delta: &Delta, end: Offset) {
         let was_registered = self.is_registered();
         self.image = delta.after().clone();
-        self.removals.on_image(self.image_end, end);
+        self.removals.on_image(self.image_end);
         self.image_end = end;
 
         if was_registered != self.is_registered() {

@@ -31,10 +31,9 @@ impl RemovalContext {
     }
 
     /// A new image replaces the one that ends at `previous_end`.
-    pub(super) fn on_image(&mut self, previous_end: Offset, end: Offset) {
-        // An image between the two can be missing, so the recovery need not be where the new one ends.
-        let is_recovered = |start| previous_end < start && start <= end;
-        self.is_continued = !self.last_recovery.is_some_and(is_recovered);
+    pub(super) fn on_image(&mut self, previous_end: Offset) {
+        // The new image may end before the last recovery, and still be the result of an earlier one.
+        self.is_continued = self.last_recovery.is_none_or(|start| start <= previous_end);
     }
 
     /// The reason for a replica that the previous image has assigned to this broker, and `image` does not.

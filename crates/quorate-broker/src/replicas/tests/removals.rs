@@ -44,6 +44,17 @@ fn a_running_broker_deletes_replicas_unless_a_recovery_has_removed_them() {
 }
 
 #[test]
+fn an_image_between_two_recoveries_deletes_nothing() {
+    let mut test = TestReplicas::new();
+    add_both_replicas(&mut test);
+    test.publish();
+
+    remove_both_replicas(&mut test);
+    test.replicas.set_last_recovery(test.log.end + 1_000);
+    assert_eq!(reasons(&mut test), [Unknown; 2]);
+}
+
+#[test]
 fn at_the_start_a_missing_topic_is_unknown_and_so_is_a_move_in_a_recovered_log() {
     for (is_recovered, expected) in [(false, [Unknown, Moved]), (true, [Unknown; 2])] {
         let mut test = TestReplicas::with_directories(&[1]);
