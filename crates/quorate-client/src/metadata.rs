@@ -295,6 +295,11 @@ impl ClientMetadata {
         self.snapshot.nodes.values().map(|node| node.address.clone()).collect()
     }
 
+    /// The servers that the user has named. A response need not list them.
+    pub(crate) fn bootstrap_servers(&self) -> &[Address] {
+        &self.config.bootstrap_servers
+    }
+
     fn next_update_at(&self) -> MonoTime {
         let is_requested = self.needs_full_update || self.needs_partial_update;
         let by_age = self.last_full_update_at.map(|last| last + self.config.max_age);

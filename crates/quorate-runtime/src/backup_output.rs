@@ -5,7 +5,7 @@
 //! | a file, or nothing yet | is written under another name, and replaces the file when it is complete |
 //! | a symbolic link | the same for its target; the link stays |
 //! | `-`, a named pipe, a character device, an open file such as `/dev/stdout` | is collected in memory, and then streamed |
-//! | a directory, a disk, a terminal | is refused |
+//! | a directory, a disk, a terminal, an open file that is not empty | is refused |
 //!
 //! A stream cannot be rewound when a backup begins again, so it gets nothing until the backup is complete.
 
@@ -48,7 +48,7 @@ impl BackupOutput {
     /// Opens a path; `-` is the standard output. For a named pipe it waits for the reader. No file is changed.
     ///
     /// # Errors
-    /// If the path is a directory, a disk or a terminal, or cannot be opened.
+    /// If the path is a directory, a disk, a terminal or an open file with content, or cannot be opened.
     pub fn open(path: &Path) -> Result<BackupOutput, StorageError> {
         BackupOutput::open_path(path).map_err(failed("write a backup to", path))
     }
@@ -79,6 +79,13 @@ impl BackupOutput {
         if file.is_terminal() {
             return Err(io::Error::other(
                 "it is a terminal, and a backup is binary and contains secrets",
+            ));
+        }
+
+        // After `>>`, or systemd's `StandardOutput=file:`, neither the earlier backup nor the new one could be restored.
+        if file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+            return Err(io::Error::other(
+                "it is redirected to a file that is not empty; name that file as the output",
             ));
         }
 

@@ -9,6 +9,7 @@
 //! All responses are of one epoch. If the leader changes or deletes what is still needed, the backup begins again.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
@@ -31,6 +32,9 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 
 const PERMISSION_HINT: &str =
     "a backup needs Read on the topic quorate:observer, or ClusterAction and Alter on the cluster";
+
+/// How long the other controllers have to show a second leader. A backup of the wrong one could be empty.
+const WAIT_FOR_OTHER_LEADERS: Duration = Duration::from_secs(3);
 
 /// The size of a response.
 const FETCH_BYTES_MAX: i32 = MAX_BATCH_BYTES as i32;
@@ -78,9 +82,9 @@ impl Backup {
             end.offset,
             end.epoch
         );
-        if output.is_standard_output() {
-            output::print_error(summary);
-        } else {
+
+        // The standard error is no place for it either: after `2>&1` the text would damage the backup.
+        if !output.is_standard_output() {
             output::print_line(summary);
         }
         Ok(true)
@@ -131,7 +135,7 @@ struct LeaderReader<'a> {
 
 impl<'a> LeaderReader<'a> {
     fn confirm_leader(client: &'a Client, cluster_id: &'a str) -> Result<Self, RemoteError> {
-        let confirmed = client.committed_metadata_end(cluster_id);
+        let confirmed = client.committed_metadata_end(cluster_id, WAIT_FOR_OTHER_LEADERS);
         if let Err(ClientError::FetchRefused { error, .. }) = &confirmed {
             check_error(*error)?;
         }

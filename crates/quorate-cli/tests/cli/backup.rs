@@ -10,8 +10,8 @@ use quorate::ObserverSpec;
 use tokio::time::timeout;
 
 use crate::environment::Containers;
-use crate::process::{TIMEOUT, run_quorate, wait_until};
-use crate::process_cluster::ProcessCluster;
+use crate::process::{TIMEOUT, free_port, run_quorate, wait_until};
+use crate::process_cluster::{CLUSTER_ID, ProcessCluster, controller_properties};
 
 /// A user without any rights.
 const NOBODY: u32 = 65_534;
@@ -53,7 +53,8 @@ fn streams_and_links_get_the_backup_and_stay_what_they_are() {
     fs::write(directory.join("piped"), piped.stdout).unwrap();
 
     let redirected = File::create(directory.join("redirected")).unwrap();
-    assert_success(&backup("/dev/fd/1").stdout(redirected).output().unwrap());
+    let errors = redirected.try_clone().unwrap();
+    assert_success(&backup("/dev/fd/1").stdout(redirected).stderr(errors).output().unwrap());
 
     let fifo = directory.join("fifo");
     assert_success(&Command::new("mkfifo").arg(&fifo).output().unwrap());
@@ -68,6 +69,9 @@ fn streams_and_links_get_the_backup_and_stay_what_they_are() {
     fs::write(&interrupted, "quorate backup 1\n").unwrap();
     assert_success(&backup("link").output().unwrap());
     assert!(directory.join("link").is_symlink() && !interrupted.exists());
+
+    let appended = File::options().append(true).open(directory.join("target")).unwrap();
+    assert_eq!(backup("-").stdout(appended).output().unwrap().status.code(), Some(1));
 
     for file in ["piped", "redirected", "from-fifo", "target"] {
         assert_restorable(directory, file);
@@ -111,6 +115,41 @@ fn a_leader_without_its_followers_gives_neither_a_backup_nor_a_first_image() {
         signal_followers("CONT");
         receive(2 * TIMEOUT).unwrap().unwrap().unwrap();
     }
+}
+
+#[test]
+fn two_quorums_with_one_cluster_id_give_no_backup() {
+    let mut cluster = ProcessCluster::new(false);
+
+    // The first controller has another address than in the voters of the others, so they never meet.
+    let (config, port) = (cluster.path().join("c1.properties"), free_port());
+    fs::write(
+        config,
+        controller_properties(1, port)
+            + &format!("controller.quorum.bootstrap.servers=localhost:{port}\n"),
+    )
+    .unwrap();
+    fs::remove_dir_all(cluster.path().join("data-1")).unwrap();
+    let format =
+        ["format", "--config", "c1.properties", "--cluster-id", CLUSTER_ID, "--standalone"];
+    assert_success(&run_quorate(cluster.path(), &format));
+    (1..=3).for_each(|id| cluster.start(id));
+
+    let backup = |ports: &[u16], timeout| {
+        let addresses = Vec::from_iter(ports.iter().map(|it| format!("localhost:{it}"))).join(",");
+        let arguments =
+            ["backup", "--output", "-", "--timeout", timeout, "--bootstrap-controller", &addresses];
+        run_quorate(cluster.path(), &arguments)
+    };
+    assert_success(&backup(&[port], "30"));
+    assert_success(&backup(&cluster.ports, "30"));
+
+    // A loaded machine can delay one of the two for too long.
+    assert!(wait_until(|| {
+        let output = backup(&[port, cluster.ports[1], cluster.ports[2]], "3");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        output.status.code() == Some(1) && errors.contains("lead the cluster")
+    }));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The same client for programs without `async`. Do not use it in an asynchronous task.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_protocol::messages::{ApiKey, ApiRequest};
 use quorate_types::{ErrorCode, NodeId, OffsetAndEpoch, VersionRange};
@@ -60,8 +61,12 @@ impl Client {
     }
 
     /// See [`Client::committed_metadata_end`](super::Client::committed_metadata_end).
-    pub fn committed_metadata_end(&self, cluster_id: &str) -> Result<OffsetAndEpoch, ClientError> {
-        self.runtime.block_on(self.client.committed_metadata_end(cluster_id))
+    pub fn committed_metadata_end(
+        &self,
+        cluster_id: &str,
+        wait_for_others: Duration,
+    ) -> Result<OffsetAndEpoch, ClientError> {
+        self.runtime.block_on(self.client.committed_metadata_end(cluster_id, wait_for_others))
     }
 
     /// See [`Client::send`](super::Client::send).

@@ -228,13 +228,18 @@ impl Client {
     /// It waits for the leader's next commit, which takes up to half a second in an idle cluster, so a leader that is cut
     /// off never passes. The client needs the permission to fetch the log.
     ///
+    /// Controllers that were formatted or recovered separately are several quorums with one cluster id. To notice that, it
+    /// then waits for the other servers, for at most `wait_for_others`. Only a silent or cut off one needs that time.
+    ///
     /// # Errors
     /// If no leader is confirmed within `request_timeout`, or all servers refuse this client.
+    /// [`ClientError::SeveralLeaders`], which a failover during the call can cause too.
     pub async fn committed_metadata_end(
         &self,
         cluster_id: &str,
+        wait_for_others: Duration,
     ) -> Result<OffsetAndEpoch, ClientError> {
-        self.shared.confirm_leader(cluster_id).await
+        self.shared.confirm_leader(cluster_id, wait_for_others).await
     }
 
     /// Like [`send_to_controller`](Self::send_to_controller), for a request that is safe to repeat. It is repeated

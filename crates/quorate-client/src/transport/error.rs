@@ -116,6 +116,17 @@ pub enum ClientError {
         /// The error of the last attempt.
         reason: String,
     },
+    /// Two controllers with the same cluster id have each committed a record as the leader.
+    #[error(
+        "both {one} and {other} lead the cluster, so each may lack changes of the other; if that lasts, \
+         compare them with `quorate health`, and stop the wrong one"
+    )]
+    SeveralLeaders {
+        /// The first leader.
+        one: Address,
+        /// The second leader.
+        other: Address,
+    },
     /// The blocking client could not start its runtime.
     #[error("the client could not start: {0}")]
     Runtime(io::Error),

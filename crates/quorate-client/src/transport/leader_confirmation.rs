@@ -8,14 +8,18 @@
 //!    step 1, so no later leader existed before. An idle leader appends one every `metadata.max.idle.interval.ms`.
 //! 3. If the leader appends nothing, DescribeQuorum has to show two further fetches of a majority. One is not enough,
 //!    because it may have been sent before step 1.
+//!
+//! That proves nothing about another quorum with the same cluster id. So the searches from all servers must agree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_protocol::messages::describe_quorum::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::{DescribeQuorumRequest, FetchRequest};
-use quorate_types::{Address, Epoch, ErrorCode, Offset, OffsetAndEpoch, Uuid};
+use quorate_types::{Address, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, Uuid};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -42,8 +46,19 @@ struct LogPosition {
     /// `None` unless it leads the epoch of the request.
     end: Option<Offset>,
     high_watermark: Offset,
+    leader_id: NodeId,
     leader: Option<Address>,
 }
+
+/// The result of a search.
+struct ConfirmedLeader {
+    id: NodeId,
+    address: Address,
+    /// Its high watermark and its epoch.
+    end: OffsetAndEpoch,
+}
+
+type Searches = JoinSet<Result<ConfirmedLeader, ClientError>>;
 
 /// The fetches of each voter that DescribeQuorum has shown, by their timestamps.
 type VoterFetches = BTreeMap<i32, BTreeSet<i64>>;
@@ -53,22 +68,34 @@ impl ClientInner {
     pub(super) async fn confirm_leader(
         &self,
         cluster_id: &str,
+        wait_for_others: Duration,
     ) -> Result<OffsetAndEpoch, ClientError> {
-        let mut searches = JoinSet::new();
-        for server in self.metadata().servers() {
+        // The server that has responded first may know none of the others.
+        let mut servers = BTreeSet::from_iter(self.metadata().servers());
+        servers.extend(self.metadata().bootstrap_servers().iter().cloned());
+
+        let (mut searches, has_leader) = (Searches::new(), Arc::new(AtomicBool::new(false)));
+        for server in servers {
             searches.spawn(search_until_timeout(
                 server,
                 cluster_id.to_owned(),
                 self.config.clone(),
+                has_leader.clone(),
             ));
         }
 
         let mut failures = Vec::new();
         while let Some(Ok(result)) = searches.join_next().await {
             match result {
-                Ok((leader, end)) => {
-                    self.remember_active_controller(leader);
-                    return Ok(end);
+                Ok(leader) => {
+                    has_leader.store(true, Ordering::Relaxed);
+                    let other = timeout(wait_for_others, find_other_leader(&mut searches, &leader));
+                    if let Ok(Some(other)) = other.await {
+                        return Err(ClientError::SeveralLeaders { one: leader.address, other });
+                    }
+
+                    self.remember_active_controller(leader.address);
+                    return Ok(leader.end);
                 }
                 Err(error) => failures.push(error),
             }
@@ -82,18 +109,34 @@ impl ClientInner {
     }
 }
 
-/// Retries while there is an election or a server is down.
+/// Waits until a search confirms another leader than `first`, or all have ended.
+async fn find_other_leader(searches: &mut Searches, first: &ConfirmedLeader) -> Option<Address> {
+    while let Some(result) = searches.join_next().await {
+        // One leader can have several addresses.
+        if let Ok(Ok(other)) = result
+            && (other.id, other.end.epoch) != (first.id, first.end.epoch)
+        {
+            return Some(other.address);
+        }
+    }
+    None
+}
+
+/// Retries while there is an election or a server is down, until another search has found a leader.
 async fn search_until_timeout(
     server: Address,
     cluster_id: String,
     config: ConnectionConfig,
-) -> Result<(Address, OffsetAndEpoch), ClientError> {
+    has_leader: Arc<AtomicBool>,
+) -> Result<ConfirmedLeader, ClientError> {
     let reason = "no majority of the voters confirms a leader".to_owned();
     let mut last_error = ClientError::NoController { server: server.clone(), reason };
     let attempts = async {
         loop {
             match find_and_confirm(&server, &cluster_id, &config).await {
-                Err(error) if error.is_transient() => last_error = error,
+                Err(error) if error.is_transient() && !has_leader.load(Ordering::Relaxed) => {
+                    last_error = error
+                }
                 result => return result,
             }
             sleep(RETRY_INTERVAL).await;
@@ -104,23 +147,28 @@ async fn search_until_timeout(
     result.unwrap_or(Err(last_error))
 }
 
-/// Follows the controllers from `server` to the leader. Returns its address, its high watermark and its epoch.
+/// Follows the controllers from `server` to the leader.
 async fn find_and_confirm(
     server: &Address,
     cluster_id: &str,
     config: &ConnectionConfig,
-) -> Result<(Address, OffsetAndEpoch), ClientError> {
+) -> Result<ConfirmedLeader, ClientError> {
     let mut connection = Connection::open_address(server, config).await?;
 
     // Epoch 0 never has a leader, so the response names the present one.
     let known = request_position(&connection, cluster_id, Epoch(0)).await?;
+    if known.leader_id.0 < 0 {
+        return Err(no_leader(&connection, "an election is in progress"));
+    }
+
     let position = request_position(&connection, cluster_id, known.epoch).await?;
     if let (None, Some(leader)) = (position.end, known.leader) {
         connection = Connection::open_address(&leader, config).await?;
     }
 
     let offset = confirm(&connection, cluster_id, known.epoch).await?;
-    Ok((connection.server().clone(), OffsetAndEpoch { offset, epoch: known.epoch }))
+    let end = OffsetAndEpoch { offset, epoch: known.epoch };
+    Ok(ConfirmedLeader { id: known.leader_id, address: connection.server().clone(), end })
 }
 
 /// The steps of the [module](self). Returns the high watermark.
@@ -182,6 +230,7 @@ async fn request_position(
         epoch: Epoch(partition.current_leader.leader_epoch.max(0)),
         end: is_leader.then_some(Offset(partition.diverging_epoch.end_offset)),
         high_watermark: Offset(partition.high_watermark),
+        leader_id: NodeId(partition.current_leader.leader_id),
         leader,
     })
 }

@@ -94,7 +94,7 @@ impl UpdateSender {
 /// Retries without a time limit. Returns the end of what the leader has committed.
 async fn confirm_leader(client: &Client, cluster_id: &str) -> Offset {
     loop {
-        match client.committed_metadata_end(cluster_id).await {
+        match client.committed_metadata_end(cluster_id, Duration::ZERO).await {
             Ok(end) => return end.offset,
             Err(error) => tracing::warn!("observer: the first update waits: {error}"),
         }
