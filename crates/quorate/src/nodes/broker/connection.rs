@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kafka_node::broker::routing::ClientRequest;
+use quorate_node::events::ConnectionErrorKind;
+use quorate_node::log_rate_limit::EventKind;
 use quorate_protocol::messages::Response;
 use quorate_runtime::FramedStream;
 use tokio::net::TcpStream;
@@ -157,7 +159,10 @@ impl ClientConnection {
             None
             | Some(
                 io::ErrorKind::InvalidData | io::ErrorKind::OutOfMemory | io::ErrorKind::Other,
-            ) => self.broker.connection_log.log(&text),
+            ) => {
+                let kind = EventKind::Connection(ConnectionErrorKind::InvalidRequest);
+                self.broker.connection_log.log(kind, text);
+            }
             Some(_) => tracing::debug!("broker {}: {text}", self.broker.node),
         }
     }

@@ -1,43 +1,35 @@
 //! Logs failed logins and closed connections. Any client can cause them, so the number of lines is limited.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
+use quorate_node::log_rate_limit::{EventKind, EventRateLimiter};
 use quorate_runtime::Clock;
-use quorate_types::{MonoTime, NodeId};
-
-const LINES_MAX: u64 = 20;
-const INTERVAL: Duration = Duration::from_secs(10);
+use quorate_types::NodeId;
 
 pub(super) struct ConnectionLog {
     node: NodeId,
     clock: Clock,
-    /// The start of the current interval, and the number of lines in it.
-    interval: Mutex<(MonoTime, u64)>,
+    limiter: Mutex<EventRateLimiter<(EventKind, String)>>,
 }
 
 impl ConnectionLog {
     pub(super) fn new(node: NodeId, clock: Clock) -> ConnectionLog {
-        ConnectionLog { node, clock, interval: Mutex::new((clock.mono(), 0)) }
+        let limiter = Mutex::new(EventRateLimiter::new(|(kind, _)| Some(*kind)));
+        ConnectionLog { node, clock, limiter }
     }
 
-    pub(super) fn log(&self, text: &str) {
+    /// Logs a line unless there were too many of its kind. Their number is logged with the next line after the interval.
+    pub(super) fn log(&self, kind: EventKind, text: String) {
         let (node, now) = (self.node, self.clock.mono());
-        let mut interval = self.interval.lock();
-        if now.since(interval.0) >= INTERVAL {
-            *interval = (now, 0);
-        }
-        interval.1 += 1;
-        let lines = interval.1;
-        drop(interval);
+        let mut limiter = self.limiter.lock();
+        let suppressed = limiter.take_suppressed_events(now);
+        let passed = limiter.pass_or_suppress(now, (kind, text));
+        drop(limiter);
 
-        if lines < LINES_MAX {
+        for ((_, last), count) in suppressed {
+            tracing::info!("broker {node}: {count} lines were left out, the last one: {last}");
+        }
+        if let Some((_, text)) = passed {
             tracing::info!("broker {node}: {text}");
-        } else if lines == LINES_MAX {
-            let seconds = INTERVAL.as_secs();
-            tracing::info!(
-                "broker {node}: {text}; further such lines are left out for up to {seconds} s"
-            );
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_kafka_node::broker::routing::{ClientRequest, ClientSession, Route, SessionError};
+use quorate_node::log_rate_limit::EventKind;
 use quorate_runtime::{os_random_bytes, os_seeded_rng};
 use quorate_sasl::Nonces;
 use tokio::time::{Instant, sleep_until};
@@ -105,9 +106,10 @@ impl Session {
             Route::Login(frame) => Ok(Routed::Answered(frame)),
             Route::LoginFailed { response, delay, reason } => {
                 let (from, listener) = (self.client.host(), self.client.listener());
-                broker
-                    .connection_log
-                    .log(&format!("login from {from} on {listener} failed: {reason:?}"));
+                broker.connection_log.log(
+                    EventKind::LoginFailed,
+                    format!("login from {from} on {listener} failed: {reason:?}"),
+                );
                 tokio::time::sleep(delay).await;
                 response.map(Routed::Rejected).ok_or(SessionError::NotAuthenticated(reason))
             }
