@@ -8,6 +8,7 @@
 //!
 //! - The request for the removal names the new disk (`follower.rs`), and the leader adds it right after the commit, even
 //!   if the node has stopped. The id thus stays among the voters: its silence is noticed, and any later disk replaces it.
+//!   Only a node that reaches itself at its advertised address is named.
 //! - The node stores that the removal was its own, and requests the addition from the next leader or from one of Kafka's.
 //!
 //! | State | Event | Next state |

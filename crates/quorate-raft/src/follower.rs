@@ -338,7 +338,10 @@ impl<P> Raft<P> {
             let voter = ReplicaKey::new(local.id, previous.directory);
             explain!(self, "requesting the removal of {voter}, a previous disk of this node");
             self.begin_disk_replacement();
-            let replacement = Some(Voter {
+
+            // The leader adds a replacement without connecting to it. If this node's address is wrong, its own request
+            // for the addition fails instead.
+            let replacement = self.identity.is_reachable.then(|| Voter {
                 directory: local.directory,
                 endpoints: self.config.endpoints.clone(),
                 kraft_versions: self.config.kraft_versions,

@@ -122,6 +122,8 @@ pub(crate) struct IdentityState {
     leader_with_same_id: Option<(Epoch, Vec<Endpoint>)>,
     /// Whether another process has the address of this node, while this node wants to join.
     own_address: Option<Probe>,
+    /// Whether this node itself has responded to the last probe of its address.
+    pub(crate) is_reachable: bool,
 }
 
 /// An entry of the voter set with the id of this node, and another directory or address.
@@ -377,6 +379,7 @@ impl<P> Raft<P> {
         }
         let is_other_replica = error == Some(ErrorCode::InvalidVoterKey);
         probe.record_result(self.now, self.config.fetch_timeout, is_other_replica);
+        self.identity.is_reachable = error == Some(ErrorCode::None);
     }
 
     /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it, so
