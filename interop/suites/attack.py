@@ -113,6 +113,9 @@ class AttackSuite:
         self.context = context
         self.quorum = self.leader = self.standby = self.broker = None
 
+    def stop(self):
+        pass
+
     @step("three controllers with SASL and an authorizer, a stock broker and the example broker start", setup=True)
     def start(self):
         self.quorum = quorum = Controllers(self.context, entries=EVERYWHERE)
@@ -186,18 +189,22 @@ class AttackSuite:
     def small_requests(self):
         return self.attack(self.leader, "mallory", 120, create_topics(400), delete_topics(200), copies=20)
 
-    @step("the largest requests from a super user", needs=["start"])
-    def super_user(self):
-        return self.attack(self.leader, "admin", 120, *self.largest(), create_topics(10_000, validate_only=True))
-
     @step("the example broker: header tags without a login", needs=["start"])
     def broker_tags(self):
         return self.attack(self.broker, None, 1, tagged_api_versions(32_000, 9))
 
     @step("the example broker: large requests of a user without ACLs", needs=["start"])
     def broker_large_requests(self):
-        requests = [*self.largest(), create_topics(500_000), metadata(99_000), produce(50_000_000)]
+        requests = [*self.largest(), create_topics(500_000), metadata(99_000)]
         return self.attack(self.broker, "mallory", 120, *requests)
+
+    @step("the example broker: Produce requests of 8 and 50 MB from that user", needs=["start"])
+    def broker_produce(self):
+        return self.attack(self.broker, "mallory", 120, produce(8_000_000), produce(50_000_000))
+
+    @step("the largest requests from a super user", needs=["start"])
+    def super_user(self):
+        return self.attack(self.leader, "admin", 120, *self.largest(), create_topics(10_000, validate_only=True))
 
     @staticmethod
     def largest():

@@ -10,6 +10,7 @@
 //! - If all connections together hold too much memory, those are closed that have held most for longest
 //!   without progress. A peer that reads its responses makes progress. One that holds less than an equal share
 //!   is never closed, and those of a protected listener are closed last.
+//! - A connection frees its memory only when its task runs again. Until then no large frame is read further.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
+use crate::request_memory::SMALL_REQUEST_BYTES_MAX;
 
 /// A rate limit that was not used up for this long allows a burst of as many connections.
 const BURST_TOLERANCE: Duration = Duration::from_secs(10);
@@ -38,8 +40,10 @@ pub(crate) struct ConnectionQuotas(Arc<SharedQuotas>);
 struct SharedQuotas {
     clock: Clock,
     max_memory_bytes: usize,
-    /// Bytes that all connections hold.
+    /// Bytes that all connections hold, except those that are being closed.
     memory_bytes: AtomicUsize,
+    /// Bytes of the connections that are being closed to free memory.
+    closing_bytes: AtomicUsize,
     state: Mutex<QuotaState>,
     /// A connection was closed, or the quotas have changed.
     changed: Notify,
@@ -73,6 +77,8 @@ struct CountedConnection {
 struct ConnectionUsage {
     last_active: MonoTime,
     memory_bytes: usize,
+    /// What it held when it had to be closed to free memory.
+    closing_bytes: usize,
     close_reason: Option<ExceededLimit>,
 }
 
@@ -103,6 +109,7 @@ impl ConnectionQuotas {
             clock,
             max_memory_bytes: limits.max_memory_bytes,
             memory_bytes: AtomicUsize::new(0),
+            closing_bytes: AtomicUsize::new(0),
             state: Mutex::new(state),
             changed: Notify::new(),
         }))
@@ -168,6 +175,7 @@ impl ConnectionQuotas {
             usage: Mutex::new(ConnectionUsage {
                 last_active: self.0.clock.mono(),
                 memory_bytes: 0,
+                closing_bytes: 0,
                 close_reason: None,
             }),
             close_requested: Notify::new(),
@@ -220,6 +228,25 @@ impl ConnectionPermit {
         usage.release_memory(bytes, &self.quotas.memory_bytes);
     }
 
+    /// Waits until more may be read of a frame of which `received_bytes` have arrived. It never returns if this connection
+    /// has to be closed.
+    ///
+    /// With many busy connections, all others could fill their buffers before a closed one has dropped its own.
+    pub(crate) async fn wait_for_room(&self, received_bytes: usize) {
+        if received_bytes <= SMALL_REQUEST_BYTES_MAX {
+            return;
+        }
+        loop {
+            // Created before the check, so that no change after it is missed.
+            let changed = self.quotas.changed.notified();
+            let closing_bytes = self.quotas.closing_bytes.load(Ordering::Relaxed);
+            if closing_bytes <= self.quotas.max_memory_bytes / 8 && !self.connection.is_closing() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Waits until the connection has to be closed, and returns the reason.
     pub(crate) async fn wait_for_close_request(&self) -> ExceededLimit {
         loop {
@@ -235,6 +262,10 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.release_memory(usize::MAX);
         self.quotas.state.lock().remove_connection(self.id);
+
+        // Once the connection is removed, nothing adds to these bytes.
+        let closing_bytes = self.connection.usage.lock().closing_bytes;
+        self.quotas.closing_bytes.fetch_sub(closing_bytes, Ordering::Relaxed);
         self.quotas.changed.notify_waiters();
     }
 }
@@ -261,10 +292,12 @@ impl SharedQuotas {
             (state.is_protected(it.listener_index), Reverse(*weight))
         });
 
-        for (_, connection) in holding {
+        for ((bytes, _), connection) in holding {
             if self.memory_bytes.load(Ordering::Relaxed) <= target_bytes {
                 return;
             }
+            connection.usage.lock().closing_bytes += bytes;
+            self.closing_bytes.fetch_add(bytes, Ordering::Relaxed);
             connection.request_close(ExceededLimit::TooMuchMemory, &self.memory_bytes);
         }
     }
@@ -585,6 +618,22 @@ mod tests {
         assert!(!small.connection.is_closing());
         drop((stuck, active, small));
         assert_eq!(quotas.0.memory_bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test]
+    async fn large_frames_are_not_read_until_a_closed_connection_has_freed_its_memory() {
+        let limits = Limits { max_memory_bytes: 100_000, ..Limits::default() };
+        let quotas = connection_quotas_with_limits(&limits, &["A"]);
+        let closed = acquire(&quotas, 0, LOCAL_IP).await;
+        let other = acquire(&quotas, 0, LOCAL_IP).await;
+        closed.add_memory(90_000);
+        other.add_memory(20_000);
+
+        other.wait_for_room(100).await;
+        let mut large = std::pin::pin!(other.wait_for_room(20_000));
+        assert!(tokio::time::timeout(SHORT_TIME, &mut large).await.is_err());
+        drop(closed);
+        large.await;
     }
 
     #[test]

@@ -10,15 +10,17 @@ use bytes::{Buf, Bytes, BytesMut};
 /// Frames up to this size are copied out of the buffer. Larger ones take it with them.
 const COPY_BYTES_MAX: usize = 32 * 1024;
 
-/// The buffer size to reserve for the next read: the rest of the current frame, but at most three times the
-/// received part.
+/// The most bytes of one read. They count towards the memory limit only afterwards.
+const READ_BYTES_MAX: usize = 512 * 1024;
+
+/// The size of the next read: the rest of the current frame, but at most three times the received part.
 pub(crate) fn bytes_to_reserve(buffer: &BytesMut) -> usize {
     const MIN: usize = 4096;
     let announced = buffer
         .first_chunk::<4>()
         .map_or(0, |prefix| usize::try_from(i32::from_be_bytes(*prefix)).unwrap_or(0));
     let missing = (4 + announced).saturating_sub(buffer.len());
-    missing.min(3 * buffer.len()).max(MIN)
+    missing.min(3 * buffer.len()).clamp(MIN, READ_BYTES_MAX)
 }
 
 /// The next frame, if all of it was received.

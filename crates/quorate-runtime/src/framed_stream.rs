@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_node::io::api_of_request;
 use quorate_protocol::messages::ApiKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,7 +39,7 @@ pub struct StreamMemory {
 }
 
 impl StreamMemory {
-    /// Memory for streams whose frames have at most half of `max_bytes`.
+    /// Memory for streams whose frames are clearly smaller than `max_bytes`.
     pub fn new(clock: Clock, max_bytes: usize) -> StreamMemory {
         let limits = Limits { max_memory_bytes: max_bytes, ..Limits::default() };
         StreamMemory {
@@ -138,8 +138,12 @@ impl FramedStream {
                 return next_frame(&mut self.buffer, bytes_max);
             }
 
-            self.buffer.reserve(bytes_to_reserve(&self.buffer));
-            let reading = self.stream.read_buf(&mut self.buffer);
+            let reading = async {
+                self.permit.wait_for_room(self.buffer.len()).await;
+                let bytes = bytes_to_reserve(&self.buffer);
+                self.buffer.reserve(bytes);
+                self.stream.read_buf(&mut (&mut self.buffer).limit(bytes)).await
+            };
             let received = unless_closed(&self.permit, reading).await?;
             if received == 0 {
                 return Ok(None);

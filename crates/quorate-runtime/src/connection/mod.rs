@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{ConnId, NodeInput};
@@ -283,10 +283,14 @@ impl Connection {
         let mut received = 0;
         loop {
             self.pass_frames_to_node(&mut buffer).await?;
+            if let Some(flow) = &self.flow {
+                flow.permit().wait_for_room(buffer.len()).await;
+            }
 
             // A peer that sends much at a time gets larger reads.
-            buffer.reserve(bytes_to_reserve(&buffer).max(read_ahead_bytes_max.min(2 * received)));
-            received = read.read_buf(&mut buffer).await?;
+            let bytes = bytes_to_reserve(&buffer).max(read_ahead_bytes_max.min(2 * received));
+            buffer.reserve(bytes);
+            received = read.read_buf(&mut (&mut buffer).limit(bytes)).await?;
             if received == 0 {
                 return Ok(());
             }

@@ -73,7 +73,8 @@ impl SharedBroker {
     ) -> SharedBroker {
         // The limit of frames is that of Produce requests, so it is not lowered to fit the memory.
         let Limits { max_memory_bytes, max_frame_bytes, .. } = spec.limits;
-        let memory_bytes = max_memory_bytes.max(max_frame_bytes.saturating_mul(2));
+        let memory_bytes =
+            max_memory_bytes.max(max_frame_bytes.saturating_add(max_frame_bytes / 4));
 
         SharedBroker {
             node: spec.node,

@@ -115,7 +115,7 @@ pub struct BrokerSpec {
     /// `default.replication.factor` apply to topics that are created automatically.
     pub settings: BTreeMap<String, String>,
     /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames, the
-    /// timeouts and the memory, which is at least twice the largest frame. It does not obey the quotas: the number of
+    /// timeouts and the memory, which is at least 1.25 times the largest frame. It does not obey the quotas: the number of
     /// connections is up to your accept loop.
     pub limits: Limits,
     /// The clock, which all nodes of a process share.
