@@ -11,6 +11,11 @@ use anyhow::Context;
 use quorate::BrokerSpec;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// After a flood of large requests, the allocator of glibc keeps several times the memory that is
+/// in use.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();

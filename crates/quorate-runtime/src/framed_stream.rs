@@ -21,8 +21,8 @@ use crate::tls::ServerTls;
 
 /// The memory that the [`FramedStream`]s of a broker share.
 ///
-/// - Frames that are being received or sent may hold `max_bytes`. Above that, the streams that have held most for
-///   longest without progress fail.
+/// - Frames that are being received or sent may hold `max_bytes`; other requests than Produce count twice. Above that,
+///   the streams that have held most for longest without progress fail.
 /// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped. Produce requests may
 ///   hold half of `max_bytes`; the fetches of followers, those of consumers, Metadata and all others a sixteenth each.
 ///   Further ones wait.
@@ -75,6 +75,8 @@ pub struct FramedStream {
     certificate_subject: Option<String>,
     memory: Arc<StreamMemory>,
     permit: ConnectionPermit,
+    /// What the buffer counts for in the permit.
+    counted_bytes: usize,
     /// The reservation of the request that is being handled.
     request: Option<OwnedSemaphorePermit>,
     can_replicate: bool,
@@ -107,6 +109,7 @@ impl FramedStream {
             certificate_subject,
             memory,
             permit,
+            counted_bytes: 0,
             request: None,
             can_replicate: false,
         })
@@ -134,8 +137,9 @@ impl FramedStream {
             if let Some(frame) = peek_frame(&self.buffer, bytes_max)? {
                 let reserving = async { Ok(self.memory.reserve(frame, self.can_replicate).await) };
                 self.request = unless_closed(&self.permit, reserving).await?;
-                self.permit.release_memory(4 + frame.len());
-                return next_frame(&mut self.buffer, bytes_max);
+                let frame = next_frame(&mut self.buffer, bytes_max);
+                self.count_buffer();
+                return frame;
             }
 
             let reading = async {
@@ -149,7 +153,21 @@ impl FramedStream {
                 return Ok(None);
             }
             self.permit.record_activity();
-            self.permit.add_memory(received);
+            self.count_buffer();
+        }
+    }
+
+    /// Counts the buffer towards the memory limit. That is made for the largest Produce request, and all others have at
+    /// most a tenth of its size. They count twice, as much as their buffers can allocate.
+    fn count_buffer(&mut self) {
+        let api = self.buffer.get(4..).and_then(api_of_request);
+        let bytes = self.buffer.len() * if api == Some(ApiKey::Produce) { 1 } else { 2 };
+
+        let counted = std::mem::replace(&mut self.counted_bytes, bytes);
+        if bytes > counted {
+            self.permit.add_memory(bytes - counted);
+        } else {
+            self.permit.release_memory(counted - bytes);
         }
     }
 
