@@ -296,6 +296,7 @@ impl ClientMetadata {
     }
 
     /// The servers that the user has named. A response need not list them.
+    #[cfg(feature = "transport")]
     pub(crate) fn bootstrap_servers(&self) -> &[Address] {
         &self.config.bootstrap_servers
     }
