@@ -11,6 +11,10 @@ use quorate_sasl::client::{LoginStep, SaslClient};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{ErrorCode, VersionRange};
 
+/// Version 5 adds only the node that a client expects, which we do not send. It would cost each connection to a
+/// server before Kafka 4.4 another round trip.
+const FIRST_API_VERSIONS_VERSION: i16 = 4;
+
 /// The protocol of one connection, without I/O.
 ///
 /// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server. A server that does not support
@@ -113,8 +117,7 @@ impl ConnectionProtocol {
     pub fn on_connected(&mut self) -> Result<Bytes, ProtocolError> {
         self.sent.clear();
         self.login = None;
-        let ours = ApiKey::ApiVersions.versions();
-        self.request_api_versions(ours.map_or(0, |ours| ours.max))
+        self.request_api_versions(FIRST_API_VERSIONS_VERSION)
     }
 
     fn request_api_versions(&mut self, version: i16) -> Result<Bytes, ProtocolError> {

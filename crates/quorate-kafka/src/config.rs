@@ -50,7 +50,8 @@ pub struct ControllerConfig {
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
-    /// The authorizer; `None` if everyone may do everything.
+    /// The settings of the authorizer. Without them and without a [plugin](Plugins::with_authorizer), everyone may do
+    /// everything.
     pub authorizer: Option<AuthorizerConfig>,
     /// Delegation tokens; `None` if they are disabled.
     pub delegation_tokens: Option<DelegationTokenConfig>,
@@ -63,7 +64,7 @@ pub struct ControllerConfig {
     pub described_settings: Vec<NodeSetting>,
     /// The loggers of this program, whose levels clients may change; `None` if they may not.
     pub loggers: Option<Arc<dyn Loggers>>,
-    /// The placer, the policies and the manager.
+    /// The placer, the policies, the authorizer and the manager.
     pub plugins: Plugins,
 }
 
@@ -94,6 +95,11 @@ impl ControllerConfig {
             loggers: None,
             plugins: Plugins::default(),
         }
+    }
+
+    /// Whether requests are authorized, by the ACLs or by a plugin.
+    pub fn has_authorizer(&self) -> bool {
+        self.authorizer.is_some() || self.plugins.authorizer().is_some()
     }
 
     /// Whether this controller supports the feature for users' tables.

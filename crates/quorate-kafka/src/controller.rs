@@ -5,11 +5,11 @@ use std::time::Duration;
 use quorate_controller::cluster::ClusterControlManager;
 use quorate_controller::records::version_0_record;
 use quorate_controller::replication::{ReplicationControlManager, list_reassignments};
-use quorate_controller::{ControllerContext, ManagerState, TopicRules};
+use quorate_controller::{ApiError, ControllerContext, ManagerState, TopicRules};
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::{InvalidRecord, MetadataImage, MetadataStateMachine};
 use quorate_protocol::records::{MetadataRecord, NoOpRecord, VersionedRecord};
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{ErrorCode, MonoTime, Offset};
 
 use crate::authorizer::ClientAuthorizer;
 use crate::command::{Command, ControllerRequest, ControllerResponse, RequestContext};
@@ -46,14 +46,14 @@ impl KafkaController {
         TopicConfigResolver::new(image, self.config.node_id, &self.config.static_configs)
     }
 
-    /// The permissions of the client, by the ACLs of `image`.
+    /// The permissions of the client, in `image`.
     pub fn authorizer_for<'a>(
         &'a self,
-        image: &MetadataImage,
+        image: &'a MetadataImage,
         context: &'a RequestContext,
     ) -> ClientAuthorizer<'a> {
-        let config = self.config.authorizer.as_ref();
-        ClientAuthorizer::new(config, image, &context.principal, &context.host)
+        let (config, plugin) = (self.config.authorizer.as_ref(), self.config.plugins.authorizer());
+        ClientAuthorizer::new(config, plugin, image, &context.principal, &context.host)
     }
 
     fn cluster(&self) -> ClusterControlManager<'_, KafkaController> {
@@ -167,7 +167,13 @@ impl CommandHandler for KafkaController {
         let context = &command.context;
         let version = context.api_version;
         let (cluster, replication) = (self.cluster(), self.replication());
-        let authorizer = self.authorizer_for(proposal.state(), context);
+
+        // The command changes the state, so the authorizer gets a copy.
+        let image = self.config.has_authorizer().then(|| proposal.state().clone());
+        let authorizer = match &image {
+            Some(image) => self.authorizer_for(image, context),
+            None => ClientAuthorizer::allow_all(),
+        };
 
         Ok(match &command.request {
             ControllerRequest::BrokerHeartbeat(request) => {
@@ -184,6 +190,12 @@ impl CommandHandler for KafkaController {
             }
             ControllerRequest::UnregisterBroker(request) => {
                 cluster.handle_unregister_broker(proposal, request)?.into()
+            }
+            ControllerRequest::UnregisterController(request)
+                if request.controller_id == self.config.node_id.0 =>
+            {
+                let message = "Controller cannot unregister itself while it is active.";
+                command.request.error_response(&ApiError::new(ErrorCode::InvalidRequest, message))
             }
             ControllerRequest::UnregisterController(request) => {
                 cluster.handle_unregister_controller(proposal, request)?.into()
@@ -240,13 +252,13 @@ impl CommandHandler for KafkaController {
             ControllerRequest::ExpireDelegationToken(request) => {
                 security::expire_token(self, proposal, request, context)?.into()
             }
-            ControllerRequest::DescribeAcls(request) if self.config.authorizer.is_some() => {
+            ControllerRequest::DescribeAcls(request) if self.config.has_authorizer() => {
                 security::describe_acls(proposal.state().acls(), request).into()
             }
-            ControllerRequest::CreateAcls(request) if self.config.authorizer.is_some() => {
+            ControllerRequest::CreateAcls(request) if self.config.has_authorizer() => {
                 security::create_acls(proposal, request)?.into()
             }
-            ControllerRequest::DeleteAcls(request) if self.config.authorizer.is_some() => {
+            ControllerRequest::DeleteAcls(request) if self.config.has_authorizer() => {
                 security::delete_acls(proposal, request)?.into()
             }
             ControllerRequest::CallManager(request) => {

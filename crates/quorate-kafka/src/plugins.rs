@@ -4,17 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_config::ConfigKey;
+use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
 use quorate_placement::{ReplicaPlacer, StripedPlacer};
 
 use crate::configs::TopicConfigKeys;
 use crate::manager::{InstalledManager, RawManager};
 use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 
-/// The placer, the policies and the manager of a controller. By default replicas are placed like in Kafka, and there
-/// are no policies and no manager.
+/// The placer, the policies, the authorizer and the manager of a controller. By default replicas are placed and
+/// clients are authorized like in Kafka, and there are no policies and no manager.
 ///
-/// Their results are checked. If one of them panics, the request fails with `UNKNOWN_SERVER_ERROR`, and the
-/// controller continues. They run while the controller handles the request, so they must not block.
+/// Their results are checked. If one of them panics, the request fails, and the controller continues. They run while
+/// the controller handles the request, so they must not block.
 ///
 /// All controllers of a cluster should have the same plugins, since any of them can become active.
 #[derive(Clone)]
@@ -22,6 +23,7 @@ pub struct Plugins {
     pub(crate) placer: Arc<dyn ReplicaPlacer>,
     pub(crate) create_topic_policy: Option<Arc<dyn CreateTopicPolicy>>,
     pub(crate) alter_config_policy: Option<Arc<dyn AlterConfigPolicy>>,
+    authorizer: Option<AuthorizerPlugin>,
     pub(crate) manager: Option<InstalledManager>,
     manager_acl_topic: Option<String>,
     topic_config_keys: TopicConfigKeys,
@@ -33,6 +35,7 @@ impl Default for Plugins {
             placer: Arc::new(StripedPlacer),
             create_topic_policy: None,
             alter_config_policy: None,
+            authorizer: None,
             manager: None,
             manager_acl_topic: None,
             topic_config_keys: TopicConfigKeys::default(),
@@ -57,6 +60,15 @@ impl Plugins {
     #[must_use]
     pub fn with_alter_config_policy(self, policy: impl AlterConfigPolicy + 'static) -> Plugins {
         Plugins { alter_config_policy: Some(Arc::new(policy)), ..self }
+    }
+
+    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization.
+    ///
+    /// Name the controllers as super users in [`ControllerConfig::authorizer`](crate::ControllerConfig::authorizer), or
+    /// they cannot form a quorum. Brokers check the requests that they do not forward, so they need the same rules.
+    #[must_use]
+    pub fn with_authorizer(self, authorizer: impl Authorizer + 'static) -> Plugins {
+        Plugins { authorizer: Some(AuthorizerPlugin::new(authorizer)), ..self }
     }
 
     /// Runs a [`Manager`](crate::manager::Manager). It replaces any earlier one.
@@ -88,6 +100,11 @@ impl Plugins {
     pub fn with_topic_config(mut self, key: ConfigKey) -> Plugins {
         self.topic_config_keys.add(key);
         self
+    }
+
+    /// The [authorizer](Self::with_authorizer) that replaces the standard one.
+    pub fn authorizer(&self) -> Option<&AuthorizerPlugin> {
+        self.authorizer.as_ref()
     }
 
     /// Whether there is a manager.

@@ -10,7 +10,17 @@ use crate::role::RoleState;
 use crate::rpc::{DescribeQuorumResponse, ReplicaStatus};
 
 impl<P> Raft<P> {
-    /// The quorum as seen from here, as DescribeQuorum answers it.
+    /// The response to DescribeQuorum. As in Kafka, it names the voters as the voter set does, so static ones have no
+    /// directory.
+    pub(crate) fn describe_quorum_response(&self) -> DescribeQuorumResponse {
+        let mut response = self.describe_quorum(self.now);
+        for (status, key) in response.voters.iter_mut().zip(self.voters().replica_keys()) {
+            status.replica = key;
+        }
+        response
+    }
+
+    /// The quorum as seen from here. Unlike the response to DescribeQuorum, it has the directories of static voters.
     pub fn describe_quorum(&self, now: MonoTime) -> DescribeQuorumResponse {
         let Some(leader_state) = self.leader_state() else {
             return DescribeQuorumResponse {

@@ -318,7 +318,7 @@ impl<P> Raft<P> {
             Request::Fetch(fetch) => self.on_fetch(from, fetch),
             Request::FetchSnapshot(fetch) => self.on_fetch_snapshot(from, &fetch),
             Request::DescribeQuorum => {
-                let response = self.describe_quorum(self.now);
+                let response = self.describe_quorum_response();
                 self.respond(from, Response::DescribeQuorum(response));
             }
             Request::AddVoter(add) => self.on_add_voter(from, add),

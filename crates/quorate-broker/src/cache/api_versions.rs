@@ -10,7 +10,7 @@ use quorate_protocol::messages::api_versions::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
 use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use quorate_types::{ErrorCode, KRaftVersion, VersionRange};
+use quorate_types::{ErrorCode, KRaftVersion, NodeId, VersionRange};
 
 use super::MetadataCache;
 
@@ -20,7 +20,7 @@ pub const FORWARDABLE_API_KEYS: [i16; 21] =
     [19, 20, 30, 31, 33, 37, 38, 39, 40, 43, 44, 45, 46, 49, 51, 55, 57, 64, 80, 81, 94];
 
 const API_VERSIONS_KEY: i16 = 18;
-const API_VERSIONS_MAX_VERSION: i16 = 4;
+const API_VERSIONS_MAX_VERSION: i16 = 5;
 
 /// The APIs and features that a broker's listener offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,11 +79,12 @@ impl ApiVersionManager {
 }
 
 impl MetadataCache {
-    /// Handles ApiVersions. Returns the response and the version to encode it in. `request` is
+    /// Handles ApiVersions on the broker `node`. Returns the response and the version to encode it in. `request` is
     /// `None` if it could not be decoded because its version is unknown. `kraft_version` comes from
     /// Raft.
     pub fn handle_api_versions_request(
         &self,
+        node: NodeId,
         apis: &ApiVersionManager,
         version: i16,
         request: Option<&ApiVersionsRequest>,
@@ -93,6 +94,15 @@ impl MetadataCache {
         let Some(request) = request.filter(|_| known) else {
             return (0, unsupported_version_response());
         };
+
+        // The address in the client's metadata now belongs to another broker, or to another cluster (KIP-1242).
+        let is_misdirected = request
+            .cluster_id
+            .as_deref()
+            .is_some_and(|cluster_id| cluster_id != self.cluster_id() || request.node_id != node.0);
+        if is_misdirected && is_valid_request(request, version) {
+            return (version, error_response(ErrorCode::RebootstrapRequired));
+        }
 
         let finalized = self.image().features().iter().chain([(Features::KRAFT, kraft_version.0)]);
         let mut supported = apis.features.clone();
@@ -113,6 +123,8 @@ impl MetadataCache {
 
 /// The response of a broker or a controller to ApiVersions. `finalized` are the levels of features up
 /// to the offset `finalized_epoch`.
+///
+/// It does not compare the cluster and the node that the client expects. In Kafka only brokers do that.
 pub fn api_versions_response<'a>(
     request: &ApiVersionsRequest,
     version: i16,
@@ -121,8 +133,8 @@ pub fn api_versions_response<'a>(
     finalized: impl Iterator<Item = (&'a str, i16)>,
     finalized_epoch: i64,
 ) -> ApiVersionsResponse {
-    if version >= 3 && !is_valid_client_software(request) {
-        return ApiVersionsResponse { error_code: ErrorCode::InvalidRequest, ..Default::default() };
+    if !is_valid_request(request, version) {
+        return error_response(ErrorCode::InvalidRequest);
     }
 
     // Clients below version 4 reject a minimum version of 0, so those features are omitted.
@@ -172,6 +184,15 @@ pub fn unsupported_version_response() -> ApiVersionsResponse {
         api_keys: vec![api_version_to_wire((API_VERSIONS_KEY, range))],
         ..Default::default()
     }
+}
+
+fn error_response(error_code: ErrorCode) -> ApiVersionsResponse {
+    ApiVersionsResponse { error_code, ..Default::default() }
+}
+
+fn is_valid_request(request: &ApiVersionsRequest, version: i16) -> bool {
+    let names_both_or_neither = request.cluster_id.is_some() == (request.node_id != -1);
+    names_both_or_neither && (version < 3 || is_valid_client_software(request))
 }
 
 /// Whether the name and the version of the client's software are valid. From version 3 on they

@@ -52,7 +52,7 @@ impl MetadataCache {
 
         if requested.is_empty() {
             for topic in self.image().topics().iter_from(first_topic) {
-                if client.authorizer.can_describe_topic(topic.name())
+                if client.can_describe_topic(topic.name())
                     && !page.add_topic(topic, start(topic.name()))
                 {
                     break;
@@ -72,7 +72,7 @@ impl MetadataCache {
         start: impl Fn(&str) -> i32,
     ) {
         let (allowed, denied): (Vec<&str>, Vec<&str>) =
-            names.partition(|name| page.client.authorizer.can_describe_topic(name));
+            names.partition(|name| page.client.can_describe_topic(name));
         for name in allowed {
             let has_room = match self.image().topics().by_name(name) {
                 Some(topic) => page.add_topic(topic, start(name)),
@@ -120,10 +120,7 @@ impl TopicsPage<'_> {
             topic_id: topic.id().0,
             is_internal: is_internal_topic(topic.name()),
             partitions,
-            topic_authorized_operations: self
-                .client
-                .authorizer
-                .topic_authorized_operations(topic.name()),
+            topic_authorized_operations: self.client.authorizer.topic_operations(topic.name()),
             ..Default::default()
         });
 
@@ -141,8 +138,7 @@ impl TopicsPage<'_> {
             return false;
         }
         let mut topic = topic_without_partitions(name, missing_topic_error(name));
-        topic.topic_authorized_operations =
-            self.client.authorizer.topic_authorized_operations(name);
+        topic.topic_authorized_operations = self.client.authorizer.topic_operations(name);
         self.response.topics.push(topic);
         true
     }

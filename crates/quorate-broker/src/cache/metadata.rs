@@ -153,7 +153,7 @@ impl TopicsBuilder<'_> {
         match filter {
             TopicFilter::All => {
                 for topic in self.cache.image().topics().iter() {
-                    if self.client.authorizer.can_describe_topic(topic.name()) {
+                    if self.client.can_describe_topic(topic.name()) {
                         result.response.topics.push(self.topic_response(topic));
                     }
                 }
@@ -180,7 +180,7 @@ impl TopicsBuilder<'_> {
     fn describe_topic_by_id(&self, id: TopicId) -> MetadataResponseTopic {
         match self.cache.image().topics().by_id(id) {
             None => topic_error_response(ErrorCode::UnknownTopicId, None, id),
-            Some(topic) if !self.client.authorizer.can_describe_topic(topic.name()) => {
+            Some(topic) if !self.client.can_describe_topic(topic.name()) => {
                 topic_error_response(ErrorCode::TopicAuthorizationFailed, None, id)
             }
             Some(topic) => self.topic_response(topic),
@@ -193,7 +193,7 @@ impl TopicsBuilder<'_> {
         let error = |error| topic_error_response(error, Some(name), no_id);
 
         // The permission is checked first, so the error does not tell whether the topic exists.
-        if !self.client.authorizer.can_describe_topic(name) {
+        if !self.client.can_describe_topic(name) {
             let topic = MetadataResponseTopic {
                 is_internal: false,
                 ..error(ErrorCode::TopicAuthorizationFailed)
@@ -210,7 +210,7 @@ impl TopicsBuilder<'_> {
             && !is_internal_topic(name)
             && self.cache.config.auto_create_topics
             && self.request.allow_auto_topic_creation;
-        if create && !self.client.authorizer.can_create_topic(name) {
+        if create && !self.client.can_create_topic(name) {
             return (error(ErrorCode::TopicAuthorizationFailed), false);
         }
         (error(missing), create)
@@ -229,7 +229,7 @@ impl TopicsBuilder<'_> {
                 .map(|(index, partition)| self.partition_response(index, &partition))
                 .collect(),
             topic_authorized_operations: if requested {
-                self.client.authorizer.topic_authorized_operations(topic.name())
+                self.client.authorizer.topic_operations(topic.name())
             } else {
                 AUTHORIZED_OPERATIONS_OMITTED
             },

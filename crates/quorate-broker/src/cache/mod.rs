@@ -6,10 +6,9 @@
 //! sees older metadata than before.
 //!
 //! The active controller handles changes. Topic configurations are handled elsewhere, because they
-//! need the definitions of all configuration keys. Permissions are an argument, the [`Authorizer`].
+//! need the definitions of all configuration keys. Permissions are an argument, the [`ClientAuthorizer`].
 
 mod api_versions;
-mod authorizer;
 mod describe_cluster;
 mod describe_topic_partitions;
 mod find_coordinator;
@@ -18,15 +17,18 @@ mod metadata;
 #[cfg(test)]
 mod tests;
 
-use quorate_metadata::{MetadataImage, check_topic_name};
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{AclOperation, MetadataImage, check_topic_name};
 use quorate_types::{ErrorCode, Offset};
 
 pub use api_versions::{
     ApiVersionManager, FORWARDABLE_API_KEYS, api_versions_response, unsupported_version_response,
 };
-pub use authorizer::{AUTHORIZED_OPERATIONS_OMITTED, AllowAll, Authorizer, operations};
 pub use find_coordinator::find_coordinator;
 pub use metadata::MetadataResult;
+
+/// The value of "authorized operations" in a response if the client did not request them.
+pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Whether a topic contains the state of coordinators.
 fn is_internal_topic(name: &str) -> bool {
@@ -42,29 +44,38 @@ fn missing_topic_error(name: &str) -> ErrorCode {
 }
 
 /// The client of a request.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ClientContext<'a> {
     /// The client's listener. Responses contain the endpoints of brokers on this listener.
     pub listener: &'a str,
     /// The version of the request.
     pub api_version: i16,
     /// The client's permissions.
-    pub authorizer: &'a dyn Authorizer,
+    pub authorizer: ClientAuthorizer<'a>,
 }
 
 impl<'a> ClientContext<'a> {
     /// A client with all permissions.
     pub fn unrestricted(listener: &'a str, version: i16) -> ClientContext<'a> {
-        ClientContext { listener, api_version: version, authorizer: &AllowAll }
+        ClientContext { listener, api_version: version, authorizer: ClientAuthorizer::allow_all() }
     }
 
     /// The allowed operations on the cluster for a response, if the client has requested them.
     fn cluster_authorized_operations(&self, is_requested: bool) -> i32 {
-        match (is_requested, self.authorizer.can_describe_cluster()) {
-            (false, _) => AUTHORIZED_OPERATIONS_OMITTED,
-            (true, true) => self.authorizer.cluster_authorized_operations(),
-            (true, false) => 0,
+        match is_requested {
+            true => self.authorizer.cluster_operations(),
+            false => AUTHORIZED_OPERATIONS_OMITTED,
         }
+    }
+
+    /// Without this permission, the topic does not exist for the client.
+    fn can_describe_topic(&self, topic: &str) -> bool {
+        self.authorizer.allows_topic(AclOperation::DESCRIBE, topic)
+    }
+
+    fn can_create_topic(&self, topic: &str) -> bool {
+        self.authorizer.allows_cluster(AclOperation::CREATE)
+            || self.authorizer.allows_topic(AclOperation::CREATE, topic)
     }
 }
 

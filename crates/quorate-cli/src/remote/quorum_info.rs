@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate::kafka_node::health::HealthRequest;
 use quorate::node::metrics::VoterMetrics;
 use quorate::protocol::messages::describe_quorum::{
     ReplicaState, RequestPartitionData, RequestTopicData, ResponsePartitionData,
@@ -53,7 +54,11 @@ impl QuorumInfo {
 
     /// Requests the state from the leader.
     pub fn request_from_leader(client: &ClientArgs) -> anyhow::Result<QuorumInfo> {
-        let response = client.send_with_retries(&describe_quorum_request(), |response| {
+        // Only the response to a health request has the directories of static voters.
+        let mut request = describe_quorum_request();
+        HealthRequest::default().add_to_request(&mut request);
+
+        let response = client.send_with_retries(&request, |response| {
             let partition = metadata_partition(response);
             match response.error_code {
                 ErrorCode::None => partition.map_or(ErrorCode::None, |it| it.error_code),

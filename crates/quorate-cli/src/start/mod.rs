@@ -143,6 +143,9 @@ impl Start {
 
         let mut spec = controller_spec(&settings, controller, security, &cluster_id);
         spec.settings.loggers = Some(log.loggers.clone());
+        if plugins.authorizer().is_some() {
+            spec.settings.authorizer = Some(quorate::settings::read_authorizer_config(&settings)?);
+        }
         spec.settings.plugins = plugins;
         spec.http = http;
         let quotas = DynamicQuotas::new(settings, spec.node, names);

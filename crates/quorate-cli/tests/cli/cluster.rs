@@ -274,6 +274,13 @@ fn a_static_quorum_starts() {
     (1..=3).for_each(|id| cluster.start(id));
     let status = cluster.status();
     assert_eq!(status["voters"].as_array().unwrap().len(), 3);
+
+    // Kafka's tools do not get the directories of static voters, but ours do.
+    for (id, voter) in (1..).zip(status["voters"].as_array().unwrap()) {
+        let meta = fs::read_to_string(cluster.path().join(format!("data-{id}/meta.properties")));
+        assert!(meta.unwrap().contains(voter["directoryId"].as_str().unwrap()), "{status}");
+    }
+
     let segment = cluster.path().join("data-1/__cluster_metadata-0/00000000000000000000.log");
     for id in 1..=3 {
         cluster.stop(id);

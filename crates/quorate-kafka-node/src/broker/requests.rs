@@ -10,6 +10,7 @@ use quorate_broker::{ApiVersionManager, Broker, BrokerInput, BrokerState, Reques
 use quorate_metadata::AclOperation;
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::connection_pool::OutboundError;
+use quorate_node::events::NodeEvent;
 use quorate_node::io::{AcceptedPeer, ConnId, NodeOutput, Now};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{
@@ -217,6 +218,11 @@ impl BrokerNode {
 
     /// Turns the denials of all sessions into events.
     pub(super) fn report_denials(&mut self, now: MonoTime) {
+        let plugin = self.clients.router.config.authorizer_plugin.as_ref();
+        if let Some(fault) = plugin.and_then(|plugin| plugin.take_fault()) {
+            self.events.push_back(NodeEvent::Fault(fault).into());
+        }
+
         let has_stopped = self.outputs.iter().any(|it| matches!(it, NodeOutput::Stopped { .. }));
         self.clients.router.denials.drain_events(now, has_stopped, &mut self.events);
     }

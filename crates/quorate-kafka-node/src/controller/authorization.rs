@@ -11,6 +11,7 @@ use quorate_kafka::authorizer::{
 };
 use quorate_kafka::{ApiError, ControllerRequest, RequestContext};
 use quorate_metadata::AclOperation;
+use quorate_node::events::NodeEvent;
 use quorate_node::io::ConnId;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
@@ -77,6 +78,13 @@ impl ControllerNode {
             (code.into(), reason.to_owned())
         };
         Err(Denial { error, reason })
+    }
+
+    /// Reports a panic of the user's authorizer. The client has seen only a denial.
+    pub(super) fn report_authorizer_fault(&mut self) {
+        if let Some(fault) = self.config().plugins.authorizer().and_then(|it| it.take_fault()) {
+            self.push_event(NodeEvent::Fault(fault));
+        }
     }
 
     /// Whether the client may learn the cluster's id and its voters from ApiVersions, which itself needs no login.

@@ -469,6 +469,8 @@ impl Node for ControllerNode {
         self.run_health_scans(now);
         self.send_due_registration(now);
         self.detect_split_brain(now);
+        self.report_authorizer_fault();
+
         self.connections.drain_outputs(&mut self.outputs);
         self.replica.quorum.drain_outputs(&mut self.outputs);
         self.registration.pool.drain_outputs(&mut self.outputs);

@@ -177,8 +177,23 @@ impl ControllerNode {
             Ok((inner, inner_body, request, client)) => {
                 self.handle_request(now, inner, inner_body, request, client, Some(forwarder))
             }
-            Err(error) => reject(self, error),
+            Err(error) => {
+                if error.code == ErrorCode::PrincipalDeserializationFailure {
+                    self.report_undecodable_principal(&forwarder);
+                }
+                reject(self, error);
+            }
         }
+    }
+
+    /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause in this log.
+    fn report_undecodable_principal(&mut self, broker: &Caller) {
+        self.push_event(NodeEvent::Warning(format!(
+            "a request that the broker at {} has forwarded fails, because its principal cannot be decoded; remove \
+             principal.builder.class on that broker, or let that class serialize principals as \
+             DefaultKafkaPrincipalBuilder does",
+            broker.host
+        )));
     }
 
     /// Checks whether the client may call the API of a request, and reports a denial.
@@ -234,7 +249,7 @@ impl ControllerNode {
         request: Request,
         context: RequestContext,
     ) {
-        let has_authorizer = self.config().authorizer.is_some();
+        let has_authorizer = self.config().has_authorizer();
         match request {
             Request::DescribeQuorum(request) => match HealthRequest::from_request(&request) {
                 Some(health) => self.handle_health_request(now, to, health, context),

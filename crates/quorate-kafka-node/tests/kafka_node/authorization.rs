@@ -1,9 +1,12 @@
 //! Authorization of requests to a controller, direct and forwarded by brokers.
 
 use bytes::Bytes;
+use quorate_kafka::authorizer::{Action, AuthorizationResult, Authorizer};
 use quorate_kafka::manager::{RawManager, Tx};
 use quorate_kafka::{ApiError, AuthorizerConfig, KafkaController, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::MetadataImage;
+use quorate_node::events::NodeEvent;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{Message, Sink, Writer};
 use quorate_protocol::messages::{self, *};
@@ -574,4 +577,37 @@ fn writers_of_a_chosen_topic_may_call_the_manager_and_nothing_else() {
         let unregister = UnregisterBrokerRequest::default().into();
         assert_eq!(error_codes(&cluster.call(id, &unregister).unwrap()), [refused]);
     }
+}
+
+struct PanickingAuthorizer;
+
+impl Authorizer for PanickingAuthorizer {
+    fn authorize(&self, _: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        panic!("no policy is loaded")
+    }
+}
+
+#[test]
+fn an_authorizer_that_panics_denies_every_api_and_the_controller_stays_active() {
+    let (mut cluster, id) = cluster_with_authorizer(1);
+    cluster.allow_faults();
+    cluster.kill(id);
+    cluster.config(id).controller_factory = Box::new(|mut settings| {
+        settings.plugins = Plugins::default().with_authorizer(PanickingAuthorizer);
+        KafkaController::new(settings)
+    });
+    cluster.start(id);
+    cluster.wait_until_ready();
+
+    for (_, request) in cluster_requests() {
+        let codes = error_codes(&cluster.call(id, &request).unwrap());
+        assert_eq!(codes, [ErrorCode::ClusterAuthorizationFailed], "{request:?}");
+    }
+
+    let is_reported = |event: &KafkaEvent| match event {
+        KafkaEvent::Node(NodeEvent::Fault(text)) => text.contains("no policy is loaded"),
+        _ => false,
+    };
+    assert!(cluster.events(id).iter().any(is_reported));
+    assert!(cluster.is_leader(id));
 }

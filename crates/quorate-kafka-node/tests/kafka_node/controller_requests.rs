@@ -450,6 +450,12 @@ fn an_invalid_envelope_gets_an_error_code() {
         assert_eq!((response.error_code, response.response_data), (error, None), "{what}");
     }
     assert!(!cluster.has_topic(active, "orders"));
+
+    let names_the_setting = |event: &&KafkaEvent| match event {
+        KafkaEvent::Node(NodeEvent::Warning(text)) => text.contains("principal.builder.class"),
+        _ => false,
+    };
+    assert_eq!(cluster.events(active).iter().filter(names_the_setting).count(), 2);
 }
 
 #[test]

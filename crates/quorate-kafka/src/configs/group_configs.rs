@@ -3,7 +3,6 @@
 //! Settings of the node are their defaults (`group.consumer.session.timeout.ms`) and their limits
 //! (`group.consumer.min.session.timeout.ms`).
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{Scope, config_key, java};
@@ -39,8 +38,13 @@ pub(super) fn has_limits(name: &str) -> bool {
 
 /// The number that is closest to `number` within the limits of the configuration.
 pub(super) fn clamp_to_limits(name: &str, number: i64, settings: &BTreeMap<String, String>) -> i64 {
-    let limit = |bound| setting_number(settings, limit_setting(name, bound)?);
-    number.min(limit("max").unwrap_or(i64::MAX)).max(limit("min").unwrap_or(i64::MIN))
+    let [min, max] = ["min", "max"].map(|bound| limit(name, bound, settings));
+    number.min(max.unwrap_or(i64::MAX)).max(min.unwrap_or(i64::MIN))
+}
+
+/// The value of a [`limit_setting`].
+fn limit(name: &str, bound: &str, settings: &BTreeMap<String, String>) -> Option<i64> {
+    setting_number(settings, limit_setting(name, bound)?)
 }
 
 /// The value of a node setting, or its default.
@@ -125,13 +129,17 @@ fn check_limits(
         return Ok(());
     };
 
-    let (relation, bound) = match number.cmp(&clamp_to_limits(name, number, settings)) {
-        Ordering::Less => ("greater", "min"),
-        Ordering::Greater => ("less", "max"),
-        Ordering::Equal => return Ok(()),
-    };
-    let setting = limit_setting(name, bound).unwrap_or_default();
-    reject(format!("{name} must be {relation} than or equal to {setting}"))
+    if number == clamp_to_limits(name, number, settings) {
+        return Ok(());
+    }
+
+    let [min, max] = ["min", "max"].map(|bound| limit(name, bound, settings));
+    reject(match (min, max) {
+        (Some(min), Some(max)) => format!("{name} must be in the range {min} to {max} inclusive."),
+        (Some(min), None) => format!("{name} must be greater than or equal to {min}"),
+        (None, Some(max)) => format!("{name} must be less than or equal to {max}"),
+        (None, None) => return Ok(()),
+    })
 }
 
 fn reject(message: String) -> Result<(), ApiError> {
@@ -181,6 +189,7 @@ mod tests {
         }
     }
 
+    /// The messages are those of Kafka 4.4.
     #[test]
     fn timeouts_must_be_within_the_limits_of_nodes() {
         let set =
@@ -189,13 +198,15 @@ mod tests {
         let message = |name, value| set(name, value).unwrap_err().message.unwrap();
         assert_eq!(
             message("consumer.session.timeout.ms", "44999"),
-            "consumer.session.timeout.ms must be greater than or equal to \
-             group.consumer.min.session.timeout.ms"
+            "consumer.session.timeout.ms must be in the range 45000 to 60000 inclusive."
         );
         assert_eq!(
             message("streams.num.standby.replicas", "3"),
-            "streams.num.standby.replicas must be less than or equal to \
-             group.streams.max.standby.replicas"
+            "streams.num.standby.replicas must be less than or equal to 2"
+        );
+        assert_eq!(
+            message("streams.task.offset.interval.ms", "14999"),
+            "streams.task.offset.interval.ms must be greater than or equal to 15000"
         );
         assert!(set("consumer.no.such", "1").is_err());
     }

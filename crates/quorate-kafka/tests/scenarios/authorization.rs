@@ -254,7 +254,7 @@ fn describe_configs_error(cluster: &Cluster, resource_type: i8, name: &str) -> E
         described_settings: &[],
         topic_config_keys: &Default::default(),
         loggers: None,
-        authorizer: ClientAuthorizer::new(Some(&config), cluster.image(), &alice, "10.0.0.1"),
+        authorizer: ClientAuthorizer::new(Some(&config), None, cluster.image(), &alice, "10.0.0.1"),
     };
     describe_configs(&context, &request).results[0].error_code
 }
@@ -353,7 +353,13 @@ fn describe_cluster_needs_alter_and_lists_allowed_operations() {
             cluster_id: "stories",
             listener: "CONTROLLER",
             leader: None,
-            authorizer: ClientAuthorizer::new(Some(&config), cluster.image(), &alice, "10.0.0.1"),
+            authorizer: ClientAuthorizer::new(
+                Some(&config),
+                None,
+                cluster.image(),
+                &alice,
+                "10.0.0.1",
+            ),
         };
         let request = DescribeClusterRequest {
             endpoint_type: 2,

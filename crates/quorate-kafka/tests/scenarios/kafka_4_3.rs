@@ -124,6 +124,21 @@ fn unregister_controller(cluster: &mut Cluster, controller_id: i32) -> ErrorCode
 }
 
 #[test]
+fn the_active_controller_cannot_be_unregistered() {
+    let mut cluster = Cluster::at_metadata_version(33);
+    let controller_id = 100;
+    let _: ControllerRegistrationResponse =
+        cluster.send_request(ControllerRegistrationRequest { controller_id, ..Default::default() });
+
+    let response: UnregisterControllerResponse =
+        cluster.send_request(UnregisterControllerRequest { controller_id, ..Default::default() });
+    assert_eq!(response.error_code, ErrorCode::InvalidRequest);
+    let expected = "Controller cannot unregister itself while it is active.";
+    assert_eq!(response.error_message.as_deref(), Some(expected));
+    assert!(cluster.image().controller(NodeId(controller_id)).is_some());
+}
+
+#[test]
 fn a_controller_can_be_unregistered() {
     let mut cluster = Cluster::at_metadata_version(33);
     let request = ControllerRegistrationRequest { controller_id: 101, ..Default::default() };

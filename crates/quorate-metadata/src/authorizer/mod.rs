@@ -1,6 +1,6 @@
-//! Kafka's StandardAuthorizer over the ACLs of a metadata image.
+//! Authorization: the trait [`Authorizer`], and Kafka's [`StandardAuthorizer`] over the ACLs of a metadata image.
 //!
-//! A [`ClientAuthorizer`] checks the permissions of one client. Controllers and brokers use the same rules.
+//! A [`ClientAuthorizer`] checks the permissions of one client with either. Controllers and brokers use the same rules.
 //!
 //! ```
 //! use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
@@ -12,7 +12,8 @@
 //! };
 //! let image = MetadataImage::default();
 //! let may_read = |user| {
-//!     let client = ClientAuthorizer::new(Some(&config), &image, &Principal::user(user), "10.0.0.1");
+//!     let principal = Principal::user(user);
+//!     let client = ClientAuthorizer::new(Some(&config), None, &image, &principal, "10.0.0.1");
 //!     client.allows_topic(AclOperation::READ, "orders")
 //! };
 //! assert!(may_read("admin"));
@@ -22,6 +23,7 @@
 mod cidr_range;
 mod client_authorizer;
 mod node_permissions;
+mod plugin;
 mod principal;
 mod standard_authorizer;
 #[cfg(test)]
@@ -31,4 +33,6 @@ pub use cidr_range::CidrRange;
 pub use client_authorizer::{AuthorizerConfig, CLUSTER_NAME, ClientAuthorizer};
 pub(crate) use node_permissions::is_reserved_resource;
 pub use node_permissions::{OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+pub use plugin::{Action, AuthorizationResult, Authorizer, AuthorizerPlugin};
 pub use principal::{ParsePrincipalError, Principal};
+pub use standard_authorizer::StandardAuthorizer;

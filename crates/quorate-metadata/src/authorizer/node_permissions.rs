@@ -46,7 +46,8 @@ impl ClientAuthorizer<'_> {
         };
 
         let principals = [client.principal.as_str(), WILDCARD_PRINCIPAL];
-        let acls = principals.into_iter().flat_map(|it| client.acls.reserved_for_principal(it));
+        let acls =
+            principals.into_iter().flat_map(|it| client.image.acls().reserved_for_principal(it));
         acls.filter_map(worker_resource).any(|name| self.allows_topic(AclOperation::WRITE, &name))
     }
 }

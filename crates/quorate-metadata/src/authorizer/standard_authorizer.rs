@@ -19,7 +19,8 @@ use std::iter;
 
 use super::cidr_range::CidrRange;
 use super::node_permissions::is_reserved_resource;
-use crate::{Acl, AclOperation, AclPermission, Acls, PatternType, ResourceType};
+use super::plugin::{Action, AuthorizationResult, Authorizer};
+use crate::{Acl, AclOperation, AclPermission, Acls, MetadataImage, PatternType};
 
 /// The wildcard for hosts and resource names.
 const WILDCARD: &str = "*";
@@ -27,35 +28,24 @@ const WILDCARD: &str = "*";
 /// The wildcard for principals.
 pub(super) const WILDCARD_PRINCIPAL: &str = "User:*";
 
-/// An operation that a client requests.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RequestedAction<'a> {
-    /// The principal, in the form that ACLs use.
-    pub(super) principal: &'a str,
-    /// The client's address.
-    pub(super) host: &'a str,
-    pub(super) operation: AclOperation,
-    pub(super) resource_type: ResourceType,
-    /// The resource's name.
-    pub(super) resource_name: &'a str,
-}
+/// Kafka's authorizer, which decides by the ACLs in the metadata. A denial wins over a permission.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StandardAuthorizer;
 
-/// The result of the ACLs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AuthorizationResult {
-    Allowed,
-    Denied,
-    /// No ACL matches the resource.
-    NoMatchingAcl,
+impl Authorizer for StandardAuthorizer {
+    fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult {
+        let has_network_acls = metadata.features().metadata_version().has_network_acls();
+        authorize(metadata.acls(), has_network_acls, *action)
+    }
 }
 
 /// Authorizes an action. `has_network_acls` says whether ACLs can have a network as host.
 pub(super) fn authorize(
     acls: &Acls,
     has_network_acls: bool,
-    action: RequestedAction<'_>,
+    action: Action<'_>,
 ) -> AuthorizationResult {
-    let RequestedAction { principal, resource_type, resource_name: name, .. } = action;
+    let Action { principal, resource_type, resource_name: name, .. } = action;
 
     let any = (!name.starts_with(WILDCARD)).then_some(WILDCARD);
     let literals = iter::once(name).chain(any).map(|name| (PatternType::LITERAL, name));
@@ -84,7 +74,7 @@ pub(super) fn authorize(
     match (is_allowed, has_acls || is_reserved) {
         (true, _) => AuthorizationResult::Allowed,
         (false, true) => AuthorizationResult::Denied,
-        (false, false) => AuthorizationResult::NoMatchingAcl,
+        (false, false) => AuthorizationResult::NoMatchingRule,
     }
 }
 
@@ -92,7 +82,7 @@ pub(super) fn authorize(
 fn matching_permission(
     acl: &Acl,
     has_network_acls: bool,
-    action: RequestedAction<'_>,
+    action: Action<'_>,
 ) -> Option<AclPermission> {
     let is_in = |network: CidrRange| network.contains(action.host);
     let matches_host = *acl.host == *WILDCARD

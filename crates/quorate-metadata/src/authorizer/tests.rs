@@ -7,10 +7,13 @@ use quorate_engine::ReplicatedState;
 use quorate_protocol::records::{
     FeatureLevelRecord, RemoveAccessControlEntryRecord, VersionedRecord,
 };
-use quorate_types::{Offset, Uuid};
+use quorate_types::{NodeId, Offset, Uuid};
 
-use super::standard_authorizer::{AuthorizationResult, RequestedAction, authorize};
-use super::{AuthorizerConfig, ClientAuthorizer, Principal};
+use super::standard_authorizer::authorize;
+use super::{
+    Action, AuthorizationResult, Authorizer, AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer,
+    Principal,
+};
 use crate::{
     Acl, AclId, AclOperation, AclPermission, MetadataImage, MetadataStateMachine, PatternType,
     ResourceType,
@@ -61,7 +64,7 @@ fn image_with_acls(acls: &[Acl], removed: &[bool]) -> (MetadataImage, Vec<Acl>) 
 }
 
 /// The rules of Kafka's documentation, applied to every ACL.
-fn authorize_naively(acls: &[Acl], action: RequestedAction<'_>) -> AuthorizationResult {
+fn authorize_naively(acls: &[Acl], action: Action<'_>) -> AuthorizationResult {
     let on_it: Vec<&Acl> = acls
         .iter()
         .filter(|acl| acl.resource_type == action.resource_type)
@@ -105,7 +108,7 @@ fn authorize_naively(acls: &[Acl], action: RequestedAction<'_>) -> Authorization
     } else if counting.iter().any(allows) {
         AuthorizationResult::Allowed
     } else if on_it.is_empty() {
-        AuthorizationResult::NoMatchingAcl
+        AuthorizationResult::NoMatchingRule
     } else {
         AuthorizationResult::Denied
     }
@@ -139,7 +142,7 @@ fn decisions_equal_those_of_the_standard_authorizer() {
             ["rule", rest @ ..] => acls.push(parse_acl(rest)),
             &["ask", kind, name, principal, host, operation, expected] => {
                 let (image, _) = image_with_acls(&acls, &[]);
-                let action = RequestedAction {
+                let action = Action {
                     principal,
                     host,
                     operation: AclOperation(operation.parse().unwrap()),
@@ -149,7 +152,7 @@ fn decisions_equal_those_of_the_standard_authorizer() {
                 let decision = match authorize(image.acls(), false, action) {
                     AuthorizationResult::Allowed => "allowed",
                     AuthorizationResult::Denied => "denied",
-                    AuthorizationResult::NoMatchingAcl => "unmentioned",
+                    AuthorizationResult::NoMatchingRule => "unmentioned",
                 };
                 assert_eq!(decision, expected, "{line}\n{acls:#?}");
                 count += 1;
@@ -191,7 +194,7 @@ proptest! {
         let (image, left) = image_with_acls(&acls, &removed);
         for (kind, name, user, host, operation) in &queries {
             let principal = format!("User:{user}");
-            let action = RequestedAction {
+            let action = Action {
                 principal: &principal,
                 host,
                 operation: AclOperation(*operation),
@@ -235,7 +238,7 @@ fn read_permission_acl(name: &str, principal: &str, permission: AclPermission) -
 }
 
 fn can_read(config: Option<&AuthorizerConfig>, image: &MetadataImage, user: &str) -> bool {
-    let authorizer = ClientAuthorizer::new(config, image, &Principal::user(user), "10.0.0.1");
+    let authorizer = ClientAuthorizer::new(config, None, image, &Principal::user(user), "10.0.0.1");
     authorizer.allows_topic(AclOperation::READ, "orders")
 }
 
@@ -273,7 +276,7 @@ fn cluster_operations_are_a_bit_field_and_empty_without_describe() {
         let acls: Vec<Acl> = operations.iter().map(|it| on_cluster(*it)).collect();
         let (image, _) = image_with_acls(&acls, &[]);
         let config = authorizer_config(&[], false);
-        ClientAuthorizer::new(Some(&config), &image, &Principal::user("a"), "h")
+        ClientAuthorizer::new(Some(&config), None, &image, &Principal::user("a"), "h")
             .cluster_operations()
     };
     assert_eq!(of(&[AclOperation::CREATE]), 0);
@@ -282,4 +285,66 @@ fn cluster_operations_are_a_bit_field_and_empty_without_describe() {
     let all: BTreeSet<u32> = [5, 7, 8, 9, 10, 11, 12].into();
     let all = all.into_iter().fold(0, |bits, code| bits | 1 << code);
     assert_eq!(of(&[AclOperation::ALL]), all);
+}
+
+/// A plugin that is a function of the action.
+fn plugin(decide: fn(&Action<'_>) -> AuthorizationResult) -> AuthorizerPlugin {
+    struct Rules(fn(&Action<'_>) -> AuthorizationResult);
+
+    impl Authorizer for Rules {
+        fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+            self.0(action)
+        }
+    }
+    AuthorizerPlugin::new(Rules(decide))
+}
+
+fn alice<'a>(
+    config: Option<&AuthorizerConfig>,
+    plugin: &'a AuthorizerPlugin,
+    image: &'a MetadataImage,
+) -> ClientAuthorizer<'a> {
+    ClientAuthorizer::new(config, Some(plugin), image, &Principal::user("alice"), "10.0.0.1")
+}
+
+#[test]
+fn a_plugin_replaces_the_acls_also_without_a_configuration() {
+    let (image, _) =
+        image_with_acls(&[read_permission_acl("*", "User:alice", AclPermission::ALLOW)], &[]);
+    let plugin = plugin(|action| match action.resource_name {
+        "allowed" => AuthorizationResult::Allowed,
+        "denied" => AuthorizationResult::Denied,
+        _ => AuthorizationResult::NoMatchingRule,
+    });
+    let can_read = |config| {
+        let client = alice(config, &plugin, &image);
+        ["allowed", "denied", "other"].map(|topic| client.allows_topic(AclOperation::READ, topic))
+    };
+
+    let (open, super_user) = (authorizer_config(&[], true), authorizer_config(&["alice"], false));
+    assert_eq!(can_read(None), [true, false, false]);
+    assert_eq!(can_read(Some(&open)), [true, false, true]);
+    assert_eq!(can_read(Some(&super_user)), [true, true, true]);
+}
+
+#[test]
+fn only_acls_make_an_observer_or_a_worker() {
+    let (no_acls, allows_all) =
+        (MetadataImage::default(), plugin(|_| AuthorizationResult::Allowed));
+    let client = alice(None, &allows_all, &no_acls);
+    assert!(!client.allows_observer() && !client.allows_worker(NodeId(7)));
+
+    let acl = read_permission_acl(super::OBSERVER_RESOURCE, "User:alice", AclPermission::ALLOW);
+    let (image, _) = image_with_acls(&[acl], &[]);
+    assert!(alice(None, &plugin(|_| AuthorizationResult::Denied), &image).allows_observer());
+}
+
+#[test]
+fn a_panic_of_a_plugin_denies_and_is_reported_once() {
+    let (image, open) = (MetadataImage::default(), authorizer_config(&[], true));
+    let plugin = plugin(|_| panic!("no policy"));
+    assert!(!alice(Some(&open), &plugin, &image).allows_topic(AclOperation::READ, "orders"));
+
+    assert!(plugin.take_fault().is_some_and(|line| line.ends_with("no policy")));
+    assert_eq!(plugin.take_fault(), None);
 }

@@ -1,4 +1,4 @@
-//! The supported API versions and the feature levels (KIP-35, KIP-511, KIP-584).
+//! The supported API versions and the feature levels (KIP-35, KIP-511, KIP-584, KIP-1242).
 
 use quorate_types::ErrorCode;
 
@@ -6,7 +6,7 @@ use crate::codec::{Fields, Message, UnknownTags};
 
 /// Requests the supported versions; the first request of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
-#[message(key = 18, versions = 0..=4, flexible = 3)]
+#[message(key = 18, versions = 0..=5, flexible = 3)]
 pub struct ApiVersionsRequest {
     /// The name of the client library.
     #[field(since = 3, ignorable)]
@@ -14,6 +14,12 @@ pub struct ApiVersionsRequest {
     /// The version of the client library.
     #[field(since = 3, ignorable)]
     pub client_software_version: String,
+    /// The cluster that the client expects at this address; null if it does not know.
+    #[field(since = 5, default = None, ignorable)]
+    pub cluster_id: Option<String>,
+    /// The node that the client expects at this address; -1 if it does not know. It names both or neither.
+    #[field(since = 5, default = -1, ignorable)]
+    pub node_id: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -31,7 +37,7 @@ impl ApiVersionsRequest {
 
 /// The API versions and the features.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
-#[message(key = 18, versions = 0..=4, flexible = 3)]
+#[message(key = 18, versions = 0..=5, flexible = 3)]
 pub struct ApiVersionsResponse {
     /// The error code.
     pub error_code: ErrorCode,

@@ -182,6 +182,21 @@ fn a_leader_is_elected_within_a_few_election_timeouts() {
     }
 }
 
+/// Kafka's DescribeQuorumRequestTest expects this.
+#[test]
+fn static_voters_have_no_directory_in_the_response_to_describe_quorum() {
+    let mut node = TestNode::new();
+    node.become_leader();
+    node.receive_fetch(2, 1, 1);
+
+    let response = node.send_request(rpc::Request::DescribeQuorum);
+    let Some(rpc::Response::DescribeQuorum(response)) = response else {
+        panic!("unexpected response: {response:?}");
+    };
+    let directories: Vec<_> = response.voters.iter().map(|it| it.replica.directory).collect();
+    assert_eq!(directories, [None; 3]);
+}
+
 #[test]
 fn a_follower_without_progress_is_reported() {
     let mut node = TestNode::new();

@@ -17,7 +17,7 @@ use crate::violation::InvariantViolation;
 
 /// A step of the cluster. Node ids start at 1, indexes of calls at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum ModelAction {
     /// A request or response arrives.
     Deliver(u8),
     /// A call fails, before or after its request was handled.
@@ -162,18 +162,18 @@ impl ClusterModel {
         &self,
         state: &ClusterState,
         may: impl Fn(EventBudget) -> bool,
-        into: &mut Vec<Action>,
+        into: &mut Vec<ModelAction>,
     ) {
         for (at, call) in (0..).zip(state.calls.iter()) {
             if !call.is_pending() {
-                into.push(Action::Deliver(at));
+                into.push(ModelAction::Deliver(at));
             }
             if call.has_caller() && may(EventBudget::Losses) {
-                into.push(Action::Lose(at));
+                into.push(ModelAction::Lose(at));
             }
             let is_requested = matches!(call.phase, CallPhase::Requested(_));
             if call.has_caller() && is_requested && may(EventBudget::Duplicates) {
-                into.push(Action::Duplicate(at));
+                into.push(ModelAction::Duplicate(at));
             }
         }
 
@@ -192,33 +192,35 @@ impl ClusterModel {
                 (true, ModelEvent::Snapshot),
             ] {
                 if is_possible && event.budget().is_none_or(&may) {
-                    into.push(Action::Event(node, event));
+                    into.push(ModelAction::Event(node, event));
                 }
             }
 
             if may(EventBudget::PeerDowns) {
-                into.extend(others.map(|other| Action::Event(node, ModelEvent::PeerDown(other))));
+                into.extend(
+                    others.map(|other| ModelAction::Event(node, ModelEvent::PeerDown(other))),
+                );
             }
             if view.leads && may(EventBudget::VoterChanges) {
-                into.extend(self.node_ids().map(|other| Action::ChangeVoter(node, other)));
+                into.extend(self.node_ids().map(|other| ModelAction::ChangeVoter(node, other)));
             }
         }
     }
 
     /// The state after an action.
-    pub fn apply(&mut self, state: &ClusterState, action: Action) -> ActionResult {
+    pub fn apply(&mut self, state: &ClusterState, action: ModelAction) -> ActionResult {
         let mut next = *state;
         match action {
-            Action::Deliver(call) => self.deliver(next, call.into()),
-            Action::Lose(call) => self.lose_message(next, call.into()),
-            Action::Duplicate(call) => {
+            ModelAction::Deliver(call) => self.deliver(next, call.into()),
+            ModelAction::Lose(call) => self.lose_message(next, call.into()),
+            ModelAction::Duplicate(call) => {
                 next.spend(EventBudget::Duplicates);
                 let from = NO_CALLER;
                 next.calls.push(OpenCall { from, ..state.calls[usize::from(call)] });
                 Ok(Some(next))
             }
 
-            Action::Event(node, event) => {
+            ModelAction::Event(node, event) => {
                 if let Some(budget) = event.budget() {
                     next.spend(budget);
                 }
@@ -228,7 +230,7 @@ impl ClusterModel {
                 self.handle_input(next, node, ModelInput::Event(event))
             }
 
-            Action::ChangeVoter(leader, node) => {
+            ModelAction::ChangeVoter(leader, node) => {
                 next.spend(EventBudget::VoterChanges);
 
                 // A voter is removed, and any other node is added.

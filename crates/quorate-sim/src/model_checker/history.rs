@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use quorate_raft::rpc;
 use quorate_types::{ErrorCode, NodeId, Offset};
 
-use super::cluster_model::{Action, ClusterModel};
+use super::cluster_model::{ClusterModel, ModelAction};
 use super::disk::Payload;
 use super::scope::{ScopeError, SearchScope};
 use super::state::{CRASHED_CALLER, CallPhase, ClusterState, OpenCall};
@@ -93,7 +93,7 @@ impl ActionHistory {
     pub(super) fn of_actions(
         cluster: &mut ClusterModel,
         first: &ClusterState,
-        actions: &[Action],
+        actions: &[ModelAction],
         violation: InvariantViolation,
     ) -> ActionHistory {
         let mut writer = HistoryWriter::new(&cluster.scope);
@@ -139,7 +139,7 @@ impl HistoryWriter {
         &mut self,
         cluster: &mut ClusterModel,
         state: &ClusterState,
-        action: Action,
+        action: ModelAction,
     ) -> Option<ClusterState> {
         let command = format_action(state, action);
         match describe_action(cluster, state, action) {
@@ -186,7 +186,7 @@ impl HistoryWriter {
 }
 
 /// The line of a step.
-fn format_action(state: &ClusterState, action: Action) -> String {
+fn format_action(state: &ClusterState, action: ModelAction) -> String {
     let of_call = |verb: &str, at: u8| {
         let at = usize::from(at);
         let OpenCall { from, to, .. } = state.calls[at];
@@ -200,13 +200,13 @@ fn format_action(state: &ClusterState, action: Action) -> String {
     };
 
     match action {
-        Action::Deliver(at) => match state.calls[usize::from(at)].phase {
+        ModelAction::Deliver(at) => match state.calls[usize::from(at)].phase {
             CallPhase::Responded(_) => of_call("response", at),
             _ => of_call("request", at),
         },
-        Action::Lose(at) => of_call("lose", at),
-        Action::Duplicate(at) => of_call("duplicate", at),
-        Action::Event(node, event) => match event {
+        ModelAction::Lose(at) => of_call("lose", at),
+        ModelAction::Duplicate(at) => of_call("duplicate", at),
+        ModelAction::Event(node, event) => match event {
             ModelEvent::Sync => format!("sync {node}"),
             ModelEvent::NextTimeout => format!("next-timeout {node}"),
             ModelEvent::Timeout => format!("timeout {node}"),
@@ -216,20 +216,25 @@ fn format_action(state: &ClusterState, action: Action) -> String {
             ModelEvent::Snapshot => format!("snapshot {node}"),
             ModelEvent::PeerDown(other) => format!("peer-down {node} {other}"),
         },
-        Action::ChangeVoter(leader, node) => format!("change-voter {leader} {node}"),
+        ModelAction::ChangeVoter(leader, node) => format!("change-voter {leader} {node}"),
     }
 }
 
 /// The step of a line.
-fn parse_action(cluster: &ClusterModel, state: &ClusterState, line: &str) -> Option<Action> {
+fn parse_action(cluster: &ClusterModel, state: &ClusterState, line: &str) -> Option<ModelAction> {
     let mut actions = Vec::new();
     cluster.actions(state, |_| true, &mut actions);
     actions.into_iter().find(|action| format_action(state, *action) == line)
 }
 
 /// The message of a step.
-fn describe_action(cluster: &ClusterModel, state: &ClusterState, action: Action) -> Option<String> {
-    let (Action::Deliver(at) | Action::Lose(at) | Action::Duplicate(at)) = action else {
+fn describe_action(
+    cluster: &ClusterModel,
+    state: &ClusterState,
+    action: ModelAction,
+) -> Option<String> {
+    let (ModelAction::Deliver(at) | ModelAction::Lose(at) | ModelAction::Duplicate(at)) = action
+    else {
         return None;
     };
     match state.calls[usize::from(at)].phase {

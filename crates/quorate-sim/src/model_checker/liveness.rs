@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::SHORT_TIMER_MAX;
-use super::cluster_model::{Action, ClusterModel};
+use super::cluster_model::{ClusterModel, ModelAction};
 use super::log::EpochLog;
 use super::scope::EventBudget;
 use super::state::{ClusterState, MAX_NODES};
@@ -84,7 +84,7 @@ impl ClusterModel {
     }
 
     /// The steps of a quiet network until a commit, or until the limits are reached.
-    pub fn quiet_steps(&mut self, state: &ClusterState) -> (Vec<Action>, CheckResult) {
+    pub fn quiet_steps(&mut self, state: &ClusterState) -> (Vec<ModelAction>, CheckResult) {
         let (mut state, mut quiet) = (*state, QuietNetwork::default());
         state.used[EventBudget::LateMessages as usize] = u8::MAX;
         let mut actions = Vec::new();
@@ -115,10 +115,10 @@ impl ClusterModel {
         &mut self,
         state: &ClusterState,
         quiet: &mut QuietNetwork,
-    ) -> Result<(Action, ClusterState), InvariantViolation> {
+    ) -> Result<(ModelAction, ClusterState), InvariantViolation> {
         let action = self.quiet_action(state, quiet);
         let next = self.apply(state, action)?.expect("the steps of a quiet network are possible");
-        if let Action::Event(node, ModelEvent::Append) = action {
+        if let ModelAction::Event(node, ModelEvent::Append) = action {
             quiet.expected = Some(self.view(next.node(node)).log);
         }
         Ok((action, next))
@@ -126,22 +126,22 @@ impl ClusterModel {
 
     /// The order is: messages arrive, disks sync, the latest leader appends a record, timers
     /// expire.
-    fn quiet_action(&self, state: &ClusterState, quiet: &mut QuietNetwork) -> Action {
+    fn quiet_action(&self, state: &ClusterState, quiet: &mut QuietNetwork) -> ModelAction {
         if let Some(call) = state.calls.iter().position(|call| !call.is_pending()) {
-            return Action::Deliver(call as u8);
+            return ModelAction::Deliver(call as u8);
         }
 
         let views: Vec<(u8, NodeView)> =
             self.node_ids().map(|node| (node, *self.view(state.node(node)))).collect();
         if let Some((node, _)) = views.iter().find(|(_, view)| view.has_unsynced_ops) {
-            return Action::Event(*node, ModelEvent::Sync);
+            return ModelAction::Event(*node, ModelEvent::Sync);
         }
 
         let leaders = views.iter().filter(|(_, view)| view.leads);
         if let Some((leader, view)) = leaders.max_by_key(|(_, view)| view.epoch)
             && !quiet.expected.is_some_and(|expected| view.log.starts_with(expected))
         {
-            return Action::Event(*leader, ModelEvent::Append);
+            return ModelAction::Event(*leader, ModelEvent::Append);
         }
 
         let next = |clocks: &[Duration], wait: &dyn Fn(&NodeView) -> Option<Duration>| {
@@ -159,7 +159,7 @@ impl ClusterModel {
             |view: &NodeView| view.time_until_timeout.filter(|wait| *wait < SHORT_TIMER_MAX);
         if is_new && let Some((at, node)) = next(&quiet.last_timeouts[0], &short) {
             quiet.last_timeouts[0][usize::from(node) - 1] = at;
-            return Action::Event(node, ModelEvent::NextTimeout);
+            return ModelAction::Event(node, ModelEvent::NextTimeout);
         }
         quiet.seen.clear();
 
@@ -170,6 +170,6 @@ impl ClusterModel {
         };
         let (at, node) = next(&quiet.last_timeouts[1], &long).expect("some node has a timer");
         quiet.last_timeouts[1][usize::from(node) - 1] = at;
-        Action::Event(node, ModelEvent::Timeout)
+        ModelAction::Event(node, ModelEvent::Timeout)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt;
 
-use super::cluster_model::{Action, ClusterModel};
+use super::cluster_model::{ClusterModel, ModelAction};
 use super::fingerprint::mix_hash;
 use super::history::ActionHistory;
 use super::invariants::Coverage;
@@ -84,7 +84,7 @@ struct Search {
     /// The states found so far, and the used budgets of each.
     found: HashMap<u64, u64, KeyHashing>,
     /// For each state the previous one, and the action between them. The first state has none.
-    predecessors: Vec<(u32, Option<Action>)>,
+    predecessors: Vec<(u32, Option<ModelAction>)>,
     recovering: RecoveringStates,
 }
 
@@ -167,7 +167,7 @@ impl Search {
     }
 
     /// The actions from the first state to another.
-    fn path_to(&self, mut state: u32) -> Vec<Action> {
+    fn path_to(&self, mut state: u32) -> Vec<ModelAction> {
         let mut actions = Vec::new();
         while let (before, Some(action)) = self.predecessors[state as usize] {
             actions.push(action);

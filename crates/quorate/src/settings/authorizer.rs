@@ -20,16 +20,27 @@ const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.Standard
 pub fn read_authorizer(settings: &Settings) -> Result<Option<AuthorizerConfig>, SettingsError> {
     match settings.text_value(AUTHORIZER_CLASS_NAME) {
         None => Ok(None),
-        Some(STANDARD_AUTHORIZER) => Ok(Some(AuthorizerConfig {
-            super_users: parse_super_users(settings)?,
-            allow_everyone_if_no_acl_found: settings
-                .boolean_value("allow.everyone.if.no.acl.found"),
-        })),
+        Some(STANDARD_AUTHORIZER) => read_authorizer_config(settings).map(Some),
         Some(_) => Err(settings.setting_error(
             AUTHORIZER_CLASS_NAME,
-            format!("JVM classes are not supported, except the built-in {STANDARD_AUTHORIZER}"),
+            format!(
+                "JVM classes are not supported, except the built-in {STANDARD_AUTHORIZER}; for other \
+                 rules, remove this setting and build the controller with an Authorizer in Rust"
+            ),
         )),
     }
+}
+
+/// `super.users` and `allow.everyone.if.no.acl.found`, whatever `authorizer.class.name` says. Use it with an authorizer
+/// of your own.
+///
+/// # Errors
+/// Invalid principals in `super.users`.
+pub fn read_authorizer_config(settings: &Settings) -> Result<AuthorizerConfig, SettingsError> {
+    Ok(AuthorizerConfig {
+        super_users: parse_super_users(settings)?,
+        allow_everyone_if_no_acl_found: settings.boolean_value("allow.everyone.if.no.acl.found"),
+    })
 }
 
 /// Parses `super.users`: principals of the form `TYPE:NAME`, separated by semicolons.

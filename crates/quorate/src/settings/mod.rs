@@ -44,6 +44,7 @@ use self::log_directories::read_cluster_id;
 use self::node::ProcessRoles;
 
 pub use addresses::{AddressError, parse_address, parse_initial_controller};
+pub use authorizer::read_authorizer_config;
 pub use command_config::load_connection_config;
 pub use controller::{ControllerSettings, QuorumServers, voter_at};
 pub use controller_spec::{connection_limits, controller_spec};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, encode_response};
-use quorate_types::{ErrorCode, KRaftVersion, VersionRange};
+use quorate_types::{ErrorCode, KRaftVersion, NodeId, VersionRange};
 
 use super::{cache_from_log, log_with_three_brokers};
 use crate::cache::ApiVersionManager;
@@ -56,8 +56,9 @@ fn api_versions_request() -> ApiVersionsRequest {
 #[test]
 fn an_unknown_version_of_api_versions_gets_a_response_in_version_0() {
     let cache = cache_from_log(&log_with_three_brokers());
-    for (version, request) in [(5, None), (-1, None), (99, Some(api_versions_request()))] {
+    for (version, request) in [(6, None), (-1, None), (99, Some(api_versions_request()))] {
         let (encode_as, response) = cache.handle_api_versions_request(
+            NodeId(1),
             &api_version_manager(),
             version,
             request.as_ref(),
@@ -70,7 +71,7 @@ fn an_unknown_version_of_api_versions_gets_a_response_in_version_0() {
             .iter()
             .map(|api| (api.api_key, api.min_version, api.max_version))
             .collect();
-        assert_eq!(keys, [(18, 0, 4)]);
+        assert_eq!(keys, [(18, 0, 5)]);
         encode_response(18, encode_as, 1, &response).expect("encodable");
     }
 }
@@ -82,6 +83,7 @@ fn features_with_minimum_0_are_listed_from_version_4_on() {
     let cache = cache_from_log(&log);
     let names = |version| -> (Vec<String>, ApiVersionsResponse) {
         let (encode_as, response) = cache.handle_api_versions_request(
+            NodeId(1),
             &api_version_manager(),
             version,
             Some(&api_versions_request()),
@@ -115,6 +117,7 @@ fn an_invalid_client_name_is_rejected_from_version_3_on() {
             ApiVersionsRequest { client_software_name: name.to_owned(), ..api_versions_request() };
         let error = |version| {
             let result = cache.handle_api_versions_request(
+                NodeId(1),
                 &api_version_manager(),
                 version,
                 Some(&request),
@@ -125,5 +128,32 @@ fn an_invalid_client_name_is_rejected_from_version_3_on() {
         assert_eq!(error(2), ErrorCode::None, "{name:?}");
         assert_eq!(error(3), ErrorCode::InvalidRequest, "{name:?}");
         assert_eq!(error(4), ErrorCode::InvalidRequest, "{name:?}");
+    }
+}
+
+/// The expected results are those of Kafka 4.4.
+#[test]
+fn a_client_that_expects_another_broker_must_bootstrap_again() {
+    let cache = cache_from_log(&log_with_three_brokers());
+    let ours = Some(cache.cluster_id());
+    for (cluster_id, node_id, expected) in [
+        (None, -1, ErrorCode::None),
+        (ours, 1, ErrorCode::None),
+        (ours, 2, ErrorCode::RebootstrapRequired),
+        (Some("another"), 1, ErrorCode::RebootstrapRequired),
+        (ours, -1, ErrorCode::InvalidRequest),
+        (None, 1, ErrorCode::InvalidRequest),
+    ] {
+        let cluster_id = cluster_id.map(str::to_owned);
+        let request = ApiVersionsRequest { cluster_id, node_id, ..api_versions_request() };
+        let (version, response) = cache.handle_api_versions_request(
+            NodeId(1),
+            &api_version_manager(),
+            5,
+            Some(&request),
+            KRaftVersion(1),
+        );
+        assert_eq!((version, response.error_code), (5, expected), "{request:?}");
+        assert_eq!(response.api_keys.is_empty(), expected != ErrorCode::None);
     }
 }

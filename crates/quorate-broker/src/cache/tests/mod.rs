@@ -4,6 +4,9 @@ mod api_versions;
 mod recorded_responses;
 mod topic_pages;
 
+use quorate_metadata::authorizer::{
+    Action, AuthorizationResult, Authorizer, AuthorizerPlugin, Principal,
+};
 use quorate_protocol::messages::metadata::{
     MetadataRequestTopic, MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -255,16 +258,11 @@ fn a_null_topic_list_requests_all_topics_and_an_empty_one_only_in_version_0() {
 struct RestrictedAuthorizer;
 
 impl Authorizer for RestrictedAuthorizer {
-    fn can_describe_topic(&self, topic: &str) -> bool {
-        topic == "orders" || topic == "new"
-    }
-
-    fn can_create_topic(&self, _topic: &str) -> bool {
-        false
-    }
-
-    fn can_describe_cluster(&self) -> bool {
-        false
+    fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        match (action.operation, action.resource_name) {
+            (AclOperation::DESCRIBE, "orders" | "new") => AuthorizationResult::Allowed,
+            _ => AuthorizationResult::Denied,
+        }
     }
 }
 
@@ -272,8 +270,10 @@ impl Authorizer for RestrictedAuthorizer {
 fn topics_that_a_client_may_not_describe_have_no_details() {
     let mut log = log_with_three_brokers();
     log.add_topic(2, "secret").add_partition(2, 0, &[1], &[1]);
-    let client =
-        ClientContext { listener: PLAINTEXT, api_version: 13, authorizer: &RestrictedAuthorizer };
+    let (plugin, image) = (AuthorizerPlugin::new(RestrictedAuthorizer), MetadataImage::default());
+    let authorizer =
+        ClientAuthorizer::new(None, Some(&plugin), &image, &Principal::anonymous(), "");
+    let client = ClientContext { listener: PLAINTEXT, api_version: 13, authorizer };
     let all = MetadataRequest { topics: None, ..Default::default() };
     let result = request_metadata(&log, &client, &all);
     assert_eq!(topic_errors(&result.response.topics), [(Some("orders"), ErrorCode::None)]);
@@ -308,9 +308,9 @@ fn authorized_operations_are_returned_on_request() {
     };
     let rows = [
         (7, AUTHORIZED_OPERATIONS_OMITTED, AUTHORIZED_OPERATIONS_OMITTED),
-        (8, operations::CLUSTER, operations::TOPIC_OPERATIONS),
-        (10, operations::CLUSTER, operations::TOPIC_OPERATIONS),
-        (11, AUTHORIZED_OPERATIONS_OMITTED, operations::TOPIC_OPERATIONS),
+        (8, 8096, 3576),
+        (10, 8096, 3576),
+        (11, AUTHORIZED_OPERATIONS_OMITTED, 3576),
     ];
     for (version, cluster, topic) in rows {
         let response =
@@ -319,7 +319,6 @@ fn authorized_operations_are_returned_on_request() {
         assert_eq!(response.cluster_authorized_operations, cluster, "version {version}");
         assert_eq!(response.topics[0].topic_authorized_operations, topic);
     }
-    assert_eq!((operations::TOPIC_OPERATIONS, operations::CLUSTER), (3576, 8096));
 }
 
 #[test]

@@ -4,10 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_broker::cache::{Authorizer, operations};
 use quorate_kafka::configs::TopicConfigResolver;
 use quorate_metadata::authorizer::{CLUSTER_NAME, ClientAuthorizer, Principal};
-use quorate_metadata::{AclOperation, AclPermission, MetadataImage, ResourceType};
+use quorate_metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate_protocol::codec::{DecodeError, EncodeError, Reader};
 use quorate_protocol::messages::{ApiKey, Request, RequestHeader, Response};
 use quorate_types::MonoTime;
@@ -128,8 +127,7 @@ impl ClientRequest {
     /// All permissions of the client. Its checks report no denial, so use it to filter a listing, or to try a permission
     /// that has an alternative.
     pub fn authorizer(&self) -> ClientAuthorizer<'_> {
-        let config = self.router.config.authorizer.as_ref();
-        ClientAuthorizer::new(config, self.metadata(), &self.client.principal, &self.client.host)
+        self.router.authorizer_for(&self.client)
     }
 
     /// Whether the client may perform `operation` on a resource, such as a group. A denial is reported.
@@ -180,19 +178,9 @@ impl ClientRequest {
     /// respond with `CLUSTER_AUTHORIZATION_FAILED`.
     pub fn can_init_producer_id(&self) -> bool {
         let authorizer = self.authorizer();
-        if authorizer.allows_cluster(AclOperation::IDEMPOTENT_WRITE) {
-            return true;
-        }
-
-        // The topic need not exist yet, so the names and prefixes of the ACLs are tried. No topic has the empty
-        // name, so it stands for the topics that only `*` or no ACL covers.
-        let acls = self.metadata().acls().iter().map(|(_, acl)| acl);
-        let names = acls
-            .filter(|acl| acl.resource_type == ResourceType::TOPIC)
-            .filter(|acl| acl.permission == AclPermission::ALLOW)
-            .map(|acl| &*acl.resource_name);
-        let can_write = |name| authorizer.allows_topic(AclOperation::WRITE, name);
-        if [""].into_iter().chain(names).any(can_write) {
+        if authorizer.allows_cluster(AclOperation::IDEMPOTENT_WRITE)
+            || authorizer.allows_any_topic(AclOperation::WRITE)
+        {
             return true;
         }
 
@@ -208,34 +196,5 @@ impl fmt::Debug for ClientRequest {
             .field("header", &self.header)
             .field("client", &self.client)
             .finish_non_exhaustive()
-    }
-}
-
-/// The ACLs of a client, for the metadata cache.
-pub(super) struct CacheAuthorizer<'a>(pub(super) ClientAuthorizer<'a>);
-
-impl Authorizer for CacheAuthorizer<'_> {
-    fn can_describe_topic(&self, topic: &str) -> bool {
-        self.0.allows_topic(AclOperation::DESCRIBE, topic)
-    }
-
-    fn can_create_topic(&self, topic: &str) -> bool {
-        self.0.allows_cluster(AclOperation::CREATE)
-            || self.0.allows_topic(AclOperation::CREATE, topic)
-    }
-
-    fn can_describe_cluster(&self) -> bool {
-        self.0.allows_cluster(AclOperation::DESCRIBE)
-    }
-
-    fn topic_authorized_operations(&self, topic: &str) -> i32 {
-        (0..=AclOperation::TWO_PHASE_COMMIT.0)
-            .filter(|code| operations::TOPIC_OPERATIONS & 1 << code != 0)
-            .filter(|code| self.0.allows_topic(AclOperation(*code), topic))
-            .fold(0, |bits, code| bits | 1 << code)
-    }
-
-    fn cluster_authorized_operations(&self) -> i32 {
-        self.0.cluster_operations()
     }
 }

@@ -10,7 +10,6 @@ use quorate_protocol::messages::{
 };
 use quorate_types::{ErrorCode, Rng};
 
-use super::client_request::CacheAuthorizer;
 use super::denials::report_denials_in_response;
 use super::describe_security::{
     describe_client_quotas, describe_delegation_tokens, describe_scram_credentials,
@@ -62,7 +61,7 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
             Some(ErrorCode::DelegationTokenRequestNotAllowed.into())
         }
 
-        ApiKey::DescribeAcls if request.router.config.authorizer.is_none() => {
+        ApiKey::DescribeAcls if !request.router.config.has_authorizer() => {
             Some(no_authorizer_error(ApiKey::DescribeAcls))
         }
         ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials
@@ -114,10 +113,9 @@ fn dispatch_request(
     rng: &mut Rng,
 ) -> Result<LocalResponse, SessionError> {
     let (cache, image) = (&request.router.cache, request.metadata());
-    let authorizer = CacheAuthorizer(request.authorizer());
+    let authorizer = request.authorizer();
     let api_version = request.version();
-    let client =
-        ClientContext { listener: request.listener(), api_version, authorizer: &authorizer };
+    let client = ClientContext { listener: request.listener(), api_version, authorizer };
 
     let mut creation = None;
     let response: Response = match decoded {
@@ -133,7 +131,7 @@ fn dispatch_request(
         Request::DescribeConfigs(body) => describe_broker_configs(request, &body).into(),
         Request::DescribeAcls(body) => describe_acls(image.acls(), &body).into(),
         Request::DescribeClientQuotas(body) => {
-            describe_client_quotas(image, &authorizer.0, &body).into()
+            describe_client_quotas(image, &client.authorizer, &body).into()
         }
         Request::DescribeUserScramCredentials(body) => {
             describe_scram_credentials(image, &body).into()
@@ -143,7 +141,7 @@ fn dispatch_request(
         _ => return Err(unsupported(request)),
     };
 
-    report_denials_in_response(request, &authorizer.0, &response);
+    report_denials_in_response(request, &client.authorizer, &response);
     Ok(LocalResponse { header: request.header.clone(), response, creation })
 }
 
@@ -154,6 +152,7 @@ fn api_versions(request: &ClientRequest) -> LocalResponse {
     };
     let router = &request.router;
     let (api_version, response) = router.cache.handle_api_versions_request(
+        router.node,
         &router.apis,
         request.version(),
         body.as_ref(),

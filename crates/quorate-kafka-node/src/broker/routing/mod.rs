@@ -25,7 +25,7 @@ use std::sync::Arc;
 use quorate_broker::cache::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
 use quorate_kafka::configs::{NodeSetting, TopicConfigKeys};
-use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_metadata::authorizer::{AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer};
 use quorate_protocol::messages::ApiKey;
 use quorate_sasl::SaslConfig;
 use quorate_types::{KRaftVersion, NodeId, Secret, VersionRange};
@@ -59,8 +59,10 @@ pub struct RouterConfig {
     pub served_apis: BTreeMap<ApiKey, VersionRange>,
     /// The listeners whose clients must log in, by name.
     pub sasl_listeners: BTreeMap<String, SaslConfig>,
-    /// The authorizer; `None` if every request is allowed.
+    /// The settings of the authorizer. Without them and without a plugin, every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
+    /// An authorizer that replaces the standard one.
+    pub authorizer_plugin: Option<AuthorizerPlugin>,
     /// `delegation.token.secret.key`. Without it, nobody can log in with a delegation token.
     pub token_key: Option<Secret>,
     /// The broker's settings as DescribeConfigs returns them.
@@ -70,6 +72,10 @@ pub struct RouterConfig {
 }
 
 impl RouterConfig {
+    fn has_authorizer(&self) -> bool {
+        self.authorizer.is_some() || self.authorizer_plugin.is_some()
+    }
+
     /// Whether the storage handles an API.
     fn is_served(&self, api: ApiKey) -> bool {
         !is_connection_api(api) && self.served_apis.contains_key(&api)
@@ -105,6 +111,21 @@ pub struct RequestRouter {
 }
 
 impl RequestRouter {
+    fn authorizer_for<'a>(
+        &'a self,
+        client: &'a client_request::ConnectedClient,
+    ) -> ClientAuthorizer<'a> {
+        let (config, plugin) = (&self.config.authorizer, &self.config.authorizer_plugin);
+        let image = self.cache.image();
+        ClientAuthorizer::new(
+            config.as_ref(),
+            plugin.as_ref(),
+            image,
+            &client.principal,
+            &client.host,
+        )
+    }
+
     /// The metadata that requests are answered from.
     pub fn metadata_cache(&self) -> &MetadataCache {
         &self.cache

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_metadata::AclOperation;
-use quorate_metadata::authorizer::{ClientAuthorizer, Principal};
+use quorate_metadata::authorizer::Principal;
 use quorate_node::io::Now;
 use quorate_protocol::codec::{DecodeError, EncodeError, Reader};
 use quorate_protocol::messages::{ApiKey, RequestHeader, Response};
@@ -159,9 +159,7 @@ impl ClientSession {
 
     /// Whether the client may fetch as a follower. This reports no denial.
     pub fn can_replicate(&self, router: &RequestRouter) -> bool {
-        let (config, image) = (router.config.authorizer.as_ref(), router.cache.image());
-        ClientAuthorizer::new(config, image, &self.client.principal, &self.client.host)
-            .allows_cluster(AclOperation::CLUSTER_ACTION)
+        router.authorizer_for(&self.client).allows_cluster(AclOperation::CLUSTER_ACTION)
     }
 
     /// Decides what to do with a frame, which has no length prefix.

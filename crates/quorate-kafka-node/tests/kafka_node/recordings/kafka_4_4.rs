@@ -29,9 +29,13 @@ pub fn update_created_topic(topic: &mut CreatableTopicResult) {
     configs.sort_by(|one, other| one.name.cmp(&other.name));
 }
 
-/// Updates the ApiVersions response of a controller. Responses of brokers stay as they are.
+/// Updates an ApiVersions response. Only controllers list BrokerHeartbeat and UnregisterController.
 pub fn update_api_versions(response: &mut ApiVersionsResponse) {
     let listed = |key: ApiKey| move |api: &&mut ApiVersion| api.api_key == key.code();
+    if let Some(api_versions) = response.api_keys.iter_mut().find(listed(ApiKey::ApiVersions)) {
+        api_versions.max_version = 5;
+    }
+
     let heartbeat = response.api_keys.iter_mut().find(listed(ApiKey::BrokerHeartbeat));
     if let Some(heartbeat) = heartbeat.filter(|api| api.max_version < 2) {
         heartbeat.max_version = 2;

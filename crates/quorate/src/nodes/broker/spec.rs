@@ -11,6 +11,7 @@ use quorate_broker::replicas::ReplicaStorage;
 use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::ApiKey;
@@ -190,6 +191,14 @@ impl BrokerSpec {
         let (min, max) = versions.into_inner();
         // A known API can also be named by its key.
         self.router.served_apis.insert(ApiKey::from_code(api.code()), VersionRange { min, max });
+        self
+    }
+
+    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization, with the super
+    /// users in `router.authorizer`. Controllers check the forwarded requests, so give them the same authorizer with
+    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer).
+    pub fn authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
+        self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self
     }
 

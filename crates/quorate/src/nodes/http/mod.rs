@@ -78,7 +78,7 @@ impl ControllerHttp {
         server.set_starting("the controller reads its log");
 
         // The listener has no authentication, so it would reveal what ACLs hide.
-        let shows_names = spec.status_page_names.unwrap_or(spec.settings.authorizer.is_none());
+        let shows_names = spec.status_page_names.unwrap_or(!spec.settings.has_authorizer());
         let changes = Arc::new(Mutex::new(ChangeLog::new(shows_names)));
         let page = StatusPage {
             node: spec.node,

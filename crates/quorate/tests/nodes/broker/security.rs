@@ -1,9 +1,11 @@
 //! TLS, SASL and ACLs between clients, brokers and controllers.
 
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
+use quorate::kafka::{AuthorizerConfig, Plugins, Principal};
 use quorate::kafka_node::events::KafkaEvent;
-use quorate::metadata::{AclOperation, ResourceType};
+use quorate::metadata::{AclOperation, MetadataImage, ResourceType};
+use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate::protocol::messages::describe_topic_partitions::TopicRequest;
@@ -125,6 +127,60 @@ fn acls_apply_to_served_answered_and_forwarded_requests() {
     assert_eq!(describe("orders"), denied);
     allow(AclOperation::CREATE);
     assert!(eventually(|| describe("orders") == ErrorCode::None));
+}
+
+/// Gives alice the topics that begin with her name, and leaves the others to the ACLs.
+struct OwnerAuthorizer;
+
+impl Authorizer for OwnerAuthorizer {
+    fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult {
+        assert_ne!(action.resource_name, "bug", "the policy is broken");
+        if action.principal == "User:alice" && action.resource_name.starts_with("alice.") {
+            return AuthorizationResult::Allowed;
+        }
+        StandardAuthorizer.authorize(action, metadata)
+    }
+}
+
+#[test]
+fn an_own_authorizer_decides_served_answered_and_forwarded_requests() {
+    let data = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::new(1);
+    let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
+        use_tls_and_sasl(spec);
+        spec.settings.authorizer = authorizer();
+        spec.settings.plugins = Plugins::default().with_authorizer(OwnerAuthorizer);
+    });
+
+    let faults = Arc::new(Mutex::new(Vec::new()));
+    let collected = faults.clone();
+    let spec = secure_spec(&cluster, data.path()).authorizer(OwnerAuthorizer);
+    let spec = spec.on_event(move |event| {
+        if let KafkaEvent::Node(NodeEvent::Fault(text)) = event {
+            collected.lock().push(text);
+        }
+    });
+    let broker = start_secure_broker(&cluster, spec);
+    let [admin, alice] =
+        ["quorum", "alice"].map(|user| log_in(broker.address().unwrap(), plain(user)).unwrap());
+
+    let denied = ErrorCode::TopicAuthorizationFailed;
+    let describe = |topic| alice.send(&metadata_request(topic)).unwrap().topics[0].error_code;
+    assert_eq!(create_topic(&alice, "alice.orders", &[4]), ErrorCode::None);
+    assert!(eventually(|| describe("alice.orders") == ErrorCode::None));
+    assert_eq!(produce(&alice, "alice.orders").0, ErrorCode::None);
+
+    // A panic denies one action. The connection and both nodes go on.
+    for topic in ["bob.orders", "bug"] {
+        assert_eq!(create_topic(&alice, topic, &[4]), denied);
+        assert_eq!(describe(topic), denied);
+        assert_eq!(produce(&alice, topic).0, denied);
+    }
+    assert!(eventually(|| faults.lock().iter().any(|it| it.contains("the policy is broken"))));
+
+    let acl = allow_request("User:alice", AclOperation::WRITE, (ResourceType::TOPIC, "bob.orders"));
+    assert_eq!(admin.send(&acl).unwrap().results[0].error_code, ErrorCode::None);
+    assert!(eventually(|| produce(&alice, "bob.orders").0 == ErrorCode::None));
 }
 
 /// Starts a secure broker that collects the lines of its denials, and those with the numbers of suppressed ones.

@@ -1,0 +1,108 @@
+//! The trait for authorizers, and the containment of their panics.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_types::{Panic, catch_panic};
+
+use crate::{AclOperation, MetadataImage, ResourceType};
+
+/// Decides what clients may do (`authorizer.class.name`). The default is the
+/// [`StandardAuthorizer`](super::StandardAuthorizer), to which your own can leave any action.
+///
+/// It is not asked in two cases:
+///
+/// - **Super users** may do everything. Make controllers and brokers super users, so that a wrong policy cannot stop the
+///   quorum. Until a node has loaded its metadata, it serves only them.
+/// - **Topic names that begin with `quorate:`** stand for the permissions of [observers](super::OBSERVER_RESOURCE) and
+///   workers, and only ACLs grant them. A rule for all topics would otherwise reveal the credentials in the log.
+///
+/// A request can cause many calls, such as one for each topic of the cluster, and a controller makes them on the thread
+/// that also runs Raft. So an authorizer must not block: load policies in the background, and decide from memory.
+/// A panic denies the action, and the node reports it.
+pub trait Authorizer: Send + Sync {
+    /// Decides one action. `metadata` is that of the node, with the ACLs and the tables of a manager.
+    fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult;
+}
+
+/// An operation that a client requests on a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Action<'a> {
+    /// The client, written as in ACLs: `User:alice`. For a forwarded request it is the broker's client.
+    pub principal: &'a str,
+    /// The client's IP address, written as in ACLs: `10.0.0.1` or `0:0:0:0:0:0:0:1`.
+    pub host: &'a str,
+    /// The operation. None implies another: a producer needs DESCRIBE on its topic too.
+    pub operation: AclOperation,
+    /// The type of the resource.
+    pub resource_type: ResourceType,
+    /// The name of the resource, which need not exist or be valid. The cluster is [`CLUSTER_NAME`](super::CLUSTER_NAME).
+    pub resource_name: &'a str,
+}
+
+impl<'a> Action<'a> {
+    /// An action, for example to test an authorizer.
+    pub fn new(
+        principal: &'a str,
+        host: &'a str,
+        operation: AclOperation,
+        resource_type: ResourceType,
+        resource_name: &'a str,
+    ) -> Action<'a> {
+        Action { principal, host, operation, resource_type, resource_name }
+    }
+}
+
+/// The decision of an [`Authorizer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AuthorizationResult {
+    /// The client may perform the action.
+    Allowed,
+    /// It may not.
+    Denied,
+    /// No rule covers the resource. The action is denied, unless `allow.everyone.if.no.acl.found` is set.
+    NoMatchingRule,
+}
+
+/// A user's [`Authorizer`] as a node holds it. Clones share it.
+#[derive(Clone)]
+pub struct AuthorizerPlugin {
+    authorizer: Arc<dyn Authorizer>,
+    /// Only the latest panic is kept, so that a flood of requests fills no queue.
+    unreported_panic: Arc<Mutex<Option<Panic>>>,
+}
+
+impl AuthorizerPlugin {
+    /// Wraps an authorizer.
+    pub fn new(authorizer: impl Authorizer + 'static) -> AuthorizerPlugin {
+        AuthorizerPlugin { authorizer: Arc::new(authorizer), unreported_panic: Arc::default() }
+    }
+
+    /// A line for the log, if the authorizer has panicked since the last call.
+    pub fn take_fault(&self) -> Option<String> {
+        let panic = self.unreported_panic().take()?;
+        Some(format!("an action was denied because the authorizer {panic}"))
+    }
+
+    pub(super) fn authorize(
+        &self,
+        action: &Action<'_>,
+        metadata: &MetadataImage,
+    ) -> AuthorizationResult {
+        catch_panic(|| self.authorizer.authorize(action, metadata)).unwrap_or_else(|panic| {
+            *self.unreported_panic() = Some(panic);
+            AuthorizationResult::Denied
+        })
+    }
+
+    fn unreported_panic(&self) -> MutexGuard<'_, Option<Panic>> {
+        self.unreported_panic.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for AuthorizerPlugin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthorizerPlugin").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,34 @@
+//! The `quorate` binary with an authorizer of your own: each team owns the names that begin with its own.
+//!
+//! ```text
+//! cargo build --release --example custom_authorizer
+//! custom_authorizer format --config controller.properties --cluster-id ID --standalone
+//! custom_authorizer start controller.properties
+//! ```
+//!
+//! Name the controllers, the brokers and the administrators in `super.users`.
+
+use std::process::ExitCode;
+
+use quorate::kafka::Plugins;
+use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
+use quorate::metadata::{MetadataImage, ResourceType};
+
+fn main() -> ExitCode {
+    quorate_cli::run(Plugins::default().with_authorizer(TeamAuthorizer))
+}
+
+/// `User:shop` may do everything with the topic or the group `shop.orders`. ACLs let other teams use them.
+struct TeamAuthorizer;
+
+impl Authorizer for TeamAuthorizer {
+    fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult {
+        let has_owner = matches!(action.resource_type, ResourceType::TOPIC | ResourceType::GROUP);
+        let owner = action.resource_name.split_once('.').map(|(team, _)| format!("User:{team}"));
+        if has_owner && owner.as_deref() == Some(action.principal) {
+            return AuthorizationResult::Allowed;
+        }
+
+        StandardAuthorizer.authorize(action, metadata)
+    }
+}
