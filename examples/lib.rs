@@ -1,4 +1,4 @@
-//! Examples of the quorate crates. Run one with `cargo run --release --example NAME`. The examples of this package build
-//! faster with `-p quorate-examples`, because cargo then leaves out the features of the program `quorate`.
+//! Examples of the quorate crates. Run one with `cargo run --example NAME`. Those without `required-features` in
+//! `Cargo.toml` build faster with `-p quorate-examples --no-default-features`.
 
 pub mod broker;

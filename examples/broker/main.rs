@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! quorate format --config broker.properties --cluster-id ID
-//! cargo run --release -p quorate-cli --example broker -- broker.properties
+//! cargo run --release --example broker -- broker.properties
 //! ```
 //!
 //! `mod.rs` beside this file says what it does, and what it leaves out.

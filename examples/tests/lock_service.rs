@@ -1,9 +1,16 @@
 //! The example `lock_service` keeps its locks when replicas are killed.
 #![allow(clippy::disallowed_methods)] // The test waits and measures time.
 
-use std::path::{Path, PathBuf};
+mod common;
+#[allow(dead_code, reason = "only its tests run")]
+#[path = "../lock_service.rs"]
+mod example;
+
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use common::program;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -17,31 +24,16 @@ impl Drop for Replica {
     }
 }
 
-fn program() -> PathBuf {
-    let test = std::env::current_exe().expect("the path of the test");
-    let profile = test.parent().and_then(Path::parent);
-    profile.expect("a test in <profile>/deps").join("examples/lock_service")
-}
-
-/// Builds the program. `cargo test` builds only the tests in it.
-fn build() {
-    let mut command = Command::new(env!("CARGO"));
-    command.args(["build", "--quiet", "--package", "quorate-service", "--example", "lock_service"]);
-    if !cfg!(debug_assertions) {
-        command.arg("--release");
-    }
-    assert!(command.status().is_ok_and(|status| status.success()), "the program is not built");
-}
-
 fn start(data: &Path, id: usize) -> Replica {
-    let mut command = Command::new(program());
+    let mut command = Command::new(program("lock_service"));
     command.args(["serve", &id.to_string()]).arg(data.join(id.to_string()));
     Replica(command.stdout(Stdio::null()).spawn().expect("the program starts"))
 }
 
 /// Runs a request; returns the exit code and the response.
 fn request(arguments: &[&str]) -> (Option<i32>, String) {
-    let output = Command::new(program()).args(arguments).output().expect("the program runs");
+    let output =
+        Command::new(program("lock_service")).args(arguments).output().expect("the program runs");
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -59,7 +51,6 @@ fn acquire(lock: &str) -> Duration {
 
 #[test]
 fn locks_survive_the_kill_of_one_replica_and_of_all() {
-    build();
     let data = tempfile::tempdir().expect("a directory");
     let mut replicas: Vec<Replica> = (1..=3).map(|id| start(data.path(), id)).collect();
     acquire("first");

@@ -39,7 +39,8 @@ impl Deployment {
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(self.directory.path());
         shell.env("CONTROLLERS", &self.controllers).env("ROUTER", program("secure_manager"));
-        shell.env("QUORATE", env!("CARGO_BIN_EXE_quorate"));
+        // That example has all subcommands of the `quorate` binary, which is in another package.
+        shell.env("QUORATE", program("custom_controller"));
         shell
     }
 

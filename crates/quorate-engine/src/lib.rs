@@ -29,8 +29,8 @@
 //!   Responses to committed commands are still sent, the other commands fail with
 //!   [`CommandError::OutcomeUnknown`].
 //!
-//! A node that only follows the log needs no engine but an [`AppliedState`]. [`SingleNode`] is a cluster of
-//! one for tests of a controller.
+//! A node that only follows the log needs no engine but an [`AppliedState`]. With the feature `test-util`,
+//! `SingleNode` is a cluster of one for tests of a controller.
 //!
 //! # Example
 //!
@@ -126,6 +126,7 @@ mod output;
 mod pending_responses;
 mod proposal;
 mod round;
+#[cfg(feature = "test-util")]
 mod single_node;
 mod state_machine;
 mod stats;
@@ -139,6 +140,7 @@ pub use log::{Log, LogAppendError};
 pub use memory_log::MemoryLog;
 pub use output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 pub use proposal::{EarlyReturn, Proposal};
+#[cfg(feature = "test-util")]
 pub use single_node::SingleNode;
 pub use state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 pub use stats::EngineStats;

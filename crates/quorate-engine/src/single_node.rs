@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::memory_log::MemoryLog;
 use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 
-/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once.
+/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once. Needs the feature `test-util`.
 ///
 /// ```
 /// # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, SingleNode, ReplicatedState};

@@ -51,7 +51,7 @@ struct Message<R> {
 }
 
 /// A static quorum of voters in memory, each with a log of records `R`. The payload of a batch is
-/// its records.
+/// its records. Needs the feature `test-util`.
 ///
 /// ```
 /// use quorate_raft::InMemoryCluster;

@@ -91,7 +91,7 @@
 //! - A controller does not take the place of a voter with its id while that voter runs; see
 //!   [`IdentityConflict`].
 //!
-//! [`InMemoryCluster`] drives a quorum in memory for the tests of state machines.
+//! With the feature `test-util`, `InMemoryCluster` drives a quorum in memory for the tests of state machines.
 //!
 //! # Example
 //! Three nodes in memory elect a leader and commit ten records:
@@ -189,6 +189,7 @@ mod explain;
 mod follower;
 mod high_watermark;
 mod identity;
+#[cfg(feature = "test-util")]
 mod in_memory_cluster;
 mod io;
 mod leader;
@@ -214,6 +215,7 @@ mod votes;
 pub use config::Config;
 pub use disk_replacement::DiskReplacement;
 pub use identity::IdentityConflict;
+#[cfg(feature = "test-util")]
 pub use in_memory_cluster::{ClusterEvent, InMemoryCluster};
 pub use io::{
     Destination, DiskOp, DiskSeq, FatalError, OutboundId, RaftAppendError, RaftBatch, RaftInput,

@@ -27,8 +27,8 @@
 //!
 //! # Example
 //!
-//! A broker registers and is unfenced, and a topic is created. [`engine::SingleNode`] commits every record
-//! at once; a real controller replicates the records with Raft.
+//! A broker registers and is unfenced, and a topic is created. `engine::SingleNode` (feature `test-util`) commits
+//! every record at once; a real controller replicates the records with Raft.
 //!
 //! ```
 //! use quorate::kafka::{

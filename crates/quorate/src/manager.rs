@@ -1,17 +1,19 @@
 //! Your manager in our controller, and its client.
 //!
 //! Implement [`Manager`], and pass it to [`Plugins::with_manager`] on every controller. Test it with
-//! [`ManagerHarness`], and call it with [`ManagerClient`]. [`kafka::manager`](crate::kafka::manager) has an example,
-//! the rules and the limits.
+//! `ManagerHarness` (feature `test-util`), and call it with [`ManagerClient`].
+//! [`kafka::manager`](crate::kafka::manager) has an example, the rules and the limits.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError, ConnectionConfig};
+#[cfg(feature = "test-util")]
+pub use quorate_kafka::manager::ManagerHarness;
 pub use quorate_kafka::manager::{
-    ApiError, ConfigKey, ConfigType, ErrorCode, Manager, ManagerHarness, Plugins, RawManager,
-    Table, TopicSpec, Tx, Validator,
+    ApiError, ConfigKey, ConfigType, ErrorCode, Manager, Plugins, RawManager, Table, TopicSpec, Tx,
+    Validator,
 };
 use quorate_kafka::manager::{decode_response, encode_request, is_transient};
 use quorate_protocol::messages::CallManagerRequest;

@@ -25,7 +25,7 @@ const CLUSTER_ID: &str = "harness";
 /// Longer than the virtual time of any test, so that brokers need no heartbeats.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Kafka's controller with a manager, in memory; the [module](super) has an example.
+/// Kafka's controller with a manager, in memory; the [module](super) has an example. Needs the feature `test-util`.
 ///
 /// Records are committed at once, time passes only on request, and brokers stay alive until they are
 /// [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For crashes and partitions,

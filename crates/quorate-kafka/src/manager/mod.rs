@@ -2,7 +2,7 @@
 //!
 //! A worker of your system is a broker, a collection is a topic, and a shard is a partition. The controller
 //! registers and fences workers and elects leaders. A [`Manager`] adds the rest. It gets a [`Tx`] with which
-//! it reads and changes the metadata.
+//! it reads and changes the metadata. The last lines of this example test it, which needs the feature `test-util`.
 //!
 //! ```
 //! use quorate_kafka::manager::{ApiError, Manager, ManagerHarness, Table, TopicSpec, Tx};
@@ -64,6 +64,7 @@
 //! | the request cannot be decoded | `INVALID_REQUEST` |
 
 mod dispatch;
+#[cfg(feature = "test-util")]
 mod harness;
 mod leader_state;
 mod messages;
@@ -80,6 +81,7 @@ use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
+#[cfg(feature = "test-util")]
 pub use self::harness::ManagerHarness;
 pub(crate) use self::leader_state::UserLeaderState;
 pub use self::messages::{PAYLOAD_BYTES_MAX, decode_response, encode_request, is_transient};

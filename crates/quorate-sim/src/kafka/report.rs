@@ -47,7 +47,7 @@ impl RunReport {
         let mistakes = if options.has_mistakes { " --mistakes" } else { "" };
         let (seed, steps) = (self.seed, options.steps);
         format!(
-            "cargo run -p quorate-sim -- run --seed {seed} --steps {steps}{mistakes}{}{} --trace",
+            "cargo run -p quorate-sim -F cli -- run --seed {seed} --steps {steps}{mistakes}{}{} --trace",
             brokers.unwrap_or_default(),
             interruption.unwrap_or_default()
         )

@@ -40,7 +40,7 @@ async fn run_blocking<T: Send + 'static>(
 }
 
 /// The configuration of a client's connections with the current certificates.
-fn connection_config(security: &ClientSecurity) -> ConnectionConfig {
+pub(crate) fn connection_config(security: &ClientSecurity) -> ConnectionConfig {
     ConnectionConfig {
         #[cfg(feature = "tls")]
         tls: security.tls.as_ref().map(quorate_runtime::tls::ClientTls::client_config),

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use quorate_client::ConnectionConfig;
+use quorate_runtime::ClientSecurity;
 use quorate_types::SecurityProtocol;
 
 use super::{Settings, SettingsError, sasl, tls_settings};
@@ -32,11 +33,8 @@ fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsEr
     let has_sasl = protocol.has_sasl();
     let credentials = has_sasl.then(|| sasl::read_tool_credentials(settings));
 
-    Ok(ConnectionConfig {
-        tls: tls.transpose()?.map(|tls| tls.client_config()),
-        credentials: credentials.transpose()?,
-        ..ConnectionConfig::default()
-    })
+    let security = ClientSecurity { tls: tls.transpose()?, credentials: credentials.transpose()? };
+    Ok(crate::nodes::connection_config(&security))
 }
 
 #[cfg(test)]

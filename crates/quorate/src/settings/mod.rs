@@ -2,7 +2,7 @@
 //!
 //! Errors contain the file, the line and the allowed values, and all errors of a file are reported
 //! together. Keys for brokers are accepted, so that brokers and controllers can share a file. Unknown keys
-//! cause a warning.
+//! cause a warning. The protocols `SSL` and `SASL_SSL` are an error without the feature `tls`.
 //!
 //! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties) is all that a broker needs. The program `quorate`
 //! starts a controller in these steps: [`Settings`], [`ControllerSettings`], [`SecuritySettings`], [`open_listeners`],
@@ -18,6 +18,7 @@ mod controller_keys;
 mod controller_spec;
 mod environment;
 mod jaas;
+#[cfg(feature = "tls")]
 mod key_stores;
 mod listeners;
 mod log_directories;
@@ -28,6 +29,10 @@ mod sasl;
 mod security;
 mod setting_key;
 mod sockets;
+#[cfg(feature = "tls")]
+mod tls_settings;
+#[cfg(not(feature = "tls"))]
+#[path = "no_tls.rs"]
 mod tls_settings;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,17 @@
+//! Without the feature `tls`, settings that ask for TLS are an error. A node never falls back to plaintext.
+
+use quorate_runtime::tls::{ClientTls, ServerTls};
+
+use super::{Settings, SettingsError};
+
+pub fn read_server_tls(_: &Settings, _has_sasl: bool) -> Result<ServerTls, SettingsError> {
+    Err(missing_feature())
+}
+
+pub fn read_client_tls(_: &Settings) -> Result<ClientTls, SettingsError> {
+    Err(missing_feature())
+}
+
+fn missing_feature() -> SettingsError {
+    SettingsError::new("the protocols SSL and SASL_SSL need the feature `tls` of the crate quorate")
+}

@@ -1,0 +1,151 @@
+//! The replication and the storage of the example broker in the simulator.
+
+use std::path::PathBuf;
+
+use quorate::broker::replicas::conformance::check_replica_storage;
+use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
+use quorate::metadata::MetadataImage;
+use quorate::placement::StripedPlacer;
+use quorate::storage::vfs::{Crash, MemVfs, replace_file};
+use quorate::types::Rng;
+use quorate_sim::kafka::SourceDisk;
+use quorate_sim::kafka::test_cluster::{STORAGE_DIRECTORY, TestCluster, broker};
+use quorate_sim::violation::{CheckResult, InvariantViolation};
+
+use super::*;
+
+fn run(seed: u64) -> data::DataRunReport {
+    data::run::<SimulatedReplicas>(seed, DataRunOptions::default())
+}
+
+#[test]
+fn histories_with_data_violate_no_invariant() {
+    let (mut acknowledged, mut consumed, mut leader_changes) = (0, 0, 0);
+    for seed in 1..=16 {
+        let report = run(seed);
+        assert!(report.violation.is_none(), "{report}");
+        acknowledged += report.acknowledged;
+        consumed += report.consumed;
+        leader_changes += report.leader_changes;
+    }
+
+    // Runs without any activity would prove nothing.
+    assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
+}
+
+#[test]
+fn no_record_is_lost_in_a_disaster() {
+    for seed in 1..=Disaster::ALL.len() as u64 {
+        let report = run_with_disaster(seed, DataRunOptions { steps: 2, trace: false });
+        assert!(report.violation.is_none(), "{report}");
+    }
+}
+
+#[test]
+fn a_seed_repeats_its_history() {
+    assert_eq!(run(1).history_hash, run(1).history_hash);
+}
+
+const SCHEMAS: Table<String, String> = Table::new("schemas");
+
+/// Creates a topic with a schema, or deletes it if it exists.
+struct Toggle;
+
+impl Manager for Toggle {
+    type Request = String;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, name: String) -> Result<(), ApiError> {
+        if tx.get(SCHEMAS, &name)?.is_some() {
+            return tx.delete_topic(&name);
+        }
+        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2), &StripedPlacer)?;
+        tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())
+    }
+}
+
+struct Toggling {
+    schemas_max: usize,
+}
+
+impl data::ManagerWorkload for Toggling {
+    type Manager = Toggle;
+
+    fn plugins(&self) -> Plugins {
+        Plugins::default().with_manager(Toggle)
+    }
+
+    fn next_request(&mut self, rng: &mut Rng, _: &MetadataImage) -> String {
+        format!("collection-{}", rng.index(3))
+    }
+
+    fn check(&mut self, image: &MetadataImage) -> CheckResult {
+        let topics = image.topics().iter().filter(|it| it.name().starts_with("collection"));
+        let (topics, schemas) = (topics.count(), SCHEMAS.iter(image).count());
+        if topics != schemas || schemas > self.schemas_max {
+            let detail = format!("{topics} topics and {schemas} schemas");
+            return Err(InvariantViolation::new("the schemas are as expected", detail));
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_manager_runs_beside_the_records() {
+    let run = |seed, schemas_max| {
+        let options = DataRunOptions::default();
+        data::run_with_manager::<SimulatedReplicas>(seed, options, Toggling { schemas_max })
+    };
+    for seed in 1..=3 {
+        let report = run(seed, 3);
+        assert!(report.violation.is_none(), "{report}");
+    }
+
+    // The requests take effect, and the workload's invariant is checked.
+    assert_eq!(run(1, 0).violation.unwrap().detail, "1 topics and 1 schemas");
+}
+
+#[test]
+fn a_topic_that_a_backup_lacks_is_set_aside_and_logged() {
+    let mut cluster = TestCluster::formatted(1, 1);
+    let files = Arc::new(MemVfs::new());
+    files.create_dir_all(STORAGE_DIRECTORY.as_ref()).unwrap();
+    let of_broker = files.clone();
+    cluster.set_storage(move |_, _| Box::new(Replicas::new(of_broker.clone(), || {})));
+    cluster.start_all();
+    let active = cluster.wait_until_ready();
+    let backup = SourceDisk::Backup(cluster.disk(active).copy());
+
+    // The broker has stored a topic of a later time.
+    cluster.kill(broker(1));
+    cluster.kill(active);
+    let file = |ending| {
+        PathBuf::from(format!("{STORAGE_DIRECTORY}/topic-{}-0.{ending}", Rng::new(1).uuid()))
+    };
+    replace_file(&*files, &file("1-stray"), b"earlier").unwrap();
+    replace_file(&*files, &file("records"), b"records").unwrap();
+
+    cluster.recover(active, &[backup]);
+    cluster.start(broker(1));
+    let is_set_aside = |_: &TestCluster| files.exists(&file("2-stray"));
+    assert!(cluster.run_until(std::time::Duration::from_secs(60), is_set_aside));
+    assert_eq!(files.read_all(&file("2-stray"), 99).unwrap(), b"records");
+    assert!(format!("{:?}", cluster.events(broker(1))).contains("are set aside"));
+}
+
+#[test]
+fn the_storage_conforms() {
+    let files = MemVfs::new();
+    let directories = ["/first", "/second"].map(PathBuf::from);
+    for directory in &directories {
+        files.create_dir_all(directory).unwrap();
+    }
+
+    let start = || Replicas::new(Arc::new(files.clone()), || {});
+    let restart = |stopped| {
+        drop(stopped);
+        files.crash(Crash::LoseUnsynced);
+        start()
+    };
+    check_replica_storage(start(), restart, &directories, 1, 300).unwrap();
+}
