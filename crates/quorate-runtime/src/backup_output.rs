@@ -11,8 +11,6 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -57,7 +55,7 @@ impl BackupOutput {
         let target = follow_links(path)?;
         let metadata = fs::metadata(path).ok();
         let kind = metadata.as_ref().map(Metadata::file_type);
-        if kind.is_some_and(|kind| kind.is_dir() || kind.is_block_device()) {
+        if kind.is_some_and(|kind| kind.is_dir() || platform::is_block_device(kind)) {
             return Err(io::Error::other("it is a directory or a disk; name a file"));
         }
 
@@ -70,10 +68,12 @@ impl BackupOutput {
         }
 
         // The standard output may be a socket, which cannot be opened by its name.
-        let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        let identity = |metadata: &Metadata| (metadata.dev(), metadata.ino());
-        let is_standard_output =
-            is_dash || metadata.as_ref().map(identity) == Some(identity(&stdout.metadata()?));
+        let stdout = platform::standard_output()?;
+        let is_standard_output = match &metadata {
+            _ if is_dash => true,
+            Some(metadata) => platform::is_same_file(metadata, &stdout.metadata()?),
+            None => false,
+        };
         let file =
             if is_standard_output { stdout } else { File::options().append(true).open(path)? };
         if file.is_terminal() {
@@ -197,4 +197,44 @@ fn directory_of(path: &Path) -> &Path {
 
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     move |error| StorageError::Io { operation, path: path.to_owned(), error }
+}
+
+#[cfg(unix)]
+mod platform {
+    use std::fs::{File, FileType, Metadata};
+    use std::io;
+    use std::os::fd::AsFd;
+    use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+    pub fn standard_output() -> io::Result<File> {
+        Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
+    }
+
+    pub fn is_block_device(kind: FileType) -> bool {
+        kind.is_block_device()
+    }
+
+    pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+        (one.dev(), one.ino()) == (other.dev(), other.ino())
+    }
+}
+
+/// Only `-` names the standard output here.
+#[cfg(windows)]
+mod platform {
+    use std::fs::{File, FileType, Metadata};
+    use std::io;
+    use std::os::windows::io::AsHandle;
+
+    pub fn standard_output() -> io::Result<File> {
+        Ok(io::stdout().as_handle().try_clone_to_owned()?.into())
+    }
+
+    pub fn is_block_device(_: FileType) -> bool {
+        false
+    }
+
+    pub fn is_same_file(_: &Metadata, _: &Metadata) -> bool {
+        false
+    }
 }

@@ -50,6 +50,8 @@ pub fn bind_listener(address: &Address, options: SocketOptions) -> io::Result<Tc
 
 fn bind_address(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // On Windows this option would let a second process take the port of a running node.
+    #[cfg(unix)]
     socket.set_reuse_address(true)?;
 
     // Whether `::` includes IPv4 would otherwise depend on a setting of the system.

@@ -428,8 +428,11 @@ impl<S: StateMachine> Service<S> {
     /// If the address cannot be used, or the replica fails.
     pub async fn serve(self, address: &str) -> io::Result<()> {
         self.listen(address)?;
+        #[cfg(unix)]
         let mut terminate =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+        #[cfg(windows)]
+        let mut terminate = tokio::signal::windows::ctrl_shutdown()?;
         let failed = async {
             while !self.node.has_ended() {
                 tokio::time::sleep(LIVENESS_CHECK_INTERVAL).await;

@@ -1,19 +1,15 @@
 //! The operating system's file system.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::Path;
 use std::sync::Arc;
 
 use super::{DirEntry, LockGuard, OpenMode, Vfs, VfsFile};
 
-/// The mode of new files. Only the owner has access, since segments and snapshots contain SCRAM credentials.
-/// File names are not secret, so the mode of directories depends on the umask.
-const FILE_MODE: u32 = 0o600;
-
-/// The operating system's file system. Files are synced with `fdatasync`. Only the owner has access to new
-/// files. Files and directories that root creates get the owner of their directory.
+/// The operating system's file system. Files are synced with `fdatasync`. On Unix, only the owner has access to
+/// new files, and files and directories that root creates get the owner of their directory. On Windows, they inherit
+/// the permissions of their directory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsVfs;
 
@@ -58,7 +54,7 @@ impl Vfs for OsVfs {
         }
 
         match fs::create_dir(dir) {
-            Ok(()) => inherit_directory_owner(dir),
+            Ok(()) => platform::inherit_directory_owner(dir),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
@@ -68,7 +64,7 @@ impl Vfs for OsVfs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        platform::open_directory(dir)?.sync_all()
     }
 
     fn set_read_only(&self, path: &Path) -> io::Result<()> {
@@ -107,16 +103,13 @@ impl Vfs for OsVfs {
 }
 
 fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).mode(FILE_MODE);
+    let mut options = platform::private_file_options();
+    options.read(true).write(true);
 
     // Only a new file may change its owner. An existing name may be a link to any file of root.
     match options.clone().create_new(true).open(path) {
         Ok(file) => {
-            if let Some((user, group)) = owner_to_inherit(path) {
-                // A root without that capability keeps the file, and can use it.
-                let _ = fchown(&file, Some(user), Some(group));
-            }
+            platform::inherit_file_owner(&file, path);
             Ok(file)
         }
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -124,26 +117,6 @@ fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
         }
         Err(error) => Err(error),
     }
-}
-
-fn inherit_directory_owner(dir: &Path) {
-    if let Some((user, group)) = owner_to_inherit(dir) {
-        let _ = lchown(dir, Some(user), Some(group));
-    }
-}
-
-/// The user and the group of the directory, if root has created `path` in that of another user.
-///
-/// Operators format, recover and back up with `sudo`. The node or the nightly job, which runs as the owner of the
-/// directory, could not read those files otherwise.
-fn owner_to_inherit(path: &Path) -> Option<(u32, u32)> {
-    const ROOT: u32 = 0;
-    if fs::symlink_metadata(path).ok()?.uid() != ROOT {
-        return None;
-    }
-
-    let directory = fs::metadata(parent_directory(path).unwrap_or(Path::new("."))).ok()?;
-    (directory.uid() != ROOT).then(|| (directory.uid(), directory.gid()))
 }
 
 /// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It belongs to the
@@ -200,11 +173,11 @@ struct OsFile(File);
 
 impl VfsFile for OsFile {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(buffer, position)
+        platform::read_at(&self.0, position, buffer)
     }
 
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, position)
+        platform::write_all_at(&self.0, position, bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -220,8 +193,7 @@ impl VfsFile for OsFile {
     }
 
     fn identity(&self) -> io::Result<Option<u128>> {
-        let metadata = self.0.metadata()?;
-        Ok(Some(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino())))
+        platform::file_identity(&self.0)
     }
 }
 
@@ -239,6 +211,114 @@ impl Drop for OsLock {
 }
 
 impl LockGuard for OsLock {}
+
+#[cfg(unix)]
+mod platform {
+    use std::fs::{self, File, OpenOptions};
+    use std::io;
+    use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown, lchown};
+    use std::path::Path;
+
+    use super::parent_directory;
+
+    /// The mode of new files. Only the owner has access, since segments and snapshots contain SCRAM credentials.
+    /// File names are not secret, so the mode of directories depends on the umask.
+    const FILE_MODE: u32 = 0o600;
+
+    pub fn private_file_options() -> OpenOptions {
+        let mut options = OpenOptions::new();
+        options.mode(FILE_MODE);
+        options
+    }
+
+    pub fn open_directory(dir: &Path) -> io::Result<File> {
+        File::open(dir)
+    }
+
+    pub fn read_at(file: &File, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        file.read_at(buffer, position)
+    }
+
+    pub fn write_all_at(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
+        file.write_all_at(bytes, position)
+    }
+
+    pub fn file_identity(file: &File) -> io::Result<Option<u128>> {
+        let metadata = file.metadata()?;
+        Ok(Some(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino())))
+    }
+
+    pub fn inherit_file_owner(file: &File, path: &Path) {
+        if let Some((user, group)) = owner_to_inherit(path) {
+            // A root without that capability keeps the file, and can use it.
+            let _ = fchown(file, Some(user), Some(group));
+        }
+    }
+
+    pub fn inherit_directory_owner(dir: &Path) {
+        if let Some((user, group)) = owner_to_inherit(dir) {
+            let _ = lchown(dir, Some(user), Some(group));
+        }
+    }
+
+    /// The user and the group of the directory, if root has created `path` in that of another user.
+    ///
+    /// Operators format, recover and back up with `sudo`. The node or the nightly job, which runs as the owner of the
+    /// directory, could not read those files otherwise.
+    fn owner_to_inherit(path: &Path) -> Option<(u32, u32)> {
+        const ROOT: u32 = 0;
+        if fs::symlink_metadata(path).ok()?.uid() != ROOT {
+            return None;
+        }
+
+        let directory = fs::metadata(parent_directory(path).unwrap_or(Path::new("."))).ok()?;
+        (directory.uid() != ROOT).then(|| (directory.uid(), directory.gid()))
+    }
+}
+
+#[cfg(windows)]
+mod platform {
+    use std::fs::{File, OpenOptions};
+    use std::io;
+    use std::os::windows::fs::{FileExt, OpenOptionsExt};
+    use std::path::Path;
+
+    /// Windows opens a directory only with this flag.
+    const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
+
+    pub fn private_file_options() -> OpenOptions {
+        OpenOptions::new()
+    }
+
+    /// Only a handle with write access can be synced.
+    pub fn open_directory(dir: &Path) -> io::Result<File> {
+        OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir)
+    }
+
+    pub fn read_at(file: &File, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        file.seek_read(buffer, position)
+    }
+
+    pub fn write_all_at(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut written = 0;
+        while written < bytes.len() {
+            match file.seek_write(&bytes[written..], position + written as u64)? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                length => written += length,
+            }
+        }
+        Ok(())
+    }
+
+    /// Stable Rust cannot read the index of a file.
+    pub fn file_identity(_: &File) -> io::Result<Option<u128>> {
+        Ok(None)
+    }
+
+    pub fn inherit_file_owner(_: &File, _: &Path) {}
+
+    pub fn inherit_directory_owner(_: &Path) {}
+}
 
 #[cfg(all(test, feature = "write"))]
 mod tests {
