@@ -10,6 +10,7 @@
 //!   their headers and frames;
 //! - [`records`]: Kafka's 27 metadata records, one for users' tables, and their frame;
 //! - [`control`]: Raft's control records;
+//! - [`extensions`]: what quorate adds to Kafka's messages;
 //! - [`batch`]: record batches, version 2;
 //! - [`snapshot`]: snapshot files;
 //! - `json`, with the feature of that name: records as JSON.
@@ -64,6 +65,7 @@ extern crate self as quorate_protocol;
 pub mod batch;
 pub mod codec;
 pub mod control;
+pub mod extensions;
 #[cfg(feature = "json")]
 pub mod json;
 pub mod messages;

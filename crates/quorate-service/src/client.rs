@@ -17,7 +17,9 @@ use quorate_client::ConnectionConfig;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client_connections::ClientConnections;
-use crate::client_request::{ClientRequest, RequestAttempts, forward_timeout, is_forwarded};
+use crate::client_request::{
+    ClientRequest, RequestAttempts, decode_read_response, forward_timeout, is_forwarded,
+};
 use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::{EncodingError, StateMachine};
 
@@ -176,7 +178,7 @@ impl<S: StateMachine> Client<S> {
     /// Begins a linearizable read. Returns the offset that the state must have reached.
     pub(crate) async fn begin_linearizable_read(&self) -> Result<i64, RequestError> {
         let response = self.send(ClientRequest::Read).await?;
-        let end = str::from_utf8(&response).ok().and_then(|end| end.parse().ok());
+        let end = decode_read_response(&response);
         end.ok_or_else(|| incompatible_versions("an offset was expected".into()))
     }
 

@@ -1,13 +1,16 @@
 //! The requests of clients to replicas. Kafka's Envelope requests contain them.
 //!
-//! The first byte is the kind of the request. The service encodes its own requests and responses.
+//! Their bytes are defined in [`quorate_protocol::extensions`]. The service encodes its own requests and responses.
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
-use quorate_protocol::codec::RawTaggedField;
+use bytes::Bytes;
+use quorate_protocol::codec::{Message, Reader};
+use quorate_protocol::extensions::{
+    AttemptTimeout, Extension, ForwardedResponse, ServiceReadResponse, ServiceRequestData,
+};
 use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, Offset, Uuid};
 
 use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
 use crate::completed_requests::ServiceRequestId;
@@ -15,24 +18,17 @@ use crate::completed_requests::ServiceRequestId;
 /// The largest request, as the service has encoded it.
 pub(crate) const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The kind, the id and the flag before an encoded request.
-const SUBMIT_HEADER_BYTES: usize = 18;
+/// The bytes of a [`ServiceRequestData`] besides the largest payload.
+const SUBMIT_OVERHEAD_BYTES: usize = 27;
+
+/// The unknown tagged fields that a request may have. Each costs time on the event loop.
+const UNKNOWN_TAGS_MAX: usize = 100;
 
 /// The largest response. A replica that forwards it accepts frames of 32 MiB.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
 
 /// The error code of [`RequestError::ResponseLost`].
 pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
-
-/// The tagged field of an Envelope with the time limit of its attempt in milliseconds, if that is not the usual one.
-const ATTEMPT_TIMEOUT_TAG: u32 = 10_000;
-
-/// The empty tagged field of a response that a replica has got from the leader.
-const FORWARDED_TAG: u32 = 10_000;
-
-const SUBMIT: u8 = 0;
-const READ: u8 = 1;
-const REMOVE_VOTER: u8 = 2;
 
 /// A request to the leader. Other replicas forward it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +41,7 @@ pub(crate) enum ClientRequest {
         /// The encoded request.
         request: Bytes,
     },
-    /// Begin a linearizable read. The response is the offset that the state must have reached, as decimal text.
+    /// Begin a linearizable read. The response is the offset that the state must have reached.
     Read,
     /// Remove a voter. The response is the reason why it was rejected, or empty.
     RemoveVoter {
@@ -57,41 +53,57 @@ pub(crate) enum ClientRequest {
 
 impl ClientRequest {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = Vec::new();
-        match self {
-            ClientRequest::Submit { id, is_repeated, request } => {
-                bytes.reserve_exact(SUBMIT_HEADER_BYTES + request.len());
-                bytes.put_u8(SUBMIT);
-                bytes.put_u128(id.0);
-                bytes.put_u8(u8::from(*is_repeated));
-                bytes.put_slice(request);
+        let data = match self {
+            ClientRequest::Submit { id, is_repeated, request } => ServiceRequestData {
+                kind: ServiceRequestData::SUBMIT,
+                request_id: Uuid::from_bytes(id.0.to_be_bytes()),
+                is_retry: *is_repeated,
+                payload: request.clone(),
+                ..Default::default()
+            },
+            ClientRequest::Read => {
+                ServiceRequestData { kind: ServiceRequestData::READ, ..Default::default() }
             }
-            ClientRequest::Read => bytes.put_u8(READ),
-            ClientRequest::RemoveVoter { id, is_repeated } => {
-                bytes.put_u8(REMOVE_VOTER);
-                bytes.put_i32(*id);
-                bytes.put_u8(u8::from(*is_repeated));
-            }
-        }
-        bytes.into()
+            ClientRequest::RemoveVoter { id, is_repeated } => ServiceRequestData {
+                kind: ServiceRequestData::REMOVE_VOTER,
+                is_retry: *is_repeated,
+                voter_id: *id,
+                ..Default::default()
+            },
+        };
+        data.to_bytes(0).expect("the size of a request is checked before its first attempt")
     }
 
     /// `None` if the request is malformed.
-    pub(crate) fn decode(mut bytes: Bytes) -> Option<ClientRequest> {
-        match bytes.try_get_u8().ok()? {
-            SUBMIT => Some(ClientRequest::Submit {
-                id: ServiceRequestId(bytes.try_get_u128().ok()?),
-                is_repeated: bytes.try_get_u8().ok()? != 0,
-                request: bytes,
+    pub(crate) fn decode(bytes: Bytes) -> Option<ClientRequest> {
+        let mut reader =
+            Reader::from_shared(&bytes).share_all_bytes().with_entries_max(UNKNOWN_TAGS_MAX);
+        let data = ServiceRequestData::decode(0, &mut reader).ok()?;
+
+        match data.kind {
+            ServiceRequestData::SUBMIT => Some(ClientRequest::Submit {
+                id: ServiceRequestId(u128::from_be_bytes(*data.request_id.as_bytes())),
+                is_repeated: data.is_retry,
+                request: data.payload,
             }),
-            READ => Some(ClientRequest::Read),
-            REMOVE_VOTER => Some(ClientRequest::RemoveVoter {
-                id: bytes.try_get_i32().ok()?,
-                is_repeated: bytes.try_get_u8().ok()? != 0,
-            }),
+            ServiceRequestData::READ => Some(ClientRequest::Read),
+            ServiceRequestData::REMOVE_VOTER => {
+                Some(ClientRequest::RemoveVoter { id: data.voter_id, is_repeated: data.is_retry })
+            }
             _ => None,
         }
     }
+}
+
+/// The response to a [`ClientRequest::Read`].
+pub(crate) fn encode_read_response(end: Offset) -> Bytes {
+    let response = ServiceReadResponse { end_offset: end.0, ..Default::default() };
+    response.to_bytes(0).expect("every offset can be encoded")
+}
+
+/// The offset in the response to a [`ClientRequest::Read`].
+pub(crate) fn decode_read_response(bytes: &[u8]) -> Option<i64> {
+    Some(ServiceReadResponse::decode(0, &mut Reader::new(bytes)).ok()?.end_offset)
 }
 
 /// The attempts of a client to get a response to a request, without I/O. Several may be open at a time.
@@ -153,9 +165,8 @@ impl RequestAttempts {
 
         let mut envelope = request_envelope(self.request.encode());
         if self.attempt_timeout != ATTEMPT_TIMEOUT {
-            let millis = u32::try_from(self.attempt_timeout.as_millis()).unwrap_or(u32::MAX);
-            let data = Bytes::copy_from_slice(&millis.to_be_bytes());
-            envelope.unknown_tags.insert(RawTaggedField { tag: ATTEMPT_TIMEOUT_TAG, data });
+            let timeout_ms = i32::try_from(self.attempt_timeout.as_millis()).unwrap_or(i32::MAX);
+            AttemptTimeout { timeout_ms, ..Default::default() }.add_to(&mut envelope.unknown_tags);
         }
         (attempt, envelope)
     }
@@ -264,14 +275,14 @@ impl RequestOrigin {
 
 /// Whether an Envelope has more than any [`Client`](crate::Client) sends.
 pub(crate) fn is_too_large(envelope: &EnvelopeRequest) -> bool {
-    envelope.request_data.len() > SUBMIT_HEADER_BYTES + REQUEST_BYTES_MAX
+    envelope.request_data.len() > SUBMIT_OVERHEAD_BYTES + REQUEST_BYTES_MAX
 }
 
 /// The time limit of the attempt in an Envelope.
 pub(crate) fn attempt_timeout(envelope: &EnvelopeRequest) -> Duration {
-    let field = envelope.unknown_tags.as_slice().iter().find(|it| it.tag == ATTEMPT_TIMEOUT_TAG);
-    let millis = field.and_then(|field| field.data.clone().try_get_u32().ok());
-    millis.map_or(ATTEMPT_TIMEOUT, |millis| Duration::from_millis(millis.into()))
+    let field = AttemptTimeout::find_in(&envelope.unknown_tags);
+    let millis = field.and_then(|field| u64::try_from(field.timeout_ms).ok());
+    millis.map_or(ATTEMPT_TIMEOUT, Duration::from_millis)
 }
 
 /// How long a replica waits for the leader's response to an attempt with this time limit. The rest is for the way to
@@ -307,12 +318,12 @@ pub(crate) fn response_envelope(result: Result<Bytes, ErrorCode>) -> EnvelopeRes
 
 /// Tells the client that it does not talk to the leader.
 pub(crate) fn mark_as_forwarded(mut response: EnvelopeResponse) -> EnvelopeResponse {
-    response.unknown_tags.insert(RawTaggedField { tag: FORWARDED_TAG, data: Bytes::new() });
+    ForwardedResponse::default().add_to(&mut response.unknown_tags);
     response
 }
 
 pub(crate) fn is_forwarded(response: &EnvelopeResponse) -> bool {
-    response.unknown_tags.as_slice().iter().any(|field| field.tag == FORWARDED_TAG)
+    ForwardedResponse::find_in(&response.unknown_tags).is_some()
 }
 
 #[cfg(test)]
@@ -333,6 +344,15 @@ mod tests {
         }
         assert_eq!(ClientRequest::decode(Bytes::from_static(b"{}")), None);
         assert_eq!(ClientRequest::decode(Bytes::new()), None);
+    }
+
+    #[test]
+    fn the_largest_request_fits_and_one_more_byte_does_not() {
+        for (length, expected) in [(REQUEST_BYTES_MAX, false), (REQUEST_BYTES_MAX + 1, true)] {
+            let (id, request) = (ServiceRequestId(7), vec![0; length].into());
+            let submit = ClientRequest::Submit { id, is_repeated: false, request };
+            assert_eq!(is_too_large(&request_envelope(submit.encode())), expected);
+        }
     }
 
     #[test]

@@ -338,7 +338,7 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::ReadConfirmed { upto, end } => {
                     let later = self.pending_reads.split_off(&ReadId(upto.0 + 1));
                     for (_, to) in std::mem::replace(&mut self.pending_reads, later) {
-                        self.respond_to_client(&to, Ok(end.0.to_string().into()));
+                        self.respond_to_client(&to, Ok(client_request::encode_read_response(end)));
                     }
                 }
 

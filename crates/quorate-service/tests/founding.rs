@@ -8,6 +8,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use quorate_client::{Connection, ConnectionConfig};
+use quorate_protocol::codec::Message;
+use quorate_protocol::extensions::ServiceRequestData;
 use quorate_protocol::messages::EnvelopeRequest;
 use quorate_service::prelude::*;
 use quorate_service::{
@@ -205,12 +207,12 @@ async fn a_leader_does_not_handle_what_a_replica_of_another_deployment_forwards(
     let address = peers.to_string().replace("1@", "");
     let connection = Connection::open(&address, &ConnectionConfig::default()).await.unwrap();
 
-    const READ: &[u8] = &[1];
+    let read = ServiceRequestData { kind: ServiceRequestData::READ, ..Default::default() };
     let own = cluster_id(&directory.path().join("1"));
     for (sender, expected) in [(&*own, ErrorCode::None), ("Words.other", ErrorCode::NotController)]
     {
         let forwarded = EnvelopeRequest {
-            request_data: READ.into(),
+            request_data: read.to_bytes(0).unwrap(),
             request_principal: Some(format!("client@{sender}").into()),
             ..Default::default()
         };

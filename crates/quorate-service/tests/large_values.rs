@@ -7,6 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_client::{Connection, ConnectionConfig};
+use quorate_protocol::codec::Message;
+use quorate_protocol::extensions::ServiceRequestData;
 use quorate_protocol::messages::EnvelopeRequest;
 use quorate_service::prelude::*;
 use quorate_service::{EncodingError, ServiceRequestId, backup_from_directory, restore};
@@ -152,9 +154,10 @@ async fn many_large_responses_do_not_close_the_connection() {
 
     // The first burst meets a new connection, and the second one follows small responses.
     for bytes in [MIB, 1, 200 * 1024] {
-        // Zeros are the kind "submit", an id, and "not repeated".
-        let request = [vec![0; 18], Text::encode(&Request::Respond(bytes)).unwrap()].concat();
-        let envelope = EnvelopeRequest { request_data: request.into(), ..Default::default() };
+        let payload = Text::encode(&Request::Respond(bytes)).unwrap().into();
+        let request_data =
+            ServiceRequestData { payload, ..Default::default() }.to_bytes(0).unwrap();
+        let envelope = EnvelopeRequest { request_data, ..Default::default() };
         let mut tasks = JoinSet::new();
         for _ in 0..512 {
             let (connection, envelope) = (Arc::clone(&connection), envelope.clone());

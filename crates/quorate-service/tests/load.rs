@@ -14,6 +14,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 use std::{env, fs};
 
+use quorate_protocol::codec::Message;
+use quorate_protocol::extensions::ServiceRequestData;
 use quorate_protocol::messages::{ApiKey, ApiRequest, EnvelopeRequest, Request, RequestHeader};
 use quorate_service::prelude::*;
 use tempfile::TempDir;
@@ -148,10 +150,9 @@ impl Flood {
 
     /// Floods the replicas in turn, until the time is over or one has too much memory.
     fn run(&self, replicas: &[ReplicaProcess], time: Duration) {
-        // Zeros are the kind "submit", an id, and "not repeated".
-        let request = [vec![0; 18], Table::encode(&self.work).unwrap()].concat();
-        let envelope =
-            EnvelopeRequest { request_data: request.clone().into(), ..Default::default() };
+        let payload = Table::encode(&self.work).unwrap().into();
+        let request = ServiceRequestData { payload, ..Default::default() }.to_bytes(0).unwrap();
+        let envelope = EnvelopeRequest { request_data: request.clone(), ..Default::default() };
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
         let frame = Request::Envelope(envelope).to_frame(&header).unwrap();
         let id_start = 4 + frame.windows(19).position(|bytes| bytes == &request[..19]).unwrap() + 1;

@@ -23,11 +23,13 @@ use std::time::Duration;
 use quorate_metadata::MetadataImage;
 use quorate_node::certificates::{CertificateStatus, CertificateStore};
 use quorate_node::metrics::VoterMetrics;
+pub use quorate_protocol::extensions::{
+    HealthReport, HealthRequest, MetadataReport, ProblemData, VoterAddress,
+};
 use quorate_types::{NodeId, WallTime};
 
 pub(crate) use self::controllers::split_brain_problem;
 pub use self::controllers::{add_controller_problems, storage_problems};
-pub use self::messages::{HealthReport, HealthRequest, MetadataReport, ProblemData, VoterAddress};
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};
 pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, default_min_isr};
 pub(crate) use self::problem::format_count;

@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bytes::{Buf, BufMut, Bytes};
-use quorate_protocol::codec::{RawTaggedField, UnknownTags};
+use quorate_protocol::extensions::{
+    BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, Extension,
+};
 use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use quorate_raft::PersistentState;
 use quorate_storage::vfs::{Vfs, replace_file};
 use quorate_storage::{MetaProperties, ParseError, StorageError};
 use quorate_types::{
-    ControlRecord, DirectoryId, Endpoint, KRaftVersion, NodeId, Offset, ReplicaKey, Voter, WallTime,
+    ControlRecord, DirectoryId, Endpoint, KRaftVersion, NodeId, Offset, ReplicaKey, Uuid, Voter,
+    WallTime,
 };
 
 use crate::io::Address;
@@ -24,16 +26,8 @@ use crate::quorum::KRAFT_VERSIONS;
 /// The file with the founders, beside `meta.properties`.
 pub(crate) const FOUNDERS_FILE: &str = "founders";
 
-/// The tag of both fields. Kafka numbers its own tags from 0.
-const STATUS_TAG: u32 = 10_000;
-
-/// The maximum size of the file and of a status. Parts of both are written to the log of the node.
-const BYTES_MAX: usize = 16 * 1024;
-
-const EMPTY: u8 = 0;
-const RESTORED: u8 = 1;
-const SAVING: u8 = 2;
-const MEMBER: u8 = 3;
+/// The maximum size of the file. The voters of a status need less than three times their bytes as text.
+const BYTES_MAX: usize = 3 * BootstrapStatusResponse::BYTES_MAX;
 
 /// The first voters of a cluster, each with its address and its directory.
 pub type Founders = BTreeMap<NodeId, (Address, DirectoryId)>;
@@ -188,48 +182,71 @@ impl NodeStatus {
 
     /// Adds the status to the response to a [`StatusRequest`].
     pub fn add_to_response(&self, response: &mut ApiVersionsResponse) {
-        let mut bytes = Vec::new();
-        put_text(&mut bytes, &self.name);
-        bytes.put_i32(self.node.0);
-        put_text(&mut bytes, &self.directory.to_string());
-        put_text(&mut bytes, &peers_text(&self.peers));
+        let mut message = BootstrapStatusResponse {
+            name: self.name.clone(),
+            node_id: self.node.0,
+            directory_id: self.directory.0,
+            peers: self.peers.iter().map(|(id, address)| peer_to_wire(*id, address)).collect(),
+            ..Default::default()
+        };
 
-        match &self.state {
-            DirectoryState::Empty => bytes.put_u8(EMPTY),
+        message.state = match &self.state {
+            DirectoryState::Empty => BootstrapStatusResponse::EMPTY,
             DirectoryState::Restored { backup } => {
-                bytes.put_u8(RESTORED);
-                put_text(&mut bytes, backup);
+                message.backup = backup.clone();
+                BootstrapStatusResponse::RESTORED
             }
-            DirectoryState::Saving => bytes.put_u8(SAVING),
+            DirectoryState::Saving => BootstrapStatusResponse::SAVING,
             DirectoryState::Member(founding) => {
-                bytes.put_u8(MEMBER);
-                put_text(&mut bytes, &founding.cluster_id);
-                put_text(&mut bytes, &founders_text(&founding.founders));
+                message.cluster_id = founding.cluster_id.clone();
+                for (id, (address, directory)) in &founding.founders {
+                    let voter =
+                        BootstrapPeer { directory_id: directory.0, ..peer_to_wire(*id, address) };
+                    message.initial_voters.push(voter);
+                }
+                BootstrapStatusResponse::MEMBER
             }
-        }
-
-        response.unknown_tags.insert(RawTaggedField { tag: STATUS_TAG, data: bytes.into() });
+        };
+        message.add_to(&mut response.unknown_tags);
     }
 
-    /// Later versions may append fields, which are ignored.
-    fn decode(mut bytes: &[u8]) -> Option<NodeStatus> {
-        let bytes = &mut bytes;
-        let name = take_text(bytes)?.to_owned();
-        let node = NodeId(bytes.try_get_i32().ok()?);
-        let directory = parse_directory(take_text(bytes)?)?;
-        let peers = take_text(bytes)?.split(',').map(parse_peer).collect::<Option<_>>()?;
+    /// `None` if the message has a value that no node can have.
+    fn from_wire(message: BootstrapStatusResponse) -> Option<NodeStatus> {
+        let peers: BTreeMap<_, _> =
+            message.peers.iter().map(peer_from_wire).collect::<Option<_>>()?;
+        if peers.is_empty() {
+            return None;
+        }
 
-        let state = match bytes.try_get_u8().ok()? {
-            EMPTY => DirectoryState::Empty,
-            RESTORED => DirectoryState::Restored { backup: take_text(bytes)?.to_owned() },
-            SAVING => DirectoryState::Saving,
-            MEMBER => DirectoryState::Member(Founding {
-                cluster_id: take_text(bytes)?.to_owned(),
-                founders: parse_founders(take_text(bytes)?)?,
+        let initial_voter = |voter: &BootstrapPeer| {
+            let (id, address) = peer_from_wire(voter)?;
+            Some((id, (address, valid_directory(voter.directory_id)?)))
+        };
+        let state = match message.state {
+            BootstrapStatusResponse::EMPTY => DirectoryState::Empty,
+            BootstrapStatusResponse::RESTORED => {
+                DirectoryState::Restored { backup: message.backup }
+            }
+            BootstrapStatusResponse::SAVING => DirectoryState::Saving,
+            BootstrapStatusResponse::MEMBER => DirectoryState::Member(Founding {
+                cluster_id: message.cluster_id,
+                founders: message
+                    .initial_voters
+                    .iter()
+                    .map(initial_voter)
+                    .collect::<Option<_>>()?,
             }),
             _ => return None,
         };
-        Some(NodeStatus { name, node, directory, peers, state })
+
+        let directory = valid_directory(message.directory_id)?;
+        Some(NodeStatus {
+            name: message.name,
+            node: NodeId(message.node_id),
+            directory,
+            peers,
+            state,
+        })
     }
 }
 
@@ -244,15 +261,16 @@ impl StatusRequest {
     /// The message for the peer.
     pub fn to_request(self) -> ApiVersionsRequest {
         let mut request = ApiVersionsRequest::from_quorate();
-        let data = Bytes::copy_from_slice(&[u8::from(self.is_confirmation)]);
-        request.unknown_tags.insert(RawTaggedField { tag: STATUS_TAG, data });
+        let message =
+            BootstrapStatusRequest { is_confirmation: self.is_confirmation, ..Default::default() };
+        message.add_to(&mut request.unknown_tags);
         request
     }
 
     /// The request in a message, if it has one.
     pub fn from_request(request: &ApiVersionsRequest) -> Option<StatusRequest> {
-        let flag = status_field(&request.unknown_tags)?.first()?;
-        Some(StatusRequest { is_confirmation: *flag != 0 })
+        let message = BootstrapStatusRequest::find_in(&request.unknown_tags)?;
+        Some(StatusRequest { is_confirmation: message.is_confirmation })
     }
 }
 
@@ -270,26 +288,19 @@ pub enum Answer {
 impl Answer {
     /// The answer in a response.
     pub fn from_response(response: &ApiVersionsResponse) -> Answer {
-        let status = status_field(&response.unknown_tags).and_then(NodeStatus::decode);
+        let status = BootstrapStatusResponse::find_in(&response.unknown_tags)
+            .and_then(NodeStatus::from_wire);
         status.map_or(Answer::Unsupported, Answer::Status)
     }
 }
 
-fn status_field(tags: &UnknownTags) -> Option<&[u8]> {
-    let field = tags.as_slice().iter().find(|field| field.tag == STATUS_TAG)?;
-    (field.data.len() <= BYTES_MAX).then_some(&field.data[..])
+fn peer_to_wire(id: NodeId, address: &Address) -> BootstrapPeer {
+    BootstrapPeer { id: id.0, host: address.host.clone(), port: address.port, ..Default::default() }
 }
 
-fn put_text(bytes: &mut Vec<u8>, text: &str) {
-    bytes.put_u32(text.len() as u32);
-    bytes.put_slice(text.as_bytes());
-}
-
-fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
-    let length = bytes.try_get_u32().ok()?;
-    let (text, rest) = bytes.split_at_checked(length as usize)?;
-    *bytes = rest;
-    str::from_utf8(text).ok()
+/// Initial voters are saved as text, so only a peer that can be read from its text is valid.
+fn peer_from_wire(peer: &BootstrapPeer) -> Option<(NodeId, Address)> {
+    parse_peer(&format!("{}@{}", peer.id, Address::new(peer.host.clone(), peer.port)))
 }
 
 /// `ID@HOST:PORT`, separated by commas.
@@ -315,11 +326,11 @@ fn parse_founders(text: &str) -> Option<Founders> {
     let founder = |text: &str| {
         let (peer, directory) = text.rsplit_once(':')?;
         let (id, address) = parse_peer(peer)?;
-        Some((id, (address, parse_directory(directory)?)))
+        Some((id, (address, valid_directory(directory.parse().ok()?)?)))
     };
     text.trim().split_terminator(',').map(founder).collect()
 }
 
-fn parse_directory(text: &str) -> Option<DirectoryId> {
-    text.parse().ok().map(DirectoryId).filter(|id| !id.is_reserved())
+fn valid_directory(id: Uuid) -> Option<DirectoryId> {
+    Some(DirectoryId(id)).filter(|id| !id.is_reserved())
 }

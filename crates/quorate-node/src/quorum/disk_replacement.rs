@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use quorate_protocol::codec::{Message, RawTaggedField, Reader, UnknownTags};
-use quorate_protocol::messages::UpdateRaftVoterRequest;
+use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{Extension, VoterReplacement};
 use quorate_raft::DiskReplacement;
 use quorate_storage::vfs::Vfs;
 use quorate_types::{DirectoryId, Uuid, VersionRange, Voter};
@@ -16,12 +16,6 @@ use crate::io::NodeOutput;
 
 /// The file beside `meta.properties` that exists while the replacement is in progress.
 const MARKER_FILE: &str = "replacing-voter";
-
-/// The tagged field of RemoveRaftVoter that describes the new disk, as an UpdateRaftVoter request of version 0 does.
-const REPLACEMENT_TAG: u32 = 10_004;
-
-/// The largest such field. It has a few endpoints.
-const REPLACEMENT_BYTES_MAX: usize = 16 * 1024;
 
 /// The state with which a controller starts that replaces its previous disks.
 pub fn read_disk_replacement(vfs: &dyn Vfs, log_dir: &Path) -> DiskReplacement {
@@ -85,34 +79,26 @@ pub(super) fn replacement_to_wire(replacement: Option<&Voter>) -> UnknownTags {
         return tags;
     };
 
-    let mut message = UpdateRaftVoterRequest {
-        voter_directory_id: voter.directory.map_or(Uuid::ZERO, |directory| directory.0),
+    let message = VoterReplacement {
+        directory_id: voter.directory.map_or(Uuid::ZERO, |directory| directory.0),
         listeners: endpoints_to_wire(&voter.endpoints),
+        min_kraft_version: voter.kraft_versions.min,
+        max_kraft_version: voter.kraft_versions.max,
         ..Default::default()
     };
-    message.kraft_version_feature.min_supported_version = voter.kraft_versions.min;
-    message.kraft_version_feature.max_supported_version = voter.kraft_versions.max;
-    if let Ok(data) = message.to_bytes(0) {
-        tags.insert(RawTaggedField { tag: REPLACEMENT_TAG, data });
-    }
+    message.add_to(&mut tags);
     tags
 }
 
 /// The new disk that a RemoveRaftVoter request names.
 pub(super) fn replacement_from_wire(tags: &UnknownTags) -> Option<Voter> {
-    let field = tags.as_slice().iter().find(|field| field.tag == REPLACEMENT_TAG)?;
-    if field.data.len() > REPLACEMENT_BYTES_MAX {
-        return None;
-    }
-
-    let message = UpdateRaftVoterRequest::decode(0, &mut Reader::new(&field.data)).ok()?;
-    let versions = message.kraft_version_feature;
+    let message = VoterReplacement::find_in(tags)?;
     Some(Voter {
-        directory: message.voter_directory_id.non_zero().map(DirectoryId),
+        directory: message.directory_id.non_zero().map(DirectoryId),
         endpoints: endpoints_from_wire(message.listeners),
         kraft_versions: VersionRange {
-            min: versions.min_supported_version,
-            max: versions.max_supported_version,
+            min: message.min_kraft_version,
+            max: message.max_kraft_version,
         },
     })
 }

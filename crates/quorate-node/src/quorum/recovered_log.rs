@@ -31,8 +31,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_protocol::codec::{RawTaggedField, UnknownTags};
+use bytes::Bytes;
+use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{Extension, LastRecoveryData};
 use quorate_protocol::messages::{
     BeginQuorumEpochResponse, EndQuorumEpochResponse, FetchResponse, FetchSnapshotResponse,
     Request, Response, UpdateRaftVoterResponse, VoteResponse,
@@ -52,9 +53,6 @@ use crate::recovery::is_replaceable;
 /// Kafka's nodes repeat a request after this error, with a backoff and without a log line. It is the error of
 /// the whole response, which then names no epoch.
 const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
-
-/// The tagged field of a response with a [`LastRecovery`]. Each of its parts is an offset (`int64`) and an epoch (`int32`).
-const RECOVERY_TAG: u32 = 10_002;
 
 /// The time between two warnings about one node.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -101,14 +99,11 @@ impl PeerLog {
         };
 
         let decode = |tags: &mut UnknownTags| {
-            let field = tags.as_slice().iter().find(|field| field.tag == RECOVERY_TAG)?;
-            let mut bytes = &field.data[..];
-            let mut next =
-                || Some(OffsetAndEpoch::new(bytes.try_get_i64().ok()?, bytes.try_get_i32().ok()?));
-            let start = next()?;
-
-            // Earlier versions send only the start.
-            Some(LastRecovery { start, newest_source: next().unwrap_or(start) })
+            let data = LastRecoveryData::find_in(tags)?;
+            Some(LastRecovery {
+                start: data.start.into(),
+                newest_source: data.newest_source.into(),
+            })
         };
         PeerLog { start, last_recovery: tags_of_error(response).and_then(decode) }
     }
@@ -285,12 +280,8 @@ impl Quorum {
             let replaced_ends = point.replaced_logs.iter().map(|log| *log.end());
             let newest_source = replaced_ends.fold(point.source, Ord::max);
 
-            let mut data = BytesMut::new();
-            for part in [point.start, newest_source] {
-                data.put_i64(part.offset.0);
-                data.put_i32(part.epoch.0);
-            }
-            tags.insert(RawTaggedField { tag: RECOVERY_TAG, data: data.freeze() });
+            let (start, newest_source) = (point.start.into(), newest_source.into());
+            LastRecoveryData { start, newest_source, ..Default::default() }.add_to(tags);
         }
     }
 }

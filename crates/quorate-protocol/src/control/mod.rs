@@ -3,9 +3,7 @@
 //! The key of a control record contains its type, the value its body. [`encode_control_record`] and
 //! [`decode_control_record`] convert between these bytes and [`ControlRecord`].
 
-mod epoch_starts;
 mod records;
-mod recovery_points;
 
 pub use records::{
     KRaftVersionFeature, KRaftVersionRecord, LeaderChangeMessage, LeaderChangeVoter,
@@ -14,11 +12,12 @@ pub use records::{
 
 use bytes::Bytes;
 use quorate_types::{
-    ControlRecord, DirectoryId, Endpoint, KRaftVersion, NodeId, Uuid, VersionRange, Voter,
-    VoterSet, WallTime,
+    ControlRecord, DirectoryId, Endpoint, EpochStart, KRaftVersion, NodeId, RecoveryPoint, Uuid,
+    VersionRange, Voter, VoterSet, WallTime,
 };
 
-use crate::codec::{DecodeError, DecodeErrorKind, EncodeError, Message, Reader};
+use crate::codec::{DecodeError, DecodeErrorKind, EncodeError, Message, Reader, UnknownTags};
+use crate::extensions::{Extension, SnapshotEpochs, SnapshotRecoveries};
 
 /// The version of all bodies.
 const VERSION: i16 = 0;
@@ -62,10 +61,7 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
         } => {
             let header = SnapshotHeaderRecord {
                 last_contained_log_timestamp: last_contained.0,
-                unknown_tags: recovery_points::add_to_tags(
-                    epoch_starts::to_tags(epochs),
-                    recoveries,
-                ),
+                unknown_tags: history_tags(epochs, recoveries),
                 ..SnapshotHeaderRecord::default()
             };
             (SNAPSHOT_HEADER, header.to_bytes(VERSION)?)
@@ -87,6 +83,20 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
     let mut key = [0; 4];
     key[2..].copy_from_slice(&kind.to_be_bytes());
     Ok(EncodedControlRecord { key: Bytes::copy_from_slice(&key), value })
+}
+
+/// The tagged fields of a snapshot's header. An empty list has none, so that the header is as in Kafka.
+fn history_tags(epochs: &[EpochStart], recoveries: &[RecoveryPoint]) -> UnknownTags {
+    let mut tags = UnknownTags::default();
+    if !epochs.is_empty() {
+        let epochs = epochs.iter().map(Into::into).collect();
+        SnapshotEpochs { epochs, ..Default::default() }.add_to(&mut tags);
+    }
+    if !recoveries.is_empty() {
+        let recoveries = recoveries.iter().map(Into::into).collect();
+        SnapshotRecoveries { recoveries, ..Default::default() }.add_to(&mut tags);
+    }
+    tags
 }
 
 /// Decodes a control record. Like in Kafka, an unknown type is an error.
@@ -115,10 +125,12 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
         }
         SNAPSHOT_HEADER => {
             let body = SnapshotHeaderRecord::decode(VERSION, &mut reader)?;
+            let epochs = SnapshotEpochs::find_in(&body.unknown_tags).unwrap_or_default();
+            let recoveries = SnapshotRecoveries::find_in(&body.unknown_tags).unwrap_or_default();
             ControlRecord::SnapshotHeader {
                 last_contained_log_timestamp: WallTime(body.last_contained_log_timestamp),
-                epochs: epoch_starts::from_tags(&body.unknown_tags),
-                recoveries: recovery_points::from_tags(&body.unknown_tags),
+                epochs: epochs.epochs.into_iter().map(Into::into).collect(),
+                recoveries: recoveries.recoveries.into_iter().map(Into::into).collect(),
             }
         }
         SNAPSHOT_FOOTER => {

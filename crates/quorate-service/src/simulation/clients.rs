@@ -12,7 +12,7 @@ use quorate_types::{MonoTime, NodeId};
 use super::linearizability::response_json;
 use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
-use crate::client_request::{Attempt, ClientRequest, RequestAttempts};
+use crate::client_request::{Attempt, ClientRequest, RequestAttempts, decode_read_response};
 use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::StateMachine;
 
@@ -215,7 +215,7 @@ impl<S: StateMachine> World<'_, S> {
         match response.map_err(|error| format!("{operation} has failed: {error}"))? {
             Some(data) if operation.request.is_empty() => {
                 let pid = self.simulation.machines[&id].pid;
-                let end = String::from_utf8_lossy(&data).parse().ok();
+                let end = decode_read_response(&data);
                 operation.pending_read = end.map(|end| (id, pid, end));
             }
             Some(data) => {

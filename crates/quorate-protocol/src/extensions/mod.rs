@@ -1,0 +1,122 @@
+//! What quorate adds to Kafka's messages. `docs/protocol.md` in the repository describes the bytes.
+//!
+//! An [`Extension`] is a message in a tagged field of one of Kafka's. Kafka skips a tag that it does not know
+//! (KIP-482), and numbers its own tags from 0.
+//!
+//! | Tag | In | Extension |
+//! |---|---|---|
+//! | 10000 | ApiVersions | [`BootstrapStatusRequest`], [`BootstrapStatusResponse`] |
+//! | 10001 | the header of a snapshot | [`SnapshotEpochs`] |
+//! | 10002 | the header of a snapshot | [`SnapshotRecoveries`] |
+//! | 10003 | DescribeQuorum | [`HealthRequest`], [`HealthReport`] |
+//! | 10004 | the request RemoveRaftVoter | [`VoterReplacement`] |
+//! | 10005 | the responses of Raft with an error | [`LastRecoveryData`] |
+//! | 10006 | the request Envelope of a service | [`AttemptTimeout`] |
+//! | 10007 | the response to that Envelope | [`ForwardedResponse`] |
+//!
+//! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
+//! the same code dispatches them: [CallManager](crate::messages::call_manager),
+//! [TransferLeader](crate::messages::transfer_leader) and [`TableEntryRecord`](crate::records::TableEntryRecord).
+//!
+//! ```
+//! use quorate_protocol::extensions::{AttemptTimeout, Extension};
+//! use quorate_protocol::messages::EnvelopeRequest;
+//!
+//! let mut request = EnvelopeRequest::default();
+//! let timeout = AttemptTimeout { timeout_ms: 3000, ..Default::default() };
+//! timeout.add_to(&mut request.unknown_tags);
+//! assert_eq!(AttemptTimeout::find_in(&request.unknown_tags), Some(timeout));
+//! ```
+
+mod health;
+mod quorum;
+mod service;
+mod snapshot;
+
+pub use health::{
+    HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
+};
+pub use quorum::{
+    BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, LastRecoveryData,
+    VoterReplacement,
+};
+pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
+pub use snapshot::{
+    EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,
+    SnapshotRecoveries,
+};
+
+use crate::codec::{Message, RawTaggedField, Reader, UnknownTags};
+
+/// An extension grows by tagged fields of its own, so it has one version.
+const VERSION: i16 = 0;
+
+/// A message in a tagged field of one of Kafka's messages.
+pub trait Extension: Message {
+    /// The tag of the field.
+    const TAG: u32;
+
+    /// A larger field is ignored.
+    const BYTES_MAX: usize = usize::MAX;
+
+    /// Adds the field. A message with a string that is too long for Kafka's format is left out.
+    fn add_to(&self, tags: &mut UnknownTags) {
+        if let Ok(data) = self.to_bytes(VERSION) {
+            tags.insert(RawTaggedField { tag: Self::TAG, data });
+        }
+    }
+
+    /// The message, if there is a valid one. A field of another form is not ours, and is ignored.
+    fn find_in(tags: &UnknownTags) -> Option<Self> {
+        let field = tags.as_slice().iter().find(|field| field.tag == Self::TAG)?;
+        if field.data.len() > Self::BYTES_MAX {
+            return None;
+        }
+
+        let mut reader = Reader::new(&field.data);
+        let message = Self::decode(VERSION, &mut reader).ok()?;
+        reader.finish().is_ok().then_some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn tags_with(tag: u32, data: impl Into<Bytes>) -> UnknownTags {
+        UnknownTags::from_iter([RawTaggedField { tag, data: data.into() }])
+    }
+
+    #[test]
+    fn a_field_has_the_documented_bytes() {
+        let mut tags = UnknownTags::default();
+        AttemptTimeout { timeout_ms: 3000, ..Default::default() }.add_to(&mut tags);
+        assert_eq!(tags, tags_with(10_006, vec![0, 0, 0x0b, 0xb8, 0]));
+    }
+
+    #[test]
+    fn a_request_to_a_service_has_the_documented_bytes() {
+        let request = ServiceRequestData { payload: "{}".into(), ..Default::default() };
+        let expected = [&[0; 18][..], &[0xff; 4], b"\x03{}\x00"].concat();
+        assert_eq!(request.to_bytes(VERSION).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_field_of_another_form_is_ignored() {
+        for data in [vec![], vec![0; 4], vec![0; 6]] {
+            assert_eq!(AttemptTimeout::find_in(&tags_with(AttemptTimeout::TAG, data)), None);
+        }
+    }
+
+    #[test]
+    fn a_field_beyond_its_limit_is_ignored() {
+        for (length, is_found) in [(100, true), (BootstrapStatusResponse::BYTES_MAX, false)] {
+            let mut tags = UnknownTags::default();
+            let name = "x".repeat(length);
+            BootstrapStatusResponse { name, ..Default::default() }.add_to(&mut tags);
+            assert_eq!(BootstrapStatusResponse::find_in(&tags).is_some(), is_found);
+        }
+    }
+}

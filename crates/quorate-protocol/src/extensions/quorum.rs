@@ -1,0 +1,117 @@
+//! What the nodes of a quorum tell each other beyond Kafka's Raft.
+
+use quorate_types::Uuid;
+
+use super::{Extension, OffsetAndEpochData};
+use crate::codec::{Fields, Message, UnknownTags};
+use crate::control::VoterEndpoint;
+
+/// Requests the status of a peer during the cluster bootstrap. It is a field of ApiVersions, which a node handles
+/// before it knows its cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct BootstrapStatusRequest {
+    /// Whether the sender bootstraps a cluster if all responses are as in its previous round.
+    pub is_confirmation: bool,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for BootstrapStatusRequest {
+    const TAG: u32 = 10_000;
+    const BYTES_MAX: usize = BootstrapStatusResponse::BYTES_MAX;
+}
+
+/// The identity of a node, and the state of its directory.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct BootstrapStatusResponse {
+    /// The name that all nodes of the cluster share, such as that of their state machine.
+    pub name: String,
+    /// The node.
+    pub node_id: i32,
+    /// The id of its directory.
+    pub directory_id: Uuid,
+    /// The peers in its configuration, and the node itself.
+    pub peers: Vec<BootstrapPeer>,
+    /// One of the constants of this type.
+    pub state: i8,
+    /// Identifies the backup, in the state [`RESTORED`](Self::RESTORED).
+    pub backup: String,
+    /// The cluster, in the state [`MEMBER`](Self::MEMBER).
+    pub cluster_id: String,
+    /// The initial voters of that cluster. Empty if it was formatted or recovered.
+    pub initial_voters: Vec<BootstrapPeer>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl BootstrapStatusResponse {
+    /// The directory has only its id.
+    pub const EMPTY: i8 = 0;
+    /// The directory has the data of a backup, and no cluster yet.
+    pub const RESTORED: i8 = 1;
+    /// The node is writing its cluster, which may or may not become durable.
+    pub const SAVING: i8 = 2;
+    /// The directory belongs to a cluster.
+    pub const MEMBER: i8 = 3;
+}
+
+impl Extension for BootstrapStatusResponse {
+    const TAG: u32 = 10_000;
+    // The receiver logs parts of the status, and saves the initial voters.
+    const BYTES_MAX: usize = 16 * 1024;
+}
+
+/// A peer or an initial voter.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct BootstrapPeer {
+    /// The node.
+    pub id: i32,
+    /// Its host.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// The directory of an initial voter; zero for a peer.
+    pub directory_id: Uuid,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// The new disk of the voter that a RemoveRaftVoter request removes. The leader adds it right after the removal.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct VoterReplacement {
+    /// The id of the new directory.
+    pub directory_id: Uuid,
+    /// The endpoints of the voter.
+    pub listeners: Vec<VoterEndpoint>,
+    /// The lowest `kraft.version` that it supports.
+    pub min_kraft_version: i16,
+    /// The highest `kraft.version` that it supports.
+    pub max_kraft_version: i16,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for VoterReplacement {
+    const TAG: u32 = 10_004;
+    // It has a few endpoints, which the leader writes to the log.
+    const BYTES_MAX: usize = 16 * 1024;
+}
+
+/// The last disaster recovery of the log of a node that responds with an error.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct LastRecoveryData {
+    /// Where the recovered log begins.
+    pub start: OffsetAndEpochData,
+    /// The end of the newest log whose records the recovery has taken.
+    pub newest_source: OffsetAndEpochData,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for LastRecoveryData {
+    const TAG: u32 = 10_005;
+}
