@@ -228,51 +228,31 @@ impl ClientInner {
 
 /// Whether the server has refused the whole request because it is not the active controller.
 fn is_not_controller_response(response: &Response) -> bool {
-    macro_rules! codes {
-        ($items:expr) => {
-            $items.iter().map(|item| item.error_code).collect()
-        };
-    }
-
-    let codes: Vec<ErrorCode> = match response {
-        Response::AllocateProducerIds(response) => vec![response.error_code],
-        Response::AlterPartition(response) => vec![response.error_code],
-        Response::AlterPartitionReassignments(response) => vec![response.error_code],
-        Response::AssignReplicasToDirs(response) => vec![response.error_code],
-        Response::BrokerHeartbeat(response) => vec![response.error_code],
-        Response::BrokerRegistration(response) => vec![response.error_code],
-        Response::CallManager(response) => vec![response.error_code],
-        Response::ControllerRegistration(response) => vec![response.error_code],
-        Response::CreateDelegationToken(response) => vec![response.error_code],
-        Response::ElectLeaders(response) => vec![response.error_code],
-        Response::Envelope(response) => vec![response.error_code],
-        Response::ExpireDelegationToken(response) => vec![response.error_code],
-        Response::ListPartitionReassignments(response) => vec![response.error_code],
-        Response::RenewDelegationToken(response) => vec![response.error_code],
-        Response::UnregisterBroker(response) => vec![response.error_code],
-        Response::UnregisterController(response) => vec![response.error_code],
-        Response::UpdateFeatures(response) => vec![response.error_code],
-        Response::AlterClientQuotas(response) => codes!(response.entries),
-        Response::AlterConfigs(response) => codes!(response.responses),
-        Response::AlterUserScramCredentials(response) => codes!(response.results),
-        Response::CreateAcls(response) => codes!(response.results),
-        Response::CreatePartitions(response) => codes!(response.results),
-        Response::CreateTopics(response) => codes!(response.topics),
-        Response::DeleteAcls(response) => codes!(response.filter_results),
-        Response::DeleteTopics(response) => codes!(response.responses),
-        Response::IncrementalAlterConfigs(response) => codes!(response.responses),
+    let is_not_leader = |code| code == ErrorCode::NotLeaderOrFollower;
+    match response {
         Response::DescribeQuorum(response) => {
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            return partitions.any(|it| it.error_code == ErrorCode::NotLeaderOrFollower);
-        }
-        Response::TransferLeader(response) => {
-            return response.error_code == ErrorCode::NotLeaderOrFollower;
+            partitions.any(|it| is_not_leader(it.error_code))
         }
         Response::Fetch(response) => {
             let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-            return partitions.any(|it| it.error_code == ErrorCode::NotLeaderOrFollower);
+            partitions.any(|it| is_not_leader(it.error_code))
         }
-        _ => return false,
-    };
-    codes.contains(&ErrorCode::NotController) && !codes.contains(&ErrorCode::None)
+        Response::TransferLeader(response) => is_not_leader(response.error_code),
+
+        // A leader that resigns may have begun the change.
+        Response::AddRaftVoter(_) | Response::RemoveRaftVoter(_) => false,
+
+        // Every controller handles these.
+        Response::DescribeCluster(_) | Response::DescribeConfigs(_) => false,
+
+        _ => {
+            let (mut has_refusal, mut has_success) = (false, false);
+            response.for_each_error_code(|code| {
+                has_refusal |= code == ErrorCode::NotController;
+                has_success |= code.is_none();
+            });
+            has_refusal && !has_success
+        }
+    }
 }

@@ -17,7 +17,7 @@ use quorate_protocol::records::EntityData;
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
 use super::details::{DetailLines, LINE_BYTES_MAX, quote_name};
-use super::results::{ResultCounts, for_each_error_code};
+use super::results::ResultCounts;
 use super::{AuditEvent, AuditResult, MissingPermission, NAME_BYTES_MAX, cut};
 
 /// The number of elected partitions that always fit in a line.
@@ -83,7 +83,7 @@ impl<'a> ItemFilter<'a> {
 pub(super) fn cluster_item(response: Option<&Response>) -> Item {
     let mut code = ErrorCode::None;
     if let Some(response) = response {
-        for_each_error_code(response, |found| code = found);
+        response.for_each_error_code(|found| code = found);
     }
     Item::new("Cluster", "", code)
 }

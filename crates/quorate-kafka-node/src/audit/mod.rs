@@ -248,7 +248,7 @@ impl AuditEvent {
         match &self.outcome {
             RequestOutcome::Responded(response) => {
                 let count = |code| counts.add_result(self.result_of(code));
-                if !results::for_each_error_code(response, count) {
+                if !response.for_each_error_code(count) {
                     self.outcome = RequestOutcome::Unknown;
                     counts.add_result(self.result_of(ErrorCode::None));
                 }

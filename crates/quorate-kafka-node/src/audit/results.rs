@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use quorate_protocol::messages::Response;
 use quorate_types::ErrorCode;
 
 /// The result of a request for one resource.
@@ -105,56 +104,4 @@ impl fmt::Display for ResultCounts {
         }
         Ok(())
     }
-}
-
-/// Calls `visit` with the error code of each item of a response, or with that of the whole response. Returns whether
-/// the API is known. It runs on the event loop, so it allocates nothing.
-pub(super) fn for_each_error_code(response: &Response, mut visit: impl FnMut(ErrorCode)) -> bool {
-    macro_rules! visit_each {
-        ($items:expr) => {
-            $items.into_iter().for_each(|item| visit(item.error_code))
-        };
-    }
-
-    match response {
-        Response::CreateTopics(response) => visit_each!(&response.topics),
-        Response::DeleteTopics(response) => visit_each!(&response.responses),
-        Response::CreatePartitions(response) => visit_each!(&response.results),
-        Response::AlterConfigs(response) => visit_each!(&response.responses),
-        Response::IncrementalAlterConfigs(response) => visit_each!(&response.responses),
-        Response::DescribeConfigs(response) => visit_each!(&response.results),
-        Response::AlterClientQuotas(response) => visit_each!(&response.entries),
-        Response::AlterUserScramCredentials(response) => visit_each!(&response.results),
-        Response::CreateAcls(response) => visit_each!(&response.results),
-
-        // A filter that matches no ACL changes nothing.
-        Response::DeleteAcls(response) => {
-            let filters = &response.filter_results;
-            visit_each!(filters.iter().filter(|filter| !filter.error_code.is_none()));
-            visit_each!(filters.iter().flat_map(|filter| &filter.matching_acls));
-        }
-        Response::ElectLeaders(response) if response.error_code.is_none() => {
-            let topics = &response.replica_election_results;
-            visit_each!(topics.iter().flat_map(|topic| &topic.partition_result));
-        }
-        Response::AlterPartitionReassignments(response) if response.error_code.is_none() => {
-            visit_each!(response.responses.iter().flat_map(|topic| &topic.partitions));
-        }
-
-        Response::ElectLeaders(response) => visit(response.error_code),
-        Response::AlterPartitionReassignments(response) => visit(response.error_code),
-        Response::UpdateFeatures(response) => visit(response.error_code),
-        Response::UnregisterBroker(response) => visit(response.error_code),
-        Response::UnregisterController(response) => visit(response.error_code),
-        Response::AddRaftVoter(response) => visit(response.error_code),
-        Response::RemoveRaftVoter(response) => visit(response.error_code),
-        Response::TransferLeader(response) => visit(response.error_code),
-        Response::CreateDelegationToken(response) => visit(response.error_code),
-        Response::RenewDelegationToken(response) => visit(response.error_code),
-        Response::ExpireDelegationToken(response) => visit(response.error_code),
-        Response::CallManager(response) => visit(response.error_code),
-        Response::DescribeCluster(response) => visit(response.error_code),
-        _ => return false,
-    }
-    true
 }

@@ -56,6 +56,7 @@ pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
 pub mod end_quorum_epoch;
 pub mod envelope;
+mod error_codes;
 pub mod expire_delegation_token;
 pub mod fetch;
 pub mod fetch_snapshot;
