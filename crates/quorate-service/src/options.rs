@@ -92,10 +92,7 @@ pub(crate) fn bind(text: &str) -> io::Result<TcpListener> {
 }
 
 fn parse_address(text: &str) -> io::Result<Address> {
-    let parsed = text.trim().rsplit_once(':').and_then(|(host, port)| {
-        Some(Address::new(host.trim_matches(['[', ']']), port.parse().ok()?))
-    });
-    parsed.ok_or_else(|| {
+    Address::parse_listener(text.trim()).map_err(|_| {
         let reason = format!("cannot listen on {text:?}: write HOST:PORT, or :PORT");
         io::Error::new(io::ErrorKind::InvalidInput, reason)
     })

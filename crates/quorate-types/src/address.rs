@@ -28,6 +28,25 @@ impl Address {
     pub fn new(host: impl Into<String>, port: u16) -> Address {
         Address { host: host.into(), port }
     }
+
+    /// Parses the `host:port` of a listener, with the characters that Kafka allows. The host is empty for all
+    /// interfaces, and the port is 0 if the system chooses it. Brackets are optional, even for IPv6 addresses.
+    ///
+    /// # Errors
+    /// If the text has another form.
+    pub fn parse_listener(text: &str) -> Result<Address, InvalidAddress> {
+        let invalid = || InvalidAddress(text.to_owned());
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
+        let host = host.strip_prefix('[').unwrap_or(host);
+        let host = host.strip_suffix(']').unwrap_or(host);
+
+        let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._:".contains(letter);
+        let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
+        if !host.chars().all(is_valid) || !is_number {
+            return Err(invalid());
+        }
+        Ok(Address::new(host, port.parse().map_err(|_| invalid())?))
+    }
 }
 
 impl From<&Endpoint> for Address {
@@ -41,17 +60,14 @@ impl From<&Endpoint> for Address {
 #[error("\"{0}\" is not of the form host:port")]
 pub struct InvalidAddress(pub String);
 
-/// Parses `host:port`, with brackets around an IPv6 address.
+/// Parses `host:port`, with brackets around an IPv6 address. Unlike a listener, it needs a host and a port.
 impl FromStr for Address {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Address, InvalidAddress> {
-        let invalid = || InvalidAddress(text.to_owned());
-        let (host, port) = text.trim().rsplit_once(':').ok_or_else(invalid)?;
-        let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        match (in_brackets.unwrap_or(host), port.parse()) {
-            ("", _) | (_, Ok(0) | Err(_)) => Err(invalid()),
-            (host, Ok(port)) => Ok(Address::new(host, port)),
+        match Address::parse_listener(text.trim()) {
+            Ok(address) if !address.host.is_empty() && address.port > 0 => Ok(address),
+            _ => Err(InvalidAddress(text.to_owned())),
         }
     }
 }
@@ -78,8 +94,13 @@ mod tests {
             assert_eq!(address, Address::new(host, 9093));
             assert_eq!(address.to_string(), text);
         }
-        for text in ["", "a", "a:", ":1", "a:0", "a:65536"] {
+        for text in ["", "a", "a:", ":1", "a:0", "a:65536", "a:+1", "a b:1", "a,b:1"] {
             assert!(text.parse::<Address>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_listener_needs_neither_a_host_nor_a_port() {
+        assert_eq!(Address::parse_listener(":0"), Ok(Address::new("", 0)));
     }
 }

@@ -36,7 +36,7 @@ fn malformed(text: &str, expected: &'static str) -> AddressError {
 pub fn parse_listener(text: &str) -> Result<Endpoint, AddressError> {
     let form = || malformed(text, "NAME://host:port");
     let (name, address) = text.rsplit_once("://").ok_or_else(form)?;
-    let (host, port) = split_host_and_port(address).ok_or_else(form)?;
+    let Address { host, port } = Address::parse_listener(address).map_err(|_| form())?;
     if name.trim().is_empty() {
         return Err(form());
     }
@@ -45,10 +45,7 @@ pub fn parse_listener(text: &str) -> Result<Endpoint, AddressError> {
 
 /// Parses `host:port`.
 pub fn parse_address(text: &str) -> Result<Address, AddressError> {
-    match split_host_and_port(text) {
-        Some((host, port)) if !host.is_empty() && port > 0 => Ok(Address::new(host, port)),
-        _ => Err(malformed(text, "host:port")),
-    }
+    text.parse().map_err(|_| malformed(text, "host:port"))
 }
 
 /// Parses the `host:port` of a controller, which may start with `NAME://`. Without a host it is localhost.
@@ -58,10 +55,9 @@ pub fn parse_controller(text: &str) -> Result<Address, AddressError> {
         Some((name, address)) if name.chars().all(is_valid) => address,
         _ => text,
     };
-    match split_host_and_port(address) {
-        Some((host, port)) if host.is_empty() => Ok(Address::new("localhost", port)),
-        Some((host, port)) => Ok(Address::new(host, port)),
-        None => Err(malformed(text, "host:port")),
+    match Address::parse_listener(address) {
+        Ok(address) if address.host.is_empty() => Ok(Address::new("localhost", address.port)),
+        parsed => parsed.map_err(|_| malformed(text, "host:port")),
     }
 }
 
@@ -91,20 +87,6 @@ pub fn parse_initial_controller(
         return Err(AddressError::ReservedDirectory { text: text.to_owned(), directory });
     }
     Ok((id, address, directory))
-}
-
-/// The host may be empty. Brackets are optional, even for IPv6 addresses.
-fn split_host_and_port(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let rest = host.strip_prefix('[').unwrap_or(host);
-    let host = rest.strip_suffix(']').unwrap_or(rest);
-
-    let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._:".contains(letter);
-    let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
-    if !host.chars().all(is_valid) || !is_number {
-        return None;
-    }
-    Some((host.to_owned(), port.parse().ok()?))
 }
 
 #[cfg(test)]
