@@ -51,58 +51,123 @@ impl EventKind {
     }
 }
 
-/// Counts the events of each kind.
+/// Counts lines by a key. Each key has an interval, which begins with its first line.
 #[derive(Debug)]
-pub struct EventRateLimiter<E> {
-    event_kind: fn(&E) -> Option<EventKind>,
-    windows: BTreeMap<EventKind, RateLimitWindow<E>>,
+pub struct LineRateLimiter<K> {
+    intervals: BTreeMap<K, Interval>,
 }
 
 #[derive(Debug)]
-struct RateLimitWindow<E> {
+struct Interval {
     started_at: MonoTime,
     logged: u32,
     suppressed: u32,
-    last_suppressed: Option<E>,
+}
+
+impl Interval {
+    fn new(started_at: MonoTime) -> Interval {
+        Interval { started_at, logged: 0, suppressed: 0 }
+    }
+
+    fn has_ended(&self, now: MonoTime) -> bool {
+        now.since(self.started_at) >= RATE_LIMIT_INTERVAL
+    }
+}
+
+impl<K> Default for LineRateLimiter<K> {
+    fn default() -> LineRateLimiter<K> {
+        LineRateLimiter { intervals: BTreeMap::new() }
+    }
+}
+
+impl<K: Ord + Clone> LineRateLimiter<K> {
+    /// Counts a line. Returns whether it is among the first `lines_max` of its interval.
+    pub fn allows_line(&mut self, now: MonoTime, key: K, lines_max: u32) -> bool {
+        let interval = self.intervals.entry(key).or_insert(Interval::new(now));
+        let is_allowed = interval.logged < lines_max;
+        if is_allowed {
+            interval.logged += 1;
+        } else {
+            interval.suppressed = interval.suppressed.saturating_add(1);
+        }
+        is_allowed
+    }
+
+    /// Counts lines that the caller has dropped, and uses up the limit of their key. If the key has no interval, it
+    /// gets one that has begun at time zero.
+    pub fn add_suppressed(&mut self, key: K, count: u32) {
+        let interval = self.intervals.entry(key).or_insert(Interval::new(MonoTime::ZERO));
+        interval.logged = u32::MAX;
+        interval.suppressed = interval.suppressed.saturating_add(count);
+    }
+
+    /// Whether a line with this key leaves at most `keys_max` keys, or adds none.
+    pub fn has_room_for(&self, key: &K, keys_max: usize) -> bool {
+        self.intervals.len() < keys_max || self.intervals.contains_key(key)
+    }
+
+    /// Whether the interval of any key has ended.
+    pub fn has_interval_ended(&self, now: MonoTime) -> bool {
+        self.intervals.values().any(|interval| interval.has_ended(now))
+    }
+
+    /// Removes the intervals that have ended. Returns their numbers of suppressed lines, except for zeros.
+    pub fn take_ended(&mut self, now: MonoTime) -> Vec<(K, u32)> {
+        self.take_if(|interval| interval.has_ended(now))
+    }
+
+    /// The same for all intervals.
+    pub fn take_all(&mut self) -> Vec<(K, u32)> {
+        self.take_if(|_| true)
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&Interval) -> bool) -> Vec<(K, u32)> {
+        let mut suppressed = Vec::new();
+        self.intervals.retain(|key, interval| {
+            if is_taken(interval) && interval.suppressed > 0 {
+                suppressed.push((key.clone(), interval.suppressed));
+            }
+            !is_taken(interval)
+        });
+        suppressed
+    }
+}
+
+/// Limits the events of each kind, and keeps the last one that it has suppressed.
+#[derive(Debug)]
+pub struct EventRateLimiter<E> {
+    event_kind: fn(&E) -> Option<EventKind>,
+    lines: LineRateLimiter<EventKind>,
+    last_suppressed: BTreeMap<EventKind, E>,
 }
 
 impl<E> EventRateLimiter<E> {
     /// Limits the events for which `event_kind` returns a kind.
     pub fn new(event_kind: fn(&E) -> Option<EventKind>) -> EventRateLimiter<E> {
-        EventRateLimiter { event_kind, windows: BTreeMap::new() }
+        EventRateLimiter {
+            event_kind,
+            lines: LineRateLimiter::default(),
+            last_suppressed: BTreeMap::new(),
+        }
     }
 
     /// Returns the event if it is to be logged now.
     pub fn pass_or_suppress(&mut self, now: MonoTime, event: E) -> Option<E> {
-        let Some(kind) = (self.event_kind)(&event) else {
-            return Some(event);
-        };
-        let window = self.windows.entry(kind).or_insert(RateLimitWindow {
-            started_at: now,
-            logged: 0,
-            suppressed: 0,
-            last_suppressed: None,
-        });
-        if window.logged < kind.events_max() {
-            window.logged += 1;
-            return Some(event);
+        match (self.event_kind)(&event) {
+            Some(kind) if !self.lines.allows_line(now, kind, kind.events_max()) => {
+                self.last_suppressed.insert(kind, event);
+                None
+            }
+            _ => Some(event),
         }
-        window.suppressed += 1;
-        window.last_suppressed = Some(event);
-        None
     }
 
     /// The last event and the number of suppressed ones of each kind whose interval has ended.
     pub fn take_suppressed_events(&mut self, now: MonoTime) -> Vec<(E, u32)> {
-        let mut suppressed = Vec::new();
-        self.windows.retain(|_, window| {
-            let is_over = now.since(window.started_at) >= RATE_LIMIT_INTERVAL;
-            if is_over && let Some(last) = window.last_suppressed.take() {
-                suppressed.push((last, window.suppressed));
-            }
-            !is_over
-        });
-        suppressed
+        let ended = self.lines.take_ended(now).into_iter();
+        ended
+            .filter_map(|(kind, count)| Some((self.last_suppressed.remove(&kind)?, count)))
+            .collect()
     }
 }
 

@@ -1,18 +1,14 @@
 //! Limits the lines of denials and failures, which any client can cause. The others are counted, and their number is
 //! logged at the end of the interval.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
 use quorate_kafka::Principal;
+use quorate_node::log_rate_limit::{LineRateLimiter, RATE_LIMIT_INTERVAL};
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;
 
 use super::{AuditResult, is_administrative};
-
-/// The length of an interval.
-const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How many denials of a principal and an API are logged in an interval, and how many failures.
 const LINES_MAX: u32 = 100;
@@ -59,8 +55,7 @@ struct LimitKey {
 #[derive(Debug, Default)]
 pub struct RejectionLimiter {
     is_for_broker: bool,
-    started_at: Option<MonoTime>,
-    lines: BTreeMap<LimitKey, u32>,
+    lines: LineRateLimiter<LimitKey>,
 }
 
 impl RejectionLimiter {
@@ -81,12 +76,11 @@ impl RejectionLimiter {
         if result.error().is_none() {
             return true;
         }
-        self.started_at.get_or_insert(now);
 
         let is_denial = matches!(result, AuditResult::Denied(_));
-        let (lines, lines_max) = self.lines_of(principal, api, is_denial);
-        *lines = lines.saturating_add(1);
-        *lines <= lines_max
+        let key = self.key_of(principal, api, is_denial);
+        let lines_max = self.lines_max(&key);
+        self.lines.allows_line(now, key, lines_max)
     }
 
     /// Counts rejections without entries. The lines of the same event come before.
@@ -98,20 +92,18 @@ impl RejectionLimiter {
         count: usize,
     ) {
         if count > 0 {
-            let (lines, lines_max) = self.lines_of(principal, api, is_denial);
-            *lines = lines_max.max(*lines).saturating_add(count.try_into().unwrap_or(u32::MAX));
+            let key = self.key_of(principal, api, is_denial);
+            self.lines.add_suppressed(key, count.try_into().unwrap_or(u32::MAX));
         }
     }
 
-    /// The number of lines so far, and their limit.
-    fn lines_of(&mut self, principal: &Principal, api: ApiKey, is_denial: bool) -> (&mut u32, u32) {
-        let mut key = LimitKey { is_denial, source: Some((principal.clone(), api)) };
-        if self.lines.len() >= LIMITS_MAX && !self.lines.contains_key(&key) {
-            key.source = None;
+    fn key_of(&self, principal: &Principal, api: ApiKey, is_denial: bool) -> LimitKey {
+        let own = LimitKey { is_denial, source: Some((principal.clone(), api)) };
+        if self.lines.has_room_for(&own, LIMITS_MAX) {
+            own
+        } else {
+            LimitKey { is_denial, source: None }
         }
-
-        let lines_max = self.lines_max(&key);
-        (self.lines.entry(key).or_default(), lines_max)
     }
 
     fn lines_max(&self, key: &LimitKey) -> u32 {
@@ -123,20 +115,15 @@ impl RejectionLimiter {
 
     /// Whether it is time to call [`take_suppressed_lines`](Self::take_suppressed_lines).
     pub fn has_interval_ended(&self, now: MonoTime) -> bool {
-        self.started_at.is_some_and(|start| now.since(start) >= RATE_LIMIT_INTERVAL)
+        self.lines.has_interval_ended(now)
     }
 
     /// Ends the interval. Returns the numbers of the lines that were not logged.
     pub fn take_suppressed_lines(&mut self) -> Vec<SuppressedLines> {
-        self.started_at = None;
-
         let mut suppressed = Vec::new();
-        for (key, lines) in std::mem::take(&mut self.lines) {
-            let count = lines.saturating_sub(self.lines_max(&key));
-            if count > 0 {
-                let source = key.source.map(|(it, api)| (format!("{:.500}", it.to_string()), api));
-                suppressed.push(SuppressedLines { is_denial: key.is_denial, source, count });
-            }
+        for (key, count) in self.lines.take_all() {
+            let source = key.source.map(|(it, api)| (format!("{:.500}", it.to_string()), api));
+            suppressed.push(SuppressedLines { is_denial: key.is_denial, source, count });
         }
         suppressed
     }
