@@ -20,16 +20,56 @@ use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,
 };
-use quorate_node::recovery::{RecoveryMargins, RecoveryPlan};
+use quorate_node::recovery::{RecoveryMargins, RecoveryPlan, SourceSummary};
 use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
     MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord, RemoveTopicRecord,
     TopicRecord, VersionedRecord,
 };
-use quorate_types::{NodeId, Offset, TopicId, VoterSet};
+use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
+use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
+
+/// Summarizes a surviving log for a [`RecoveryPlan`], and returns its voters. `image` and `voters` are those at the end
+/// of the log. Static voters have neither directories nor endpoints.
+///
+/// # Errors
+/// If the files of the log cannot be listed.
+pub fn summarize_source(
+    log: &LogSource,
+    image: &MetadataImage,
+    voters: Option<VoterSet>,
+) -> Result<(SourceSummary, VoterSet), StorageError> {
+    // The log of a static quorum names no voters, and a backup has no `quorum-state` either.
+    let voters = voters.filter(|voters| !voters.is_empty()).unwrap_or_else(|| {
+        let ids = match &log.state().vote {
+            RecoveredVote::Known(vote) if !vote.voters.is_empty() => vote.voters.clone(),
+            _ => image.controllers().map(|controller| controller.id).collect(),
+        };
+        VoterSet::of_ids(ids.into_iter().map(|id| id.0))
+    });
+
+    let summary = SourceSummary {
+        end: log.end(),
+        quorum_epoch: log.highest_epoch(),
+        is_backup: log.backup().is_some(),
+        voters: voters.ids().collect(),
+        recoveries: earlier_recoveries(&LogFiles::list(log.vfs(), log.dir())?),
+    };
+    Ok((summary, voters))
+}
+
+/// The recoveries in the newest snapshot that names any. The snapshots that Kafka writes name none.
+fn earlier_recoveries(files: &LogFiles<'_>) -> Vec<RecoveryPoint> {
+    let snapshots = files.snapshots().iter().rev();
+    snapshots
+        .filter_map(|id| files.open_snapshot(*id).and_then(|file| file.header()).ok())
+        .map(|header| header.recoveries)
+        .find(|recoveries| !recoveries.is_empty())
+        .unwrap_or_default()
+}
 
 /// The snapshot with which a recovered log begins. `image` and `replaced` are the metadata of the sources
 /// that the plan names. `voters` are those of a dynamic quorum.
@@ -371,7 +411,6 @@ fn raise(epoch: i32, margin: i32) -> Result<i32, CodecError> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::recovery::SourceSummary;
     use quorate_types::{OffsetAndEpoch, PartitionEpoch, WallTime};
 
     use super::*;

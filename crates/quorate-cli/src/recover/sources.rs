@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
+use quorate::kafka_node::recovery::summarize_source;
 use quorate::metadata::directory::StoredMetadata;
 use quorate::node::recovery::SourceSummary;
 use quorate::storage::vfs::OsVfs;
-use quorate::storage::{LogFiles, LogSource, RecoveredVote, StorageError};
-use quorate::types::{
-    Address, Endpoint, NodeId, Offset, RecoveryPoint, ReplicaKey, VoterSet, WallTime,
-};
+use quorate::storage::{LogFiles, LogSource, StorageError};
+use quorate::types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
 
 use crate::output;
 
@@ -36,13 +35,8 @@ impl SurvivingLog {
         let log = LogSource::open(&OsVfs, path).map_err(|error| anyhow!(without_advice(&error)))?;
         let StoredMetadata { image, voters, .. } = load_metadata(&log)?;
 
-        let voters = voters.filter(|voters| !voters.is_empty()).unwrap_or_else(|| {
-            let ids = match &log.state().vote {
-                RecoveredVote::Known(vote) if !vote.voters.is_empty() => vote.voters.clone(),
-                _ => image.controllers().map(|controller| controller.id).collect(),
-            };
-            VoterSet::of_ids(ids.into_iter().map(|id| id.0))
-        });
+        let (summary, voters) = summarize_source(&log, &image, voters)?;
+
         let registered = image.controllers().flat_map(|controller| &controller.endpoints);
         let controller_endpoints = registered
             .map(|it| Endpoint { name: it.name.clone(), host: it.host.clone(), port: it.port })
@@ -58,13 +52,6 @@ impl SurvivingLog {
         });
 
         let files = LogFiles::list(log.vfs(), log.dir())?;
-        let summary = SourceSummary {
-            end: log.end(),
-            quorum_epoch: log.highest_epoch(),
-            is_backup: log.backup().is_some(),
-            voters: voters.ids().collect(),
-            recoveries: earlier_recoveries(&files),
-        };
         Ok(SurvivingLog {
             path: path.to_path_buf(),
             summary,
@@ -154,16 +141,6 @@ pub fn check_one_history(sources: &[SurvivingLog]) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// The recoveries in the newest snapshot that names any. The snapshots that Kafka writes name none.
-fn earlier_recoveries(files: &LogFiles<'_>) -> Vec<RecoveryPoint> {
-    let snapshots = files.snapshots().iter().rev();
-    snapshots
-        .filter_map(|id| files.open_snapshot(*id).and_then(|file| file.header()).ok())
-        .map(|header| header.recoveries)
-        .find(|recoveries| !recoveries.is_empty())
-        .unwrap_or_default()
 }
 
 fn last_record_time(files: &LogFiles<'_>) -> Result<Option<WallTime>, StorageError> {

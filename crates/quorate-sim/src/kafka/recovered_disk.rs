@@ -3,15 +3,13 @@
 use std::error::Error;
 use std::path::Path;
 
-use quorate_kafka_node::recovery::recovered_snapshot;
+use quorate_kafka_node::recovery::{recovered_snapshot, summarize_source};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_node::recovery::{RecoveryPlan, SourceSummary, write_directory};
 use quorate_storage::vfs::MemVfs;
-use quorate_storage::{MetaProperties, MetadataLog, RecoveredVote};
-use quorate_types::{
-    DirectoryId, Endpoint, Epoch, NodeId, VersionRange, Voter, VoterSet, WallTime,
-};
+use quorate_storage::{LogSource, MetaProperties};
+use quorate_types::{DirectoryId, Endpoint, NodeId, VersionRange, Voter, VoterSet, WallTime};
 
 use crate::machine::DIRECTORY;
 use crate::violation::InvariantViolation;
@@ -86,21 +84,15 @@ impl SourceDisk {
     }
 
     fn summary(&self) -> Result<SourceSummary, Box<dyn Error>> {
-        let dir = Path::new(DIRECTORY);
-        let state = MetadataLog::verify(self.files(), dir)?;
-        let stored = StoredMetadata::read(self.files(), dir)?;
-        let is_backup = matches!(self, SourceDisk::Backup(_));
+        let log = LogSource::open(self.files(), Path::new(DIRECTORY))?;
+        let stored = StoredMetadata::read(log.vfs(), log.dir())?;
+        let (mut summary, _) = summarize_source(&log, &stored.image, stored.voters)?;
 
-        let (quorum_epoch, static_voters) = match &state.vote {
-            RecoveredVote::Known(vote) => (vote.epoch, vote.voters.clone()),
-            _ => (Epoch(0), Vec::new()),
-        };
-        Ok(SourceSummary {
-            end: stored.end,
-            quorum_epoch: if is_backup { Epoch(0) } else { quorum_epoch },
-            is_backup,
-            voters: stored.voters.map_or(static_voters, |voters| voters.ids().collect()),
-            recoveries: state.history.recoveries().to_vec(),
-        })
+        // The copy of a disk has a `quorum-state`, which a real backup lacks.
+        if matches!(self, SourceDisk::Backup(_)) {
+            summary.is_backup = true;
+            summary.quorum_epoch = summary.end.epoch;
+        }
+        Ok(summary)
     }
 }
