@@ -106,7 +106,8 @@ pub use metadata_errors::invalidates_metadata;
 pub use quorate_types::Address;
 #[cfg(feature = "transport")]
 pub use transport::{
-    Client, ClientError, Connection, ConnectionConfig, PartitionLeader, blocking, connect_tcp,
+    Client, ClientError, Connection, ConnectionConfig, PartitionLeader, RetryPolicy, blocking,
+    connect_tcp,
 };
 
 /// Runs the code in the README as a doctest.

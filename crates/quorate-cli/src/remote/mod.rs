@@ -17,12 +17,12 @@ mod voters;
 
 use std::cell::OnceCell;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
 use quorate::client::blocking::Client;
-use quorate::client::{ClientError, ConnectionConfig};
+use quorate::client::{ClientError, ConnectionConfig, RetryPolicy};
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
 use quorate::settings;
 use quorate::types::{ErrorCode, NodeId};
@@ -136,23 +136,22 @@ impl ClientArgs {
         &self,
         attempt: impl Fn(&Client) -> Result<T, RemoteError>,
     ) -> anyhow::Result<T> {
-        let until = Instant::now() + self.timeout();
-        loop {
-            let error = match self.client().and_then(&attempt) {
-                Ok(response) => return Ok(response),
-                Err(RemoteError::Permanent(error)) => return Err(error),
-                Err(RemoteError::Retriable(error)) => error,
-            };
-            if Instant::now() + RETRY_INTERVAL > until {
-                // A controller has responded, so the address that happened to fail last is not the cause.
-                let has_no_leader = self.uses_controllers()
-                    && self.connected.get().is_some()
-                    && error.downcast_ref().is_some_and(ClientError::is_retriable);
-                let error = if has_no_leader { anyhow!(NO_LEADER) } else { error };
-                return Err(error.context(format!("no response within {} s", self.timeout)));
-            }
-            std::thread::sleep(RETRY_INTERVAL);
-        }
+        let result = RetryPolicy::new(self.timeout(), RETRY_INTERVAL).run_blocking(
+            || self.client().and_then(&attempt),
+            |result| matches!(result, Err(RemoteError::Retriable(_))),
+        );
+        let error = match result {
+            Ok(response) => return Ok(response),
+            Err(RemoteError::Permanent(error)) => return Err(error),
+            Err(RemoteError::Retriable(error)) => error,
+        };
+
+        // A controller has responded, so the address that happened to fail last is not the cause.
+        let has_no_leader = self.uses_controllers()
+            && self.connected.get().is_some()
+            && error.downcast_ref().is_some_and(ClientError::is_retriable);
+        let error = if has_no_leader { anyhow!(NO_LEADER) } else { error };
+        Err(error.context(format!("no response within {} s", self.timeout)))
     }
 
     /// Describes the cluster and its controllers or brokers.

@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_protocol::messages::{ApiKey, ApiRequest};
-use quorate_types::{
-    Address, Backoff, ErrorCode, LeaderEpoch, MonoTime, NodeId, OffsetAndEpoch, Rng,
-};
+use quorate_types::{Address, ErrorCode, LeaderEpoch, MonoTime, NodeId, OffsetAndEpoch, Rng};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
 use super::connection::connect_timeout_error;
 use super::server_search::{FailedServers, ServerSearch};
-use super::{ClientError, Connection, ConnectionConfig};
+use super::{ClientError, Connection, ConnectionConfig, RetryPolicy};
 use crate::{
     ClientMetadata, ClientMetadataConfig, ClusterSnapshot, MetadataRequestId, MissingMetadata,
 };
@@ -26,9 +24,8 @@ const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for a topic that a broker does not know. It may have been created a moment ago.
 const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The delays between the attempts of a request that is repeated.
-const REPEAT_BACKOFF_INITIAL: Duration = Duration::from_millis(50);
-const REPEAT_BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The retries of a request to the active controller. Its caller limits their time, and that of the last attempt.
+const CONTROLLER_RETRIES: RetryPolicy = RetryPolicy::new(Duration::MAX, Duration::from_millis(500));
 
 /// The leader of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,6 +166,37 @@ impl Client {
         self.shared.send(&server, request).await
     }
 
+    /// Runs `check` at the servers of this client, and returns the first success. A silent server keeps its chance,
+    /// but does not hold up the next one. So several checks may run at once, and must have no effect.
+    ///
+    /// # Errors
+    /// The error of each server, if none has passed.
+    pub async fn find_server<T, E, F>(
+        &self,
+        check: impl Fn(Arc<Connection>) -> F,
+    ) -> Result<T, Vec<E>>
+    where
+        E: From<ClientError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let errors = Mutex::new(Vec::new());
+        let attempt = |server: Address| {
+            let (check, errors) = (&check, &errors);
+            async move {
+                let checked = async { check(self.shared.connect_to(&server).await?).await };
+                checked.await.map_err(|error| {
+                    // Only the caller can rank its errors, so the search gets one that says nothing.
+                    errors.lock().push(error);
+                    ClientError::NoMetadata
+                })
+            }
+        };
+
+        let servers = self.shared.metadata().servers();
+        let found = ServerSearch::new(&self.shared, servers).next_response(attempt).await;
+        found.map(|(_, value)| value).ok_or_else(|| errors.into_inner())
+    }
+
     /// Sends a request to a certain broker.
     ///
     /// # Errors
@@ -254,30 +282,25 @@ impl Client {
         request: &R,
         is_transient: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ClientError> {
-        let shared = &*self.shared;
-        let limit = shared.config.request_timeout;
-        let mut last = None;
+        let limit = self.shared.config.request_timeout;
+        let last = Mutex::new(None);
 
-        let attempts = async {
-            let mut backoff = Backoff::new(REPEAT_BACKOFF_INITIAL, REPEAT_BACKOFF_MAX);
-            let mut rng = Rng::new(getrandom::u64().unwrap_or_default());
-            loop {
-                let result = self.send_to_controller(request).await;
-                if !result.as_ref().map_or_else(ClientError::is_transient, &is_transient) {
-                    return result;
-                }
-                last = Some(result);
-
-                backoff.on_failure_with_jitter(shared.now(), &mut rng);
-                sleep(backoff.retry_at().since(shared.now())).await;
+        let attempt = || async {
+            let result = self.send_to_controller(request).await;
+            if !result.as_ref().map_or_else(ClientError::is_transient, &is_transient) {
+                return Some(result);
             }
+            *last.lock() = Some(result);
+            None
         };
-        if let Ok(result) = timeout(limit, attempts).await {
+        if let Ok(Some(result)) =
+            timeout(limit, CONTROLLER_RETRIES.run(attempt, Option::is_none)).await
+        {
             return result;
         }
 
         // The last error may say that nothing was sent, but another attempt may have taken effect.
-        let reason = match last {
+        let reason = match last.into_inner() {
             Some(Ok(response)) => return Ok(response),
             Some(Err(error)) => error.to_string(),
             None => "the first attempt has not ended".to_owned(),

@@ -7,6 +7,7 @@ mod connection;
 mod error;
 mod leader_confirmation;
 mod probe;
+mod retry;
 mod server_search;
 mod stream;
 mod tcp;
@@ -19,6 +20,7 @@ use quorate_sasl::Credentials;
 pub use self::client::{Client, PartitionLeader};
 pub use self::connection::Connection;
 pub use self::error::ClientError;
+pub use self::retry::RetryPolicy;
 pub use self::tcp::connect_tcp;
 
 /// How to connect to servers. By default, connections are neither encrypted nor authenticated.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_client::{Client, ClientError, Connection, ConnectionConfig};
+use quorate_client::{Client, ClientError, Connection, ConnectionConfig, RetryPolicy};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::observer::ObserverNode;
@@ -32,7 +32,6 @@ use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
 use quorate_types::{DirectoryId, ErrorCode, NodeId, Offset, ReplicaKey};
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 use super::observer_updates::UpdateSender;
 use super::{FormatOptions, connection_config, run_blocking};
@@ -46,14 +45,11 @@ const DIRECTORY_NODE_ID: NodeId = NodeId(i32::MAX);
 /// The timeout of each request before the observer starts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time without a response after which the next controller is asked too.
-const NEXT_SERVER_DELAY: Duration = Duration::from_millis(100);
-
 /// The pause before the controllers are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a blocking start asks controllers that know no leader.
-const LEADER_ATTEMPTS: u32 = 100;
+/// How long a blocking start asks controllers that know no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A start that waits logs the reason after this many attempts.
 const ATTEMPTS_PER_WARNING: u32 = 100;
@@ -194,38 +190,35 @@ impl ObserverSpec {
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
     pub(super) async fn wait_for_cluster_id(&self, waiter: &str) -> Result<String, ObserverError> {
         let mut attempts: u32 = 0;
-        loop {
-            match self.discover_cluster_id().await {
-                Err(error) if error.is_temporary() => {
-                    if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
-                        // The advice of that error is for a missing permission.
-                        let reason = match error {
-                            ObserverError::ClusterId { address, error } => {
-                                format!("{address} is starting or knows no leader ({error})")
-                            }
-                            error => error.to_string(),
-                        };
-                        tracing::warn!("{waiter}: waits for the controllers: {reason}");
+        let is_temporary = |result: &Result<String, ObserverError>| {
+            let Some(error) = result.as_ref().err().filter(|error| error.is_temporary()) else {
+                return false;
+            };
+            if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
+                // The advice of that error is for a missing permission.
+                let reason = match error {
+                    ObserverError::ClusterId { address, error } => {
+                        format!("{address} is starting or knows no leader ({error})")
                     }
-                    attempts = attempts.wrapping_add(1);
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                result => return result,
+                    error => error.to_string(),
+                };
+                tracing::warn!("{waiter}: waits for the controllers: {reason}");
             }
-        }
+            attempts = attempts.wrapping_add(1);
+            true
+        };
+
+        let retries = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL);
+        retries.run(|| self.discover_cluster_id(), is_temporary).await
     }
 
     /// Asks again while the cluster is starting or has no leader.
     async fn discover_cluster_id_after_election(&self) -> Result<String, ObserverError> {
-        for _ in 0..LEADER_ATTEMPTS {
-            match self.discover_cluster_id().await {
-                Err(ObserverError::ClusterId { error: ErrorCode::NotController, .. }) => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                result => return result,
-            }
-        }
-        self.discover_cluster_id().await
+        let has_no_leader = |result: &Result<String, ObserverError>| {
+            matches!(result, Err(ObserverError::ClusterId { error: ErrorCode::NotController, .. }))
+        };
+        let retries = RetryPolicy::new(LEADER_TIMEOUT, RETRY_INTERVAL);
+        retries.run(|| self.discover_cluster_id(), has_no_leader).await
     }
 
     /// Tries each server once. Returns the cluster's id.
@@ -236,21 +229,12 @@ impl ObserverSpec {
             ..connection_config(&self.security)
         };
 
-        // A silent server keeps its chance, but does not hold up the next one.
-        let mut errors = Vec::new();
-        let mut checks = JoinSet::new();
-        let mut servers = self.bootstrap_servers.iter().cloned();
-        while servers.len() > 0 || !checks.is_empty() {
-            if let Some(address) = servers.next() {
-                let (spec, config) = (self.clone(), config.clone());
-                checks.spawn(async move { spec.check_bootstrap_server(&address, &config).await });
-            }
-            match tokio::time::timeout(NEXT_SERVER_DELAY, checks.join_next()).await {
-                Ok(Some(Ok(Ok(cluster_id)))) => return Ok(cluster_id),
-                Ok(Some(Ok(Err(error)))) => errors.push(error),
-                _ => {}
-            }
-        }
+        let servers = Vec::from_iter(self.bootstrap_servers.iter().map(Address::to_string));
+        let client = Client::connect_lazily(&servers.join(","), config)?;
+        let errors = match client.find_server(|server| self.check_bootstrap_server(server)).await {
+            Ok(cluster_id) => return Ok(cluster_id),
+            Err(errors) => errors,
+        };
 
         // What a server has responded says more than that another one is down.
         let is_connect = |error: &ObserverError| {
@@ -263,10 +247,9 @@ impl ObserverSpec {
 
     async fn check_bootstrap_server(
         &self,
-        address: &Address,
-        config: &ConnectionConfig,
+        server: Arc<Connection>,
     ) -> Result<String, ObserverError> {
-        let server = Connection::open(&address.to_string(), config).await?;
+        let address = server.server();
         if server.versions(ApiKey::FetchSnapshot).is_none() {
             return Err(ObserverError::Broker {
                 address: address.clone(),
