@@ -41,6 +41,25 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run --no-skip ${{ matrix.group }}
 
+  # `.ci/platforms` checks only the Rust code. This also compiles the C code of the dependencies, and links.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - os: macos-15
+            targets: --workspace --exclude quorate-fuzz --all-targets
+          - os: windows-2025
+            targets: -p quorate -p quorate-service -p quorate-sim --lib --all-features
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
+      - run: cargo build --locked ${{ matrix.targets }}
+
   mutants:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
