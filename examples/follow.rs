@@ -1,14 +1,16 @@
 //! Prints every change of a cluster's metadata: `follow localhost:9093`, with the address of a controller.
 
-use quorate::Observer;
+use quorate::ObserverSpec;
 use quorate_metadata::{Change, ConfigKind, Delta, MetadataImage, PartitionId};
 
-fn main() -> anyhow::Result<()> {
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
     let Some(controllers) = std::env::args().nth(1) else {
         anyhow::bail!("usage: follow HOST:PORT,… with the addresses of controllers");
     };
 
-    for update in Observer::follow(&controllers)? {
+    let mut observer = ObserverSpec::new(&controllers)?.start().await?;
+    while let Some(update) = observer.recv().await {
         let update = update?;
         println!("offset {}", update.end);
         print_changes(&update.delta);

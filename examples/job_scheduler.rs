@@ -102,16 +102,19 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
-    let mut spec = ControllerSpec::from_addresses(id, directory.join("controller"), CONTROLLERS)?;
-    spec.settings.plugins = Plugins::default().with_manager(Scheduler);
-    spec.settings.broker_session_timeout = SESSION_TIMEOUT;
-    spec.settings.broker_heartbeat_interval = HEARTBEAT_INTERVAL;
-    let controller = spec.found_or_join().await?;
+    let controller = ControllerSpec::new(id, directory.join("controller"), CONTROLLERS)?
+        .with_plugins(Plugins::default().with_manager(Scheduler))
+        .with_broker_session_timeout(SESSION_TIMEOUT)
+        .with_broker_heartbeat_interval(HEARTBEAT_INTERVAL)
+        .start()
+        .await?;
 
-    let mut spec = BrokerSpec::from_addresses(id, directory.join("worker"), CONTROLLERS)?;
-    spec.heartbeat_interval = HEARTBEAT_INTERVAL;
-    spec.shutdown_timeout = Duration::from_secs(5);
-    let worker = spec.storage(EmptyStorage).start().await?;
+    let worker = BrokerSpec::new(id, directory.join("worker"), CONTROLLERS)?
+        .with_storage(EmptyStorage)
+        .with_heartbeat_interval(HEARTBEAT_INTERVAL)
+        .with_shutdown_timeout(Duration::from_secs(5))
+        .start()
+        .await?;
 
     let client = ManagerClient::<Scheduler>::new(CONTROLLERS)?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -123,8 +126,8 @@ async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
     }
 
     // The worker needs a controller to sign off.
-    worker.shut_down().await?;
-    Ok(controller.shutdown()?)
+    worker.shutdown().await?;
+    Ok(controller.shutdown().await?)
 }
 
 /// The job of a worker, according to its copy of the metadata.
@@ -134,11 +137,11 @@ fn job_of(worker: Worker, image: &MetadataImage) -> Option<(String, Job)> {
 
 async fn run_jobs(broker: &BrokerHandle, client: &ManagerClient<Scheduler>) {
     let mut finished = None;
-    loop {
-        sleep(Duration::from_millis(100)).await;
+    let mut changes = broker.watch();
+    while let Some(metadata) = changes.next().await {
         let Some(epoch) = broker.epoch() else { continue };
         let worker = Worker { id: broker.node().0, epoch: epoch.0 };
-        let Some((name, job)) = job_of(worker, &broker.metadata().image) else { continue };
+        let Some((name, job)) = job_of(worker, &metadata.image) else { continue };
 
         // The copy can be older than the last response.
         if finished == Some((name.clone(), job.attempt)) {
@@ -157,7 +160,7 @@ async fn run_jobs(broker: &BrokerHandle, client: &ManagerClient<Scheduler>) {
 }
 
 async fn watch() -> anyhow::Result<()> {
-    let mut observer = ObserverSpec::from_addresses(CONTROLLERS)?.start().await?;
+    let mut observer = ObserverSpec::new(CONTROLLERS)?.start().await?;
     while let Some(update) = observer.recv().await {
         for change in update?.delta.table(JOBS) {
             match change {

@@ -1,7 +1,7 @@
 //! A lock service on three replicas: `lock_service serve 1 data/1`, and 2 and 3 in other terminals, then
 //! `lock_service acquire job alice 60000`. A lock ends when it is released or its time is over.
 //!
-//! The service is founded when all three run with empty directories. Later two are enough, and a replica whose
+//! The service is bootstrapped when all three run with empty directories. Later two are enough, and a replica whose
 //! directory was emptied joins again.
 
 use std::process::ExitCode;
@@ -135,7 +135,8 @@ async fn main() -> anyhow::Result<ExitCode> {
         Args::Request(request) => request,
         Args::Serve { id, directory } => {
             tracing_subscriber::fmt().init();
-            let locks = Service::start(Locks, id, directory, &PEERS.parse()?).await?;
+            let locks =
+                ServiceSpec::new(Locks, NodeId(id), directory, &PEERS.parse()?).start().await?;
             locks.serve(&format!("localhost:{}", 7000 + id)).await?;
             return Ok(ExitCode::SUCCESS);
         }

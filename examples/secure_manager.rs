@@ -12,11 +12,11 @@ use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::runtime::ClientSecurity;
-use quorate::runtime::tls::{
-    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, trust_from_pem,
-};
+use quorate::runtime::tls::{ClientTls, KeyStore, TlsOptions, trust_from_pem};
 use quorate::types::NodeId;
 use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
+
+const AUTHORITY_FILE: &str = "tls/ca.pem";
 
 /// The address of each service.
 const ROUTES: Table<String, String> = Table::new("routes");
@@ -35,19 +35,18 @@ impl Manager for Router {
 /// One process, which presents its certificate to the controllers.
 struct Process {
     controllers: String,
-    server_tls: ServerTls,
+    key_file: String,
     client_tls: ClientTls,
 }
 
 impl Process {
     fn new(name: &str, controllers: String) -> anyhow::Result<Process> {
-        let key = KeyStore::from_pem(&fs::read(format!("tls/{name}.pem"))?)?;
-        let trust = trust_from_pem(&fs::read("tls/ca.pem")?)?;
-        let options = TlsOptions::default();
+        let key_file = format!("tls/{name}.pem");
+        let key = KeyStore::from_pem(&fs::read(&key_file)?)?;
+        let trust = trust_from_pem(&fs::read(AUTHORITY_FILE)?)?;
 
-        let server_tls = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &options)?;
-        let client_tls = ClientTls::new(Some(&key), Some(&trust), true, &options)?;
-        Ok(Process { controllers, server_tls, client_tls })
+        let client_tls = ClientTls::new(Some(&key), Some(&trust), true, &TlsOptions::default())?;
+        Ok(Process { controllers, key_file, client_tls })
     }
 
     fn security(&self) -> ClientSecurity {
@@ -59,39 +58,38 @@ impl Process {
     }
 
     async fn run_controller(&self, id: i32) -> anyhow::Result<()> {
-        let directory = format!("data/controller-{id}");
-        let mut spec = ControllerSpec::from_addresses(NodeId(id), directory, &self.controllers)?;
-        spec.listeners[0].security.tls = Some(self.server_tls.clone());
-        spec.client_security = self.security();
-
         // A new cluster has no ACLs, so the controllers and the first administrator are super users.
         let super_users = ["CN=controller", "CN=admin"].map(Principal::user).into();
-        spec.settings.authorizer =
-            Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false });
-        spec.settings.plugins =
+        let authorizer = AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false };
+        let plugins =
             Plugins::default().with_manager(Router).with_manager_acl_topic("quorate:manager");
 
-        let controller = spec.found_or_join().await?;
+        let directory = format!("data/controller-{id}");
+        let controller = ControllerSpec::new(NodeId(id), directory, &self.controllers)?
+            .with_tls_files(&self.key_file, AUTHORITY_FILE)?
+            .with_authorizer_config(authorizer)
+            .with_plugins(plugins)
+            .start()
+            .await?;
         controller.stopped().await;
-        Ok(controller.shutdown()?)
+        Ok(controller.shutdown().await?)
     }
 
     async fn run_worker(&self, id: i32) -> anyhow::Result<()> {
         let directory = format!("data/worker-{id}");
-        let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, &self.controllers)?;
-        spec.controller_security = self.security();
-        spec.heartbeat_interval = Duration::from_millis(500);
-
-        let worker = spec.storage(EmptyStorage).start().await?;
+        let worker = BrokerSpec::new(NodeId(id), directory, &self.controllers)?
+            .with_storage(EmptyStorage)
+            .with_client_security(self.security())
+            .with_heartbeat_interval(Duration::from_millis(500))
+            .start()
+            .await?;
         println!("worker {id} is active");
         worker.stopped().await;
-        Ok(worker.shut_down().await?)
+        Ok(worker.shutdown().await?)
     }
 
     async fn watch(&self) -> anyhow::Result<()> {
-        let mut spec = ObserverSpec::from_addresses(&self.controllers)?;
-        spec.security = self.security();
-
+        let spec = ObserverSpec::new(&self.controllers)?.with_client_security(self.security());
         let mut observer = spec.start().await?;
         while let Some(update) = observer.recv().await {
             for change in update?.delta.table(ROUTES) {

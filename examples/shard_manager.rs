@@ -256,7 +256,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs controller 1, 2 or 3. Three empty ones found a cluster
+    /// Runs controller 1, 2 or 3. Three empty ones bootstrap a cluster
     Controller { id: i32, directory: PathBuf },
     /// Runs a worker, which prints what it leads and follows. SIGTERM drains it
     Worker { id: i32, directory: PathBuf },
@@ -297,26 +297,29 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn run_controller(controllers: &str, id: i32, directory: PathBuf) -> anyhow::Result<()> {
-    let mut spec = ControllerSpec::from_addresses(NodeId(id), directory, controllers)?;
-    spec.settings.plugins = Plugins::default().with_manager(Search);
-    spec.settings.broker_session_timeout = SESSION_TIMEOUT;
-    spec.settings.broker_heartbeat_interval = HEARTBEAT_INTERVAL;
-    let controller = spec.found_or_join().await?;
+    let controller = ControllerSpec::new(NodeId(id), directory, controllers)?
+        .with_plugins(Plugins::default().with_manager(Search))
+        .with_broker_session_timeout(SESSION_TIMEOUT)
+        .with_broker_heartbeat_interval(HEARTBEAT_INTERVAL)
+        .start()
+        .await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         _ = terminate.recv() => {}
         () = controller.stopped() => {}
     }
-    Ok(controller.shutdown()?)
+    Ok(controller.shutdown().await?)
 }
 
 async fn run_worker(controllers: &str, id: i32, directory: PathBuf) -> anyhow::Result<()> {
     let shards = Shards::default();
-    let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, controllers)?;
-    spec.heartbeat_interval = HEARTBEAT_INTERVAL;
-    spec.shutdown_timeout = Duration::from_secs(60);
-    let worker = spec.storage(shards.clone()).start().await?;
+    let worker = BrokerSpec::new(NodeId(id), directory, controllers)?
+        .with_storage(shards.clone())
+        .with_heartbeat_interval(HEARTBEAT_INTERVAL)
+        .with_shutdown_timeout(Duration::from_secs(60))
+        .start()
+        .await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     let client = ManagerClient::<Search>::new(controllers)?;
@@ -328,7 +331,7 @@ async fn run_worker(controllers: &str, id: i32, directory: PathBuf) -> anyhow::R
     }
 
     // This returns when other workers lead the shards.
-    Ok(worker.shut_down().await?)
+    Ok(worker.shutdown().await?)
 }
 
 /// A new active controller knows no loads, so the reports go on even if nothing changes.
@@ -345,7 +348,7 @@ async fn report_load(client: &ManagerClient<Search>, worker: i32, shards: &Shard
 }
 
 async fn print_routes(controllers: &str, follow: bool) -> anyhow::Result<()> {
-    let start = ObserverSpec::from_addresses(controllers)?.start();
+    let start = ObserverSpec::new(controllers)?.start();
     let started = timeout(Duration::from_secs(30), start).await;
     let mut observer = started.context("no controller is active")??;
 

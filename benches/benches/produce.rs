@@ -88,10 +88,10 @@ async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, Sha
         format.format(WallTime(0))?;
 
         let bootstrap = vec![Address::new("127.0.0.1", port)];
-        let mut spec = BrokerSpec::new(node, CLUSTER_ID, format.path.clone(), bootstrap)
-            .listener(endpoint(LISTENER, 0), bind()?)
-            .storage(Leaderships(sender.clone()))
-            .serves(ApiKey::Produce, 3..=12);
+        let mut spec = BrokerSpec::formatted(node, CLUSTER_ID, format.path.clone(), bootstrap)
+            .with_listener(endpoint(LISTENER, 0), bind()?)
+            .with_storage(Leaderships(sender.clone()))
+            .with_served_api(ApiKey::Produce, 3..=12);
         spec.replica_lag_time_max = Duration::from_secs(3600);
         spec.router.authorizer = Some(AuthorizerConfig {
             super_users: BTreeSet::new(),
@@ -99,11 +99,12 @@ async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, Sha
         });
         if let Some(socket) = controller_socket.take() {
             let own = endpoint("CONTROLLER", port);
-            let mut controller = ControllerSpec::new(node, CLUSTER_ID, format.path, own.clone());
+            let mut controller =
+                ControllerSpec::formatted(node, CLUSTER_ID, format.path, own.clone());
             let kraft_versions = VersionRange { min: 0, max: 1 };
             let voter = Voter { directory: None, endpoints: vec![own], kraft_versions };
             controller.static_voters = Some([(node, voter)].into_iter().collect());
-            spec = spec.controller(controller, vec![socket]);
+            spec = spec.with_controller(controller.with_socket(socket));
         }
         brokers.push(spec.start().await?);
     }

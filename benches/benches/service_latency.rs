@@ -127,14 +127,14 @@ fn main() -> anyhow::Result<()> {
         let peers: Peers = addresses.join(",").parse()?;
         for id in 1..=3 {
             let directory = dir.path().join(format!("replica-{id}"));
-            let replica = Service::start(Locks, id, directory, &peers).await?;
+            let replica = ServiceSpec::new(Locks, NodeId(id), directory, &peers).start().await?;
             replicas.push(Arc::new(replica));
         }
         measure(&args, &active, &replicas).await
     })?;
     drop(heartbeats);
     for controller in controllers {
-        controller.shutdown()?;
+        cluster.shutdown(controller)?;
     }
     Ok(())
 }

@@ -74,7 +74,7 @@ tests:
           - exp_labels: {job: quorate, severity: critical}
             exp_annotations: {summary: "The quorum has no leader, so no metadata can change."}
 
-  - name: a controller that waits for the other founders has no metrics of the quorum
+  - name: a controller that waits for the other initial voters has no metrics of the quorum
     interval: 5s
     input_series:
       - {series: 'up{job="quorate", instance="a"}', values: 1x12}

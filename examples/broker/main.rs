@@ -34,5 +34,5 @@ async fn main() -> anyhow::Result<()> {
     }
 
     // This moves the leaderships away and syncs the logs, or reports why the broker has stopped.
-    Ok(broker.shut_down().await?)
+    Ok(broker.shutdown().await?)
 }

@@ -33,14 +33,14 @@ pub async fn start(spec: BrokerSpec) -> Result<(RunningBroker, JoinHandle<()>), 
     let replicas = Replicas::new(Arc::new(OsVfs), move || assigned.send_replace(()));
 
     let broker = spec
-        .storage(replicas.clone())
+        .with_storage(replicas.clone())
         // As in Kafka, versions below 3 are only listed: librdkafka needs them to compress.
-        .serves(ApiKey::Produce, 0..=13)
-        .serves(ApiKey::Fetch, 4..=18)
-        .serves(ApiKey::ListOffsets, 1..=11)
-        .serves(ApiKey::OffsetForLeaderEpoch, 2..=4)
-        .serves(ApiKey::InitProducerId, 0..=5)
-        .serves(ApiKey::FindCoordinator, 0..=6)
+        .with_served_api(ApiKey::Produce, 0..=13)
+        .with_served_api(ApiKey::Fetch, 4..=18)
+        .with_served_api(ApiKey::ListOffsets, 1..=11)
+        .with_served_api(ApiKey::OffsetForLeaderEpoch, 2..=4)
+        .with_served_api(ApiKey::InitProducerId, 0..=5)
+        .with_served_api(ApiKey::FindCoordinator, 0..=6)
         .start()
         .await?;
 

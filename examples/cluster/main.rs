@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
+use quorate::loggers::{BROKERS, CONNECTIONS, QUORUM};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -38,6 +39,12 @@ use crate::output::Output;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The events of the nodes are printed, so their loggers would only repeat them.
+fn default_levels() -> Targets {
+    let of_events = [BROKERS, CONNECTIONS, QUORUM].map(|logger| (logger, Level::ERROR));
+    Targets::new().with_default(Level::WARN).with_targets(of_events)
+}
+
 fn main() -> ExitCode {
     let started = Instant::now();
     let args = Args::parse();
@@ -45,7 +52,7 @@ fn main() -> ExitCode {
     let levels = std::env::var("RUST_LOG")
         .ok()
         .and_then(|levels| levels.parse::<Targets>().ok())
-        .unwrap_or_else(|| Targets::new().with_default(Level::WARN));
+        .unwrap_or_else(default_levels);
     tracing_subscriber::registry()
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
         .with(levels)

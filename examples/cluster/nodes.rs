@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningNode};
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_node::io::Address;
+use quorate_runtime::Clock;
 use quorate_runtime::http::HttpServer;
-use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};
@@ -50,7 +49,6 @@ pub struct Nodes {
     start_error: Option<anyhow::Error>,
     event_sender: mpsc::Sender<ReportedEvent>,
     session_timeout: Duration,
-    clock: Clock,
     runtime: Runtime,
 }
 
@@ -74,13 +72,12 @@ impl Nodes {
             http_servers.insert(node.id, HttpServer::bind(&Address::new(HOST, 0))?);
         }
 
-        let clock = Clock::new();
         if layout.is_new() {
             // The ids are saved before the directories are formatted with them, so that an
             // interrupted first start can be repeated.
             layout.save()?;
         }
-        layout.format_directories(clock.now().wall)?;
+        layout.format_directories(Clock::new().now().wall)?;
 
         let runtime = Runtime::new().context("cannot start the threads of the sockets")?;
         let (event_sender, events) = mpsc::channel();
@@ -93,7 +90,6 @@ impl Nodes {
             start_error: None,
             event_sender,
             session_timeout: Duration::from_millis(args.session_timeout_ms),
-            clock,
             runtime,
         };
         for (id, listener) in listeners {
@@ -169,7 +165,12 @@ impl Nodes {
             self.runtime.block_on(broker)??;
         }
 
-        stop_together(self.controllers)?;
+        let controllers = self.controllers.into_iter();
+        let stopping: Vec<_> =
+            controllers.map(|(id, node)| (id, self.runtime.spawn(node.shutdown()))).collect();
+        for (id, controller) in stopping {
+            self.runtime.block_on(controller)?.with_context(|| format!("node {id}"))?;
+        }
         self.runtime.shutdown_timeout(Duration::from_millis(200));
         Ok(())
     }
@@ -186,7 +187,7 @@ impl Nodes {
 
     /// The metadata of all running nodes; `None` if one of them has none yet.
     pub fn metadata(&self) -> Option<Vec<PublishedMetadata>> {
-        let controllers = self.controllers.values().map(|node| node.published().get());
+        let controllers = self.controllers.values().map(|node| node.metadata());
         let brokers = self.brokers.values().map(|(broker, _)| Some(broker.metadata()));
         controllers.chain(brokers).collect()
     }
@@ -214,7 +215,8 @@ impl Nodes {
     fn start_node(&mut self, id: NodeId, listener: TcpListener) -> anyhow::Result<()> {
         let node = self.node_config(id)?.clone();
         let sender = self.event_sender.clone();
-        let on_event = move |event| {
+        let on_event = move |event: &KafkaEvent| {
+            let event = event.clone();
             // The receiver is gone while the cluster stops.
             let _ = sender.send(ReportedEvent { at: Instant::now(), node: id, event });
         };
@@ -223,27 +225,28 @@ impl Nodes {
 
         let Some(index) = self.layout.brokers.iter().position(|broker| broker.id == id) else {
             let mut spec =
-                ControllerSpec::new(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER));
-            spec.settings.broker_session_timeout = self.session_timeout;
-            spec.http = self.http_servers.get(&id).cloned();
+                ControllerSpec::formatted(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER))
+                    .with_socket(listener)
+                    .with_broker_session_timeout(self.session_timeout)
+                    .with_event_handler(on_event);
+            if let Some(server) = self.http_servers.get(&id) {
+                spec = spec.with_http_server(server.clone());
+            }
 
-            let (tokio, clock) = (self.runtime.handle(), self.clock);
-            let config = RuntimeConfig { tokio, clock, limits: Limits::default() };
-            let started =
-                spec.start(listener, &config, os_seeded_rng().next_u64(), Box::new(on_event));
+            let started = self.runtime.block_on(spec.start());
             self.controllers.insert(id, started.with_context(cannot_start)?);
             return Ok(());
         };
 
-        let mut spec = BrokerSpec::new(id, cluster_id, path, self.controller_addresses())
-            .listener(node.endpoint(BROKER_LISTENER), listener)
-            .on_event(on_event);
+        let mut spec = BrokerSpec::formatted(id, cluster_id, path, self.controller_addresses())
+            .with_listener(node.endpoint(BROKER_LISTENER), listener)
+            .with_heartbeat_interval(self.session_timeout / 5)
+            .with_shutdown_timeout(Duration::from_secs(5))
+            .with_event_handler(on_event);
         spec.rack = Some(RACKS[index % RACKS.len()].to_owned());
-        spec.heartbeat_interval = self.session_timeout / 5;
-        spec.shutdown_timeout = Duration::from_secs(5);
         // A topic that a producer creates by writing to it then survives the crash of a broker.
         let replicas = self.layout.brokers.len().min(3);
-        spec.settings.insert("default.replication.factor".to_owned(), replicas.to_string());
+        spec.topic_defaults.insert("default.replication.factor".to_owned(), replicas.to_string());
 
         let start =
             async move { quorate_examples::broker::start(spec).await.with_context(cannot_start) };
@@ -259,24 +262,6 @@ impl Nodes {
 
 async fn shut_down((broker, task): RecordBroker) -> anyhow::Result<()> {
     let id = broker.node();
-    broker.shut_down().await.with_context(|| format!("node {id}"))?;
+    broker.shutdown().await.with_context(|| format!("node {id}"))?;
     Ok(task.await?)
-}
-
-/// Shuts several controllers down at the same time.
-fn stop_together(nodes: BTreeMap<NodeId, RunningNode>) -> anyhow::Result<()> {
-    thread::scope(|scope| {
-        let stopping: Vec<_> = nodes
-            .into_iter()
-            .map(|(id, node)| (id, scope.spawn(move || node.shutdown())))
-            .collect();
-
-        for (id, stopping) in stopping {
-            match stopping.join() {
-                Ok(stopped) => stopped.with_context(|| format!("node {id}"))?,
-                Err(_) => anyhow::bail!("stopping node {id} panicked"),
-            }
-        }
-        Ok(())
-    })
 }

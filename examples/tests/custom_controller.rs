@@ -19,7 +19,7 @@ use quorate_node::io::Address;
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
-use quorate_runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
+use quorate_runtime::{Clock, os_seeded_rng};
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId};
 
 use common::{TIMEOUT, connect, free_base_port, program, send_create_topic};
@@ -59,7 +59,7 @@ fn start_broker(
     id: i32,
     directory: &Path,
     controller: u16,
-    runtime: &RuntimeConfig<'_>,
+    runtime: &tokio::runtime::Runtime,
 ) -> (RunningNode, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -70,16 +70,15 @@ fn start_broker(
         directory: DirectoryId(os_seeded_rng().uuid()),
         initial_voters: None,
     };
-    options.format(runtime.clock.now().wall).unwrap();
+    options.format(Clock::new().now().wall).unwrap();
 
     let endpoint =
         |name: &str, host: &str, port| Endpoint { name: name.into(), host: host.into(), port };
     let bootstrap = vec![Address::from(&endpoint("CONTROLLER", "localhost", controller))];
     let endpoint = endpoint("PLAINTEXT", "127.0.0.1", port);
-    let spec = BrokerSpec::new(NodeId(id), CLUSTER_ID, options.path, bootstrap)
-        .listener(endpoint, listener);
-    let seed = os_seeded_rng().next_u64();
-    let broker = spec.start_dataless(runtime, seed, Box::new(|_| {})).unwrap();
+    let spec = BrokerSpec::formatted(NodeId(id), CLUSTER_ID, options.path, bootstrap)
+        .with_listener(endpoint, listener);
+    let broker = runtime.block_on(spec.start_dataless()).unwrap();
     (broker, format!("127.0.0.1:{port}"))
 }
 
@@ -110,9 +109,7 @@ fn the_placer_and_the_policy_decide_about_new_topics() {
     let _controller = start_controller(data.path(), port);
     let tokio =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let runtime =
-        RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
-    let brokers = [2, 3, 4].map(|id| start_broker(id, data.path(), port, &runtime));
+    let brokers = [2, 3, 4].map(|id| start_broker(id, data.path(), port, &tokio));
     let client = connect(&brokers[0].1).unwrap();
     wait_for_metadata(&client, "none", |response| response.brokers.len() == 3);
 

@@ -84,7 +84,7 @@ class ContainersSuite:
         code, out = run(["systemd-analyze", "verify", str(unit)])
         check(code == 0 and UNIT.name not in out, out)
 
-    @step("the command of the unit reports its start while the other founders are missing, and ends with 0")
+    @step("the command of the unit reports its start while the other initial voters are missing, and ends with 0")
     def unit_starts(self):
         unit = containers.unit_container()
         engine = LocalEngine(self.context, [f"{name}.example.com" for name in ("one", "two", "three")])
@@ -182,7 +182,7 @@ class ContainersSuite:
     @step("a stock broker with the variables of the Compose file takes records", needs=["compose_controllers"])
     def compose_broker(self):
         if self.context.kafka.release < (4, 2):
-            raise Skipped("a cluster that founds itself has the features of Kafka 4.2")
+            raise Skipped("a cluster that bootstraps itself has the features of Kafka 4.2")
 
         brokers = [containers.compose_container(name, it) for name, it in self.services.items() if "image" in it]
         for broker in brokers:

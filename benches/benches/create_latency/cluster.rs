@@ -22,7 +22,7 @@ pub struct Cluster {
     controllers: Vec<RunningNode>,
     brokers: Vec<RunningNode>,
     /// Runs the sockets of the nodes.
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 impl Cluster {
@@ -33,7 +33,7 @@ impl Cluster {
         let brokers: Vec<RunningNode> = (4..=6).map(|id| cluster.start_broker(id, dir)).collect();
         wait("unfenced brokers", timeout, || {
             brokers.iter().all(|node| {
-                let Some(published) = node.published().get() else {
+                let Some(published) = node.metadata() else {
                     return false;
                 };
                 let unfenced = published.image.brokers().filter(|broker| !broker.fenced);
@@ -44,7 +44,7 @@ impl Cluster {
         let elected = std::iter::from_fn(|| cluster.find_event(is_active));
         let (active, _) = elected.last().context("no controller is active")?;
         let active_controller = cluster.address(active);
-        Ok(Cluster { active_controller, controllers, brokers, _runtime: cluster.runtime })
+        Ok(Cluster { active_controller, controllers, brokers, runtime: cluster.runtime })
     }
 
     /// The address of a broker.
@@ -62,7 +62,7 @@ impl Cluster {
     pub fn wait_for_topics(&self, count: usize, timeout: Duration) -> anyhow::Result<()> {
         wait("all topics on every node", timeout, || {
             self.controllers.iter().chain(&self.brokers).all(|node| {
-                let published = node.published().get();
+                let published = node.metadata();
                 published.is_some_and(|published| published.image.topics().len() >= count)
             })
         })
@@ -71,7 +71,7 @@ impl Cluster {
     /// Stops all nodes. Brokers come first, because they need a controller for that.
     pub fn stop(self) -> anyhow::Result<()> {
         for node in self.brokers.into_iter().chain(self.controllers) {
-            node.shutdown()?;
+            self.runtime.block_on(node.shutdown())?;
         }
         Ok(())
     }

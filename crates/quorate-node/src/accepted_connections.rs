@@ -146,6 +146,12 @@ impl AcceptedConnections {
         }
     }
 
+    /// Closes all connections.
+    pub(crate) fn close_all(&mut self) {
+        let closed = std::mem::take(&mut self.connections).into_keys();
+        self.outputs.extend(closed.map(|conn| NodeOutput::Close { conn }));
+    }
+
     /// Moves the outputs to `out`.
     pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
         out.extend(self.outputs.drain(..));

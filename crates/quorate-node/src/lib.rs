@@ -19,7 +19,7 @@
 //! - [`sasl_logins::SaslLogins`] authenticates the accepted connections.
 //! - [`events`] and [`metrics`] are those that all nodes have.
 //! - [`certificates`] describes the certificates that a node has loaded.
-//! - [`founding`] decides whether a node with an empty directory founds a cluster, joins one, or waits.
+//! - [`bootstrap`] decides whether a node with an empty directory bootstraps a cluster, joins one, or waits.
 //! - [`recovery`] continues a log whose quorum is lost.
 //! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
 //!
@@ -69,12 +69,12 @@ pub mod accepted_connections;
 mod append_backlog;
 pub mod background;
 pub mod batch_cache;
+pub mod bootstrap;
 pub mod certificates;
 mod codec_error;
 pub mod connection_pool;
 pub mod disk;
 pub mod events;
-pub mod founding;
 pub mod io;
 pub mod log_rate_limit;
 pub mod metrics;

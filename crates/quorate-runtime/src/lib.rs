@@ -17,6 +17,7 @@
 //! [`Clock`].
 //!
 //! - [`LogDirectory`] opens the directory of a node, and [`format_if_new`] formats it.
+//! - [`BootstrapDirectory`] opens that of a node that bootstraps or joins its cluster if it is empty.
 //! - [`NodeHandle`] starts a node, reads its metrics, and stops it, cleanly or as in a crash.
 //! - [`message_channel`] delivers messages of other threads and tasks to a running node.
 //! - [`FramedStream`] is a connection that a task of yours serves, instead of a node.
@@ -92,6 +93,7 @@
 mod acceptor;
 mod backup_output;
 mod bind;
+mod bootstrap_directory;
 mod clock;
 mod connection;
 mod connection_quotas;
@@ -112,6 +114,7 @@ mod messages;
 mod node_handle;
 mod request_memory;
 mod rng;
+mod start_error;
 #[cfg(feature = "tls")]
 pub mod tls;
 #[cfg(not(feature = "tls"))]
@@ -120,14 +123,18 @@ pub mod tls;
 
 pub use backup_output::BackupOutput;
 pub use bind::{SocketOptions, bind_listener};
+pub use bootstrap_directory::{
+    BootstrapDirectory, empty_cluster_id, read_cluster_id, restored_cluster_id,
+};
 pub use clock::Clock;
 pub use connector::ClientSecurity;
 pub use framed_stream::{FramedStream, StreamMemory};
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
 pub use loaded_certificates::LoadedCertificates;
-pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, StartError, format_if_new};
+pub use log_directory::{BATCH_CACHE_BYTES, LogDirectory, format_if_new};
 pub use messages::{MessageReceiver, MessageSender, message_channel};
 pub use node_handle::{
     ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
 };
 pub use rng::{os_random_bytes, os_seeded_rng};
+pub use start_error::{DirectoryError, StartError};

@@ -1,66 +1,18 @@
 //! Formats and opens a node's log directory.
 
-use std::error::Error;
-use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_node::startup::VoteLost;
 use quorate_storage::vfs::Vfs;
 use quorate_storage::{
     FormatSpec, LogConfig, MetaProperties, MetadataLog, RecoveredState, StorageError, format,
 };
 use quorate_types::{DirectoryId, NodeId};
 
+use crate::StartError;
+
 /// The approximate size of the newest record batches that a node keeps in memory.
 pub const BATCH_CACHE_BYTES: usize = 4 * 1024 * 1024;
-
-/// The reason why a node cannot be started.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The log directory cannot be read or written, or belongs to another node.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The file with the node's vote is lost.
-    #[error(transparent)]
-    VoteLost(#[from] VoteLost),
-    /// The log does not fit the node's configuration.
-    #[error("{path}: {error}")]
-    Raft {
-        /// The log directory.
-        path: String,
-        /// The cause.
-        error: String,
-    },
-    /// `meta.properties` has no `directory.id`, which every node needs.
-    #[error(
-        "{path}/meta.properties has no directory.id; restore the file, or empty and format the directory \
-         and let the node join the cluster again"
-    )]
-    NoDirectoryId {
-        /// The log directory.
-        path: String,
-    },
-    /// A socket or thread cannot be used.
-    #[error("cannot start: {0}")]
-    Io(#[from] std::io::Error),
-    /// The node cannot start for a reason of its own.
-    #[error(transparent)]
-    Other(Box<dyn Error + Send + Sync>),
-}
-
-impl StartError {
-    /// Raft cannot start with the log in this directory.
-    pub fn from_raft_error(directory: &Path, error: impl Display) -> StartError {
-        StartError::Raft { path: directory.display().to_string(), error: error.to_string() }
-    }
-
-    /// An error that only this kind of node has.
-    pub fn other(error: impl Into<Box<dyn Error + Send + Sync>>) -> StartError {
-        StartError::Other(error.into())
-    }
-}
 
 /// An opened log directory.
 pub struct LogDirectory {

@@ -318,6 +318,12 @@ impl<M> NodeHandle<M> {
         self.socket_server.context.quotas.set_quotas(quotas);
     }
 
+    /// A function that does the same, for a task that does not own the node.
+    pub fn quota_setter(&self) -> impl Fn(ConnectionQuotaConfig) + Send + use<M> {
+        let connections = self.socket_server.context.quotas.clone();
+        move |quotas| connections.set_quotas(quotas)
+    }
+
     /// Reads the node's metrics.
     pub fn metrics(&self) -> &MetricsReader<M> {
         &self.metrics

@@ -2,7 +2,7 @@
 //!
 //! A backup has the format of those of controllers ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
 //! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log continues, so offsets
-//! never repeat. It contains no voters. The replicas that are restored from it found a
+//! never repeat. It contains no voters. The replicas that are restored from it bootstrap a
 //! new deployment, so no directory of an earlier one can mix with them, not even one that was restored from the same file.
 
 use std::io;
@@ -13,13 +13,13 @@ use quorate_node::recovery::{RecoverError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
-use quorate_runtime::{BackupOutput, Clock, os_seeded_rng};
+use quorate_runtime::{BackupOutput, Clock, os_seeded_rng, restored_cluster_id};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, EpochHistory, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
-use crate::directory::{is_of_service, is_restored_from, restored_cluster_id, service_name};
+use crate::directory::{is_of_service, is_restored_from, service_name};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
 
@@ -199,20 +199,20 @@ fn apply_records<S: StateMachine>(
 }
 
 /// Creates the directory of replica `id` from a backup. Do that for the replicas in the peers, with the same backup,
-/// and then start them with [`Service::start`](crate::Service::start) as always. Requests that were completed before the
+/// and then start them as always. Requests that were completed before the
 /// backup are remembered. An interrupted call can be repeated.
 ///
-/// Restore no others: replicas that use [`Service::join`](crate::Service::join) start with empty directories. If the
-/// peers are a single replica, call [`found_alone`](crate::found_alone) before its start.
+/// Restore no others: replicas that [only join](crate::StartMode::JoinOnly) start with empty directories. If the
+/// peers are a single replica, start it [standalone](crate::StartMode::Standalone).
 ///
-/// When all of them are running, they found a deployment with a new id. Stop the replicas of the service that the backup
+/// When all of them are running, they bootstrap a deployment with a new id. Stop the replicas of the service that the backup
 /// was taken from: they are rejected, but a majority of them would still serve clients.
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.
 pub fn restore<S: StateMachine>(
     backup: impl AsRef<Path>,
-    id: i32,
+    id: NodeId,
     directory: impl AsRef<Path>,
 ) -> Result<(), BackupError> {
     let path = backup.as_ref();
@@ -236,8 +236,8 @@ pub fn restore<S: StateMachine>(
     let snapshot = LogFiles::list(source.vfs(), source.dir())?.open_snapshot(source.end())?;
     let mut content = StoredSnapshot(BatchReader::open(source.vfs(), snapshot.path())?);
     let properties = MetaProperties {
-        cluster_id: Some(restored_cluster_id::<S>(info.checksum)),
-        node: Some(NodeId(id)),
+        cluster_id: Some(restored_cluster_id(S::name(), info.checksum)),
+        node: Some(id),
         directory: Some(DirectoryId(os_seeded_rng().uuid())),
     };
     let (directory, now) = (directory.as_ref(), Clock::new().now().wall);

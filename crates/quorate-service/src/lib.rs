@@ -1,7 +1,7 @@
 //! Replicate your own state machine: durable on three machines, with fail-over, snapshots, linearizable reads
 //! and a client that finds the leader.
 //!
-//! Implement [`StateMachine`], start a [`Service`] on each machine, and use it from any of them or through a
+//! Implement [`StateMachine`], start a [`ServiceSpec`] on each machine, and use it from any of them or through a
 //! [`Client`]:
 //!
 //! ```
@@ -41,11 +41,11 @@
 //! # let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
 //! # let peers = format!("1@127.0.0.1:{port}");
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // Usually there are three replicas, such as "1@a:7101,2@b:7101,3@c:7101", which found the service together.
-//! // A single one is told to, once.
+//! // Usually there are three replicas, such as "1@a:7101,2@b:7101,3@c:7101", which bootstrap the service together.
+//! // A single one has to be told to.
 //! let peers: Peers = peers.parse()?;
-//! quorate_service::found_alone::<Counter>(&peers, directory.path())?;
-//! let counter = Service::start(Counter, 1, directory.path(), &peers).await?;
+//! let spec = ServiceSpec::new(Counter, NodeId(1), directory.path(), &peers);
+//! let counter = spec.with_start_mode(StartMode::Standalone).start().await?;
 //! assert_eq!(counter.submit(5).await?, Ok(5));
 //! assert_eq!(counter.submit(-7).await?, Err("below zero".into()));
 //! let (count, _) = counter.read().await?;
@@ -79,15 +79,16 @@ pub mod conformance;
 mod directory;
 mod encoding;
 mod event_log;
-mod first_start;
 mod forwarder;
 mod leadership;
-mod options;
+mod listeners;
 mod peers;
+mod replica_node;
 mod running_replica;
 mod service;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod spec;
 mod state_dropper;
 mod state_machine;
 mod state_versions;
@@ -97,15 +98,15 @@ mod tls;
 pub use backup::{BackupError, backup_from_directory, restore};
 pub use client::{Client, RequestError};
 pub use completed_requests::ServiceRequestId;
-pub use directory::{DirectoryError, found_alone};
 pub use im::OrdMap;
 pub use leadership::Leadership;
-pub use options::ReplicaOptions;
 pub use peers::{InvalidPeers, Peers};
 pub use quorate_engine::EarlyReturn;
-pub use quorate_runtime::{NodeError, StartError};
-pub use quorate_types::OffsetAndEpoch;
+pub use quorate_node::bootstrap::StartMode;
+pub use quorate_runtime::{DirectoryError, NodeError, StartError};
+pub use quorate_types::{NodeId, OffsetAndEpoch};
 pub use service::{Service, Watch};
+pub use spec::ServiceSpec;
 pub use state_machine::{Changes, EncodingError, StateMachine};
 #[cfg(feature = "tls")]
 pub use tls::{Tls, TlsError};
@@ -122,7 +123,8 @@ pub mod prelude {
     pub use serde::{Deserialize, Serialize};
 
     pub use crate::{
-        Changes, Client, EarlyReturn, OrdMap, Peers, RequestError, Service, StateMachine, Watch,
+        Changes, Client, EarlyReturn, NodeId, OrdMap, Peers, RequestError, Service, ServiceSpec,
+        StartMode, StateMachine, Watch,
     };
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::str::FromStr;
 
 use quorate_node::io::Address;
+use quorate_runtime::StartError;
 use quorate_types::{Endpoint, NodeId};
 
 /// The name of the listener for the other replicas.
@@ -30,18 +30,11 @@ pub struct Peers(BTreeMap<NodeId, Address>);
 pub struct InvalidPeers(String);
 
 impl Peers {
-    /// The replica with this id, or an error if it is not in the list.
-    pub(crate) fn replica(&self, id: i32) -> io::Result<(NodeId, Address)> {
-        let replica = self.0.get_key_value(&NodeId(id)).map(|(id, address)| (*id, address.clone()));
-        replica.ok_or_else(|| invalid_input(format!("{self} does not contain replica {id}")))
-    }
-
-    /// The only replica in the list, or an error if there are several.
-    pub(crate) fn single_replica(&self) -> io::Result<(NodeId, Address)> {
-        match self.0.first_key_value() {
-            Some((id, address)) if self.0.len() == 1 => Ok((*id, address.clone())),
-            _ => Err(invalid_input(format!("{self} is not one replica"))),
-        }
+    /// The address of the replica with this id, or an error if it is not in the list.
+    pub(crate) fn replica(&self, id: NodeId) -> Result<Address, StartError> {
+        let missing =
+            || StartError::invalid_config(format!("{self} does not contain replica {id}"));
+        self.0.get(&id).cloned().ok_or_else(missing)
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &Address> {
@@ -51,17 +44,6 @@ impl Peers {
     pub(crate) fn to_map(&self) -> BTreeMap<NodeId, Address> {
         self.0.clone()
     }
-
-    /// The same list with this replica at this address.
-    pub(crate) fn with_replica(&self, id: NodeId, address: Address) -> Peers {
-        let mut peers = self.clone();
-        peers.0.insert(id, address);
-        peers
-    }
-}
-
-fn invalid_input(reason: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
 /// The address as an endpoint of the listener for replicas.

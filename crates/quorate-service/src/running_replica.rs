@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
 use quorate_node::accepted_connections::AcceptedConnections;
+use quorate_node::bootstrap::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool};
 use quorate_node::events::NodeEvent;
-use quorate_node::founding::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
 use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
 use quorate_node::quorum::{KRAFT_VERSIONS, QuorumConfig, RequestInfo};
@@ -73,8 +73,8 @@ pub(crate) struct RunningReplica<S: StateMachine> {
     /// The reads that wait until a majority has confirmed that this replica still leads.
     pending_reads: BTreeMap<ReadId, Responder>,
     last_request_id: u64,
-    /// The answer to replicas that belong to no deployment yet.
-    status: NodeStatus,
+    /// The answer to replicas that belong to no deployment yet. A standalone replica has none.
+    pub(crate) status: Option<NodeStatus>,
     other_clusters: OtherClusters,
     committed_state: watch::Sender<CommittedState<S>>,
     /// The epoch in which this replica handles requests.
@@ -88,7 +88,6 @@ pub(crate) struct RunningReplica<S: StateMachine> {
 /// What a replica is made of.
 pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) service: S,
-    pub(crate) status: NodeStatus,
     /// Its cluster id is set when the replica knows its deployment.
     pub(crate) quorum: QuorumConfig,
     pub(crate) rng: Rng,
@@ -108,7 +107,7 @@ impl<S: StateMachine> RunningReplica<S> {
         conn_ids: ConnIdAllocator,
         now: Now,
     ) -> Result<RunningReplica<S>, RecoveryError> {
-        let NodeConfig { service, status, quorum, mut rng, dropper, on_handled, .. } = config;
+        let NodeConfig { service, quorum, mut rng, dropper, on_handled, .. } = config;
         let controller = ServiceController { service, dropper, on_handled };
         let engine =
             EngineConfig { round_commands_max: ROUND_REQUESTS_MAX, ..EngineConfig::default() };
@@ -124,7 +123,7 @@ impl<S: StateMachine> RunningReplica<S> {
             pending_requests: BTreeMap::new(),
             pending_reads: BTreeMap::new(),
             last_request_id: 0,
-            status,
+            status: None,
             other_clusters: OtherClusters::default(),
             committed_state: config.committed_state,
             leader_epoch: config.leader_epoch,
@@ -183,7 +182,7 @@ impl<S: StateMachine> RunningReplica<S> {
         match Request::decode(api, header.api_version, &mut reader) {
             Ok(Request::ApiVersions(request)) => {
                 let wants_status = is_peer && StatusRequest::from_request(&request).is_some();
-                let response = api_versions_response(wants_status.then_some(&self.status));
+                let response = api_versions_response(self.status.as_ref().filter(|_| wants_status));
                 self.send_response(&to, response);
             }
             Ok(Request::Envelope(envelope)) => self.handle_envelope(now, to, envelope, is_peer),

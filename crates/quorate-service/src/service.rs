@@ -5,46 +5,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_client::ConnectionConfig;
-use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::Address;
 use quorate_node::metrics::{NODE_METRICS, PrometheusText, write_metrics};
-use quorate_node::quorum::QuorumConfig;
 use quorate_node::replica::CodecError;
-use quorate_node::snapshots::SnapshotConfig;
-use quorate_node::startup;
-use quorate_raft::Config;
 use quorate_runtime::tls::{ClientTls, ServerTls};
-use quorate_runtime::{
-    BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, NodeError, NodeHandle, RuntimeConfig,
-    Sockets, StartError, os_seeded_rng,
-};
-use quorate_types::{NodeId, OffsetAndEpoch, ReplicaKey};
-use tokio::runtime::Handle;
+use quorate_runtime::{ListenerSocket, NodeError, NodeHandle};
+use quorate_types::{NodeId, OffsetAndEpoch};
 use tokio::sync::watch;
 
 use crate::backup::{self, BackupError};
-use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX, RequestError, connection_config};
+use crate::client::{Client, RequestError, connection_config};
 use crate::completed_requests::ServiceRequestId;
-use crate::directory;
-use crate::event_log;
-use crate::first_start::{ReplicaNode, StartMode};
 use crate::leadership::Leadership;
-use crate::options::{self, ReplicaOptions};
-use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
-use crate::running_replica::NodeConfig;
-use crate::state_dropper::StateDropper;
+use crate::listeners;
 use crate::state_machine::{FullVersion, StateMachine};
 
 /// How long a read waits until this replica has the records that it must contain.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How often [`Service::serve`] checks that the replica is running.
-const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth of what a busy
-/// service writes (Ongaro's thesis, 5.1.2).
-const SNAPSHOT_EXPANSION_FACTOR: u64 = 4;
 
 /// The committed state of a replica.
 pub(crate) struct CommittedState<S: StateMachine> {
@@ -75,18 +52,18 @@ impl<S: StateMachine> CommittedState<S> {
     }
 }
 
-/// One running replica of a service. Dropping it stops the replica as a crash would, and blocks until its
+/// One running replica of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping it stops the replica as a crash would, and blocks until its
 /// threads have ended; [`shutdown`](Service::shutdown) does not.
 pub struct Service<S: StateMachine> {
-    node: NodeHandle,
-    directory: PathBuf,
-    client: Client<S>,
-    committed_state: watch::Receiver<CommittedState<S>>,
-    leadership: Leadership,
+    pub(crate) node: NodeHandle,
+    pub(crate) directory: PathBuf,
+    pub(crate) client: Client<S>,
+    pub(crate) committed_state: watch::Receiver<CommittedState<S>>,
+    pub(crate) leadership: Leadership,
     /// For connections of clients.
-    client_listener_tls: Option<ServerTls>,
+    pub(crate) client_listener_tls: Option<ServerTls>,
     #[cfg(feature = "http")]
-    _http: Option<quorate_runtime::http::HttpServer>,
+    pub(crate) _http: Option<quorate_runtime::http::HttpServer>,
 }
 
 /// How connections are secured. Without the feature `tls` they are not.
@@ -114,214 +91,6 @@ impl ConnectionSecurity {
 }
 
 impl<S: StateMachine> Service<S> {
-    /// Starts replica `id` with its files in `directory`, which is created if it does not exist. The other
-    /// replicas are started in the same way, with the same `peers`.
-    ///
-    /// A new service starts when all of them are running with empty directories. Later a majority is enough. A replica
-    /// that has lost its files joins the service again. Until a replica knows which is the case, it waits and logs
-    /// for whom. A service with a single replica needs [`found_alone`](crate::found_alone) before its first start,
-    /// also after a [`restore`](crate::restore).
-    ///
-    /// # Errors
-    /// If `peers` does not contain `id`, if the directory does not fit ([`DirectoryError`](crate::DirectoryError)), or
-    /// if files, sockets or threads cannot be used.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub async fn start(
-        service: S,
-        id: i32,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-    ) -> Result<Service<S>, StartError> {
-        Service::start_with_options(service, id, directory, peers, ReplicaOptions::default()).await
-    }
-
-    /// Like [`start`](Self::start), with options such as the address to listen on.
-    ///
-    /// # Errors
-    /// See [`start`](Self::start).
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub async fn start_with_options(
-        service: S,
-        id: i32,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-        options: ReplicaOptions,
-    ) -> Result<Service<S>, StartError> {
-        let (local, mode) = (peers.replica(id)?, StartMode::FoundOrJoin);
-        Service::start_replica(service, local, directory.as_ref(), peers, mode, options).await
-    }
-
-    /// Like [`start`](Self::start), with TLS between the replicas and to clients. All replicas need it.
-    ///
-    /// # Errors
-    /// See [`start`](Self::start).
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    #[cfg(feature = "tls")]
-    pub async fn start_with_tls(
-        service: S,
-        id: i32,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-        tls: &crate::Tls,
-    ) -> Result<Service<S>, StartError> {
-        let options = ReplicaOptions::default().with_tls(tls);
-        Service::start_with_options(service, id, directory, peers, options).await
-    }
-
-    /// Starts a replica that joins a running service. Once it has a copy of the state it takes part in
-    /// elections and commits. It is started in the same way later on.
-    ///
-    /// `peers` are the replicas that it asks for the leader, and `peer` is the replica itself, written like
-    /// them: `4@host:7104`.
-    ///
-    /// # Errors
-    /// If `peer` is not one replica, if the directory does not fit ([`DirectoryError`](crate::DirectoryError)), for
-    /// example because it was restored from a backup, or if files, sockets or threads cannot be used.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    #[doc(alias = "add_voter")]
-    pub async fn join(
-        service: S,
-        peer: &Peers,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-    ) -> Result<Service<S>, StartError> {
-        Service::join_with_options(service, peer, directory, peers, ReplicaOptions::default()).await
-    }
-
-    /// Like [`join`](Self::join), with options such as the address to listen on.
-    ///
-    /// # Errors
-    /// See [`join`](Self::join).
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub async fn join_with_options(
-        service: S,
-        peer: &Peers,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-        options: ReplicaOptions,
-    ) -> Result<Service<S>, StartError> {
-        let (local, mode) = (peer.single_replica()?, StartMode::Join);
-        Service::start_replica(service, local, directory.as_ref(), peers, mode, options).await
-    }
-
-    /// Like [`join`](Self::join), for a service with TLS.
-    ///
-    /// # Errors
-    /// See [`join`](Self::join).
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    #[cfg(feature = "tls")]
-    pub async fn join_with_tls(
-        service: S,
-        peer: &Peers,
-        directory: impl AsRef<Path>,
-        peers: &Peers,
-        tls: &crate::Tls,
-    ) -> Result<Service<S>, StartError> {
-        let options = ReplicaOptions::default().with_tls(tls);
-        Service::join_with_options(service, peer, directory, peers, options).await
-    }
-
-    /// Starts the replica on a thread that may block.
-    async fn start_replica(
-        service: S,
-        local: (NodeId, Address),
-        directory: &Path,
-        peers: &Peers,
-        mode: StartMode,
-        options: ReplicaOptions,
-    ) -> Result<Service<S>, StartError> {
-        let (directory, peers) = (directory.to_owned(), peers.clone());
-        let start =
-            move || Service::start_blocking(service, &local, &directory, &peers, mode, options);
-        let started = tokio::task::spawn_blocking(start).await;
-        started.unwrap_or_else(|error| Err(io::Error::other(error).into()))
-    }
-
-    fn start_blocking(
-        service: S,
-        (id, address): &(NodeId, Address),
-        directory: &Path,
-        peers: &Peers,
-        mode: StartMode,
-        options: ReplicaOptions,
-    ) -> Result<Service<S>, StartError> {
-        let id = *id;
-        let socket = options.bind_replica_listener(address)?;
-        #[cfg(feature = "http")]
-        let http = options.start_http_server()?;
-        let security = options.security;
-        let client_config = ConnectionConfig {
-            socket_address: Some(options::local_address(&socket)?),
-            ..security.local_client_config
-        };
-
-        // An empty replica needs somebody to ask whether the service exists.
-        let all = peers.with_replica(id, address.clone());
-        let has_others = all.addresses().count() > 1;
-        directory::check_restored::<S>(directory, mode, has_others)?;
-        let (files, status) = directory::open::<S>(directory, id, &all, has_others)?;
-        let recovered = startup::initial_raft_state(&files.recovered_state, None, true)?;
-
-        let (clock, rng) = (Clock::new(), os_seeded_rng());
-        let quorum = quorum_config(status.key(), address, peers);
-        let (publisher, committed) = watch::channel(CommittedState::empty());
-        let (leader_epoch, leadership) = watch::channel(None);
-        let config = NodeConfig {
-            service,
-            status,
-            quorum,
-            rng,
-            committed_state: publisher,
-            leader_epoch,
-            dropper: StateDropper::in_background(),
-            on_handled: None,
-        };
-        let node = ReplicaNode::new(config, recovered, mode, clock.now())
-            .map_err(|error| StartError::from_raft_error(directory, error))?;
-
-        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits: limits() };
-        let name = format!("{}-{id}", S::name());
-        let worker = DiskWorker::new(files.log);
-        let sockets = Sockets {
-            listeners: vec![ListenerSocket {
-                tls: security.replica_listener_tls,
-                ..ListenerSocket::plaintext(REPLICA_LISTENER_NAME, socket)
-            }],
-            outbound_tls: security.outbound_tls,
-        };
-        let on_event = Box::new(event_log::start(id, clock));
-        let node = NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?;
-
-        #[cfg(feature = "http")]
-        if let Some(http) = &http {
-            http.serve_node(node.metrics().clone(), |metrics| metrics);
-            let certificates = node.certificates().clone();
-            http.add_metrics(move || certificates.prometheus_text());
-        }
-        Ok(Service {
-            node,
-            directory: directory.to_owned(),
-            client: Client::new(&address.to_string()).with_config(client_config),
-            committed_state: committed,
-            leadership: Leadership(leadership),
-            client_listener_tls: security.client_listener_tls,
-            #[cfg(feature = "http")]
-            _http: http,
-        })
-    }
-
     /// Submits a request and waits until its records are committed. Any replica accepts it and forwards it to
     /// the leader.
     ///
@@ -414,7 +183,7 @@ impl<S: StateMachine> Service<S> {
     /// # Errors
     /// If the address cannot be used.
     pub fn listen(&self, address: &str) -> io::Result<()> {
-        let socket = options::bind(address)?;
+        let socket = listeners::bind(address)?;
         self.node.listen(ListenerSocket {
             tls: self.client_listener_tls.clone(),
             ..ListenerSocket::plaintext("CLIENTS", socket)
@@ -433,15 +202,10 @@ impl<S: StateMachine> Service<S> {
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
         #[cfg(windows)]
         let mut terminate = tokio::signal::windows::ctrl_shutdown()?;
-        let failed = async {
-            while !self.node.has_ended() {
-                tokio::time::sleep(LIVENESS_CHECK_INTERVAL).await;
-            }
-        };
         tokio::select! {
             interrupted = tokio::signal::ctrl_c() => interrupted?,
             _ = terminate.recv() => {}
-            () = failed => {}
+            () = self.stopped() => {}
         }
         self.shutdown().await.map_err(io::Error::other)
     }
@@ -452,8 +216,8 @@ impl<S: StateMachine> Service<S> {
     /// [`RequestError::Rejected`] if the replica is not a voter, or if no majority of the remaining voters
     /// runs. Nothing has changed then, nor after [`RequestError::Unavailable`]. After
     /// [`RequestError::OutcomeUnknown`] the replica may be removed, now or later.
-    pub async fn remove_voter(&self, id: i32) -> Result<(), RequestError> {
-        self.client.remove_voter(id).await
+    pub async fn remove_voter(&self, id: NodeId) -> Result<(), RequestError> {
+        self.client.remove_voter(id.0).await
     }
 
     /// The metrics of this replica in Prometheus' text format, or `None` if it has stopped.
@@ -462,6 +226,14 @@ impl<S: StateMachine> Service<S> {
         let mut text = PrometheusText::default();
         write_metrics(&mut text, NODE_METRICS, &metrics);
         Some(String::from(text) + &self.node.certificates().prometheus_text())
+    }
+
+    /// Completes when the replica has stopped by itself, for example because its disk is full.
+    /// [`shutdown`](Self::shutdown) then returns the reason.
+    pub async fn stopped(&self) {
+        // The node owns the sender.
+        let mut leadership = self.leadership.0.clone();
+        while leadership.changed().await.is_ok() {}
     }
 
     /// Stops the replica cleanly. A leader hands its leadership over first.
@@ -502,37 +274,5 @@ pub(crate) fn event_text(event: &NodeEvent) -> String {
         NodeEvent::Active { epoch } => format!("this replica handles requests in epoch {epoch}"),
         NodeEvent::Inactive => "this replica does not lead any more".to_owned(),
         event => event.to_string(),
-    }
-}
-
-/// The limits of a replica's connections.
-fn limits() -> Limits {
-    Limits {
-        // All tasks of a client share one connection.
-        max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX,
-        // A connection that exceeds the memory is closed, and the responses to its repeated requests are written to the
-        // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
-        initial_response_bytes: Some(2 * 1024 * 1024),
-        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 256 * 1024,
-        max_frame_bytes: 32 * 1024 * 1024,
-        ..Limits::default()
-    }
-}
-
-pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers) -> QuorumConfig {
-    QuorumConfig {
-        raft: Config {
-            endpoints: vec![peers::replica_endpoint(address)],
-            auto_join: true,
-            ..Config::new(local)
-        },
-        cluster_id: String::new(),
-        listener: REPLICA_LISTENER_NAME.to_owned(),
-        bootstrap_servers: peers.addresses().cloned().collect(),
-        batch_cache_bytes: BATCH_CACHE_BYTES,
-        snapshots: SnapshotConfig {
-            expansion_factor: SNAPSHOT_EXPANSION_FACTOR,
-            ..SnapshotConfig::default()
-        },
     }
 }

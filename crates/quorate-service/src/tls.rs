@@ -10,7 +10,7 @@ use crate::client::{Client, connection_config};
 use crate::service::ConnectionSecurity;
 use crate::state_machine::StateMachine;
 
-/// The TLS configuration of a replica, for [`Service::start_with_tls`](crate::Service::start_with_tls).
+/// The TLS configuration of a replica, for [`ServiceSpec::with_tls`](crate::ServiceSpec::with_tls).
 ///
 /// A replica accepts connections of others only if they present a certificate of the authority for replicas.
 /// Everybody with such a certificate can read and change the log, so clients must not have one.

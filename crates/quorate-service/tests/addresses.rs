@@ -5,7 +5,6 @@ mod common;
 use std::net::{TcpListener, TcpStream};
 
 use quorate_service::prelude::*;
-use quorate_service::{ReplicaOptions, found_alone};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -47,10 +46,9 @@ async fn a_replica_with_a_host_name_accepts_both_families() {
 async fn a_replica_listens_on_its_bind_address_and_needs_no_route_to_its_own_name() {
     let directory = TempDir::new().unwrap();
     let peers: Peers = "1@replica.invalid:7101".parse().unwrap();
-    found_alone::<Words>(&peers, directory.path()).unwrap();
     let start = async |address: &str| {
-        let options = ReplicaOptions::default().with_bind_address(address);
-        Service::start_with_options(Words, 1, directory.path(), &peers, options).await
+        let spec = ServiceSpec::new(Words, NodeId(1), directory.path(), &peers);
+        spec.with_start_mode(StartMode::Standalone).with_bind_address(address).start().await
     };
 
     let error = start("7101").await.err().unwrap().to_string();
@@ -81,8 +79,8 @@ async fn wait_for_response(port: u16, path: &str, code: u16, text: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_is_live_without_its_peers_and_ready_only_with_them() {
     let (directory, peers, port) = (TempDir::new().unwrap(), peers(1..=2), free_port());
-    let options = ReplicaOptions::default().with_http_address(&format!("127.0.0.1:{port}"));
-    let first = Service::start_with_options(Words, 1, directory.path().join("1"), &peers, options);
+    let spec = ServiceSpec::new(Words, NodeId(1), directory.path().join("1"), &peers);
+    let first = spec.with_http_address(&format!("127.0.0.1:{port}")).start();
     let first = first.await.unwrap();
     wait_for_response(port, "/readyz", 503, "no live leader").await;
     wait_for_response(port, "/livez", 200, "").await;

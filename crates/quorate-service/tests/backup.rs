@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_service::prelude::*;
-use quorate_service::{BackupError, ServiceRequestId, backup_from_directory, found_alone, restore};
+use quorate_service::{BackupError, ServiceRequestId, backup_from_directory, restore};
 use tempfile::TempDir;
 
 use common::{Response, Words, peers, read_words, start_replica};
@@ -55,7 +55,7 @@ async fn a_service_is_restored_from_the_only_replica_that_is_left() {
 
     let new = TempDir::new().unwrap();
     for id in 1..=3 {
-        restore::<Words>(&backup, id, new.path().join(id.to_string())).unwrap();
+        restore::<Words>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();
     }
     let addresses = peers(1..=3);
     let replicas = start_all(&new, &addresses).await;
@@ -85,10 +85,12 @@ async fn a_backup_of_a_running_service_has_everything_that_was_acknowledged() {
         replicas[0].submit(format!("word {index}")).await.unwrap();
         replica.backup(&backup).await.unwrap();
         let copy = TempDir::new().unwrap();
-        restore::<Words>(&backup, 1, copy.path()).unwrap();
+        restore::<Words>(&backup, NodeId(1), copy.path()).unwrap();
         let alone = peers(1..=1);
-        found_alone::<Words>(&alone, copy.path()).unwrap();
-        let restored = Service::start(Words, 1, copy.path(), &alone).await;
+        let restored = ServiceSpec::new(Words, NodeId(1), copy.path(), &alone)
+            .with_start_mode(StartMode::Standalone)
+            .start()
+            .await;
         assert_eq!(read_words(&restored.unwrap()).await.len(), index + 1);
     }
     let running = backup_from_directory::<Words>(old.path().join("1"), &backup);
@@ -103,14 +105,14 @@ async fn a_majority_of_empty_replicas_elects_no_leader_beside_a_restored_one() {
     let backup = old.path().join("words.backup");
     replica.backup(&backup).await.unwrap();
 
-    restore::<Words>(&backup, 1, new.path().join("1")).unwrap();
+    restore::<Words>(&backup, NodeId(1), new.path().join("1")).unwrap();
     let addresses = peers(1..=3);
     let mut replicas = start_all(&new, &addresses).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(replicas[1].local_state(), None, "there is no leader");
     drop(replicas.remove(1));
     fs::remove_dir_all(new.path().join("2")).unwrap();
-    restore::<Words>(&backup, 2, new.path().join("2")).unwrap();
+    restore::<Words>(&backup, NodeId(2), new.path().join("2")).unwrap();
     replicas.push(start_replica(&new, 2, &addresses).await);
     for replica in &replicas {
         assert_eq!(read_words(replica).await, ["kept"]);
@@ -138,7 +140,7 @@ async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
 
     let addresses = peers(1..=3);
     for id in 1..=3 {
-        restore::<Words>(&backup, id, restored.path().join(id.to_string())).unwrap();
+        restore::<Words>(&backup, NodeId(id), restored.path().join(id.to_string())).unwrap();
     }
     for replica in &start_all(&restored, &addresses).await {
         replica.backup(&backup).await.unwrap();
@@ -209,28 +211,28 @@ async fn an_invalid_backup_or_directory_is_rejected_and_nothing_is_lost() {
     let used = old.path().join("1");
     let before = read_files(&used);
 
-    let error = restore::<Words>(&backup, 1, &used).unwrap_err();
+    let error = restore::<Words>(&backup, NodeId(1), &used).unwrap_err();
     assert!(matches!(error, BackupError::NotEmpty { .. }), "{error}");
     let error = backup_from_directory::<Numbers>(&used, old.path().join("other")).unwrap_err();
     assert!(error.to_string().contains("cluster.id=Words"), "{error}");
     assert_eq!(read_files(&used), before);
 
     let new = old.path().join("new");
-    let error = restore::<Numbers>(&backup, 1, &new).unwrap_err();
+    let error = restore::<Numbers>(&backup, NodeId(1), &new).unwrap_err();
     let text = "is a backup of the service Words, not of Numbers";
     assert!(error.to_string().ends_with(text), "{error}");
     let bytes = fs::read(&backup).unwrap();
     let damaged = old.path().join("damaged");
     for length in (0..bytes.len()).step_by(7) {
         fs::write(&damaged, &bytes[..length]).unwrap();
-        restore::<Words>(&damaged, 1, &new).unwrap_err();
+        restore::<Words>(&damaged, NodeId(1), &new).unwrap_err();
         let mut flipped = bytes.clone();
         flipped[length] ^= 0x10;
         fs::write(&damaged, &flipped).unwrap();
-        let _ = restore::<Words>(&damaged, 1, &new).map_err(|error| error.to_string());
+        let _ = restore::<Words>(&damaged, NodeId(1), &new).map_err(|error| error.to_string());
         if new.exists() {
             panic!("byte {length} of the backup is not checked");
         }
     }
-    restore::<Words>(&backup, 1, &new).unwrap();
+    restore::<Words>(&backup, NodeId(1), &new).unwrap();
 }

@@ -6,7 +6,6 @@ mod common;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_service::ReplicaOptions;
 use quorate_service::prelude::*;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -208,10 +207,9 @@ async fn start_with_proxied_peers(directory: &TempDir) -> (Vec<Service<Words>>, 
 
     let peers: Peers = peers.join(",").parse().unwrap();
     for (id, address) in (1..).zip(&addresses) {
-        let options = ReplicaOptions::default().with_bind_address(address);
         let files = directory.path().join(id.to_string());
-        replicas
-            .push(Service::start_with_options(Words, id, files, &peers, options).await.unwrap());
+        let spec = ServiceSpec::new(Words, NodeId(id), files, &peers);
+        replicas.push(spec.with_bind_address(address).start().await.unwrap());
     }
     for replica in &replicas {
         replica.read().await.unwrap();

@@ -84,7 +84,7 @@ async fn start_all(directory: &Path, peers: &Peers) -> Vec<Service<Text>> {
     let mut replicas = Vec::new();
     for id in 1..=3 {
         let files = directory.join(id.to_string());
-        replicas.push(Service::start(Text, id, files, peers).await.unwrap());
+        replicas.push(ServiceSpec::new(Text, NodeId(id), files, peers).start().await.unwrap());
     }
     replicas
 }
@@ -143,8 +143,11 @@ async fn a_response_above_its_limit_is_refused_by_every_replica_and_changes_noth
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_responses_do_not_close_the_connection() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
-    quorate_service::found_alone::<Text>(&peers, directory.path()).unwrap();
-    let replica = Service::start(Text, 1, directory.path(), &peers).await.unwrap();
+    let replica = ServiceSpec::new(Text, NodeId(1), directory.path(), &peers)
+        .with_start_mode(StartMode::Standalone)
+        .start()
+        .await
+        .unwrap();
     replica.read().await.unwrap();
 
     // A `Client` would hide a closed connection by repeating its requests.
@@ -206,7 +209,7 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
     // The log of a restored service begins with the snapshot, so an empty replica has to fetch it.
     let new = TempDir::new().unwrap();
     for id in 1..=3 {
-        restore::<Text>(&backup, id, new.path().join(id.to_string())).unwrap();
+        restore::<Text>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();
     }
     let mut replicas = start_all(new.path(), &addresses).await;
     assert!(replicas[0].read().await.unwrap().0 == text, "after the restore");
@@ -216,7 +219,8 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
     let (text, _) = replicas[0].read().await.unwrap();
     drop(replicas.pop());
     fs::remove_dir_all(new.path().join("3")).unwrap();
-    let empty = Service::start(Text, 3, new.path().join("3"), &addresses).await.unwrap();
+    let empty =
+        ServiceSpec::new(Text, NodeId(3), new.path().join("3"), &addresses).start().await.unwrap();
 
     // It gets the records after the snapshot in several fetches, and shows no state before it has them all.
     let first = tokio::time::timeout(Duration::from_secs(60), empty.watch().next()).await;

@@ -86,7 +86,10 @@ async fn replica() {
     }
 
     let peers = peers.parse().unwrap();
-    let service = Service::start(Table, id.parse().unwrap(), directory, &peers).await.unwrap();
+    let service = ServiceSpec::new(Table, NodeId(id.parse().unwrap()), directory, &peers)
+        .start()
+        .await
+        .unwrap();
     service.listen(address).unwrap();
 
     // The input ends with the test, also if that is killed.

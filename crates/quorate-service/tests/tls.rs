@@ -28,7 +28,8 @@ async fn replicas_and_clients_need_a_certificate_of_their_authority() {
     let mut replicas = Vec::new();
     for id in 1..=3 {
         let files = directory.path().join(id.to_string());
-        let replica = Service::start_with_tls(Words, id, files, &peers, &tls).await;
+        let replica =
+            ServiceSpec::new(Words, NodeId(id), files, &peers).with_tls(&tls).start().await;
         replicas.push(replica.unwrap());
     }
     for (index, replica) in replicas.iter().enumerate() {

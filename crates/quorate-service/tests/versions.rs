@@ -158,11 +158,13 @@ impl Replica {
         let directory = directory.join(id.to_string());
         if version == 0 {
             return Replica::First(
-                Service::start(first::Votes, id, directory, peers).await.unwrap(),
+                ServiceSpec::new(first::Votes, NodeId(id), directory, peers).start().await.unwrap(),
             );
         }
         let votes = second::Votes { can_withdraw: version == 2 };
-        Replica::Second(Service::start(votes, id, directory, peers).await.unwrap())
+        Replica::Second(
+            ServiceSpec::new(votes, NodeId(id), directory, peers).start().await.unwrap(),
+        )
     }
 
     async fn vote(&self) -> u64 {

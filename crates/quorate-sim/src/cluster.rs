@@ -4,6 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::bootstrap::{BootstrapNode, MemberConfig};
 use quorate_node::io::{ConnId, Node, NodeOutput, Now};
 use quorate_node::quorum::Quorum;
 use quorate_storage::vfs::MemVfs;
@@ -23,6 +24,16 @@ pub trait Process: Node {
     /// is appended or applied, and again when it is published. It decreases when records are truncated.
     fn handled_record_count(&self) -> i64 {
         0
+    }
+}
+
+impl<C: MemberConfig<Member: Process>> Process for BootstrapNode<C> {
+    fn quorum(&self) -> Option<&Quorum> {
+        self.member()?.quorum()
+    }
+
+    fn handled_record_count(&self) -> i64 {
+        self.member().map_or(0, Process::handled_record_count)
     }
 }
 

@@ -50,8 +50,8 @@ pub(crate) fn describe_disk_job(job: &DiskJob) -> Option<String> {
             let leader = state.leader.map_or_else(|| "nobody".to_owned(), |id| id.to_string());
             format!("saves epoch {}, leader {leader}, vote for {voted}", state.epoch)
         }
-        DiskWrite::SaveFounding { founding, .. } => {
-            format!("saves the founding of {}", founding.cluster_id)
+        DiskWrite::SaveBootstrap { bootstrap, .. } => {
+            format!("saves the bootstrap of {}", bootstrap.cluster_id)
         }
         DiskWrite::Append { batches } => {
             let bytes: usize = batches.iter().map(Bytes::len).sum();

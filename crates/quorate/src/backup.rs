@@ -10,7 +10,7 @@ use quorate_metadata::MetadataImage;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_node::quorum::KRAFT_VERSIONS;
 use quorate_node::recovery::{RecoveryPlan, write_directory};
-use quorate_runtime::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
+use quorate_runtime::{Clock, Sockets, StartError, os_seeded_rng};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogSource, MetaProperties};
 use quorate_types::{DirectoryId, Endpoint, NodeId, Voter, VoterSet};
@@ -84,23 +84,22 @@ pub fn rehearse_recovery(
 
     // The controller has no sockets, so nothing has to drive this runtime.
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let runtime =
-        RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
     let (sender, committed) = crossbeam_channel::bounded(1);
     let start = plan.point.start.offset;
-    let on_event = Box::new(move |event| {
+    let spec = spec.with_event_handler(move |event| {
         if let KafkaEvent::Published(metadata) = event
             && metadata.end > start
         {
-            let _ = sender.try_send(metadata.image);
+            let _ = sender.try_send(metadata.image.clone());
         }
     });
-    let controller = spec.start_with_listeners(Vec::new(), &runtime, 0, on_event)?;
+    let sockets = Sockets { listeners: Vec::new(), outbound_tls: None };
+    let (controller, _) = spec.start_on_sockets(sockets, tokio.handle(), Clock::new())?;
 
     let image = committed.recv_timeout(REHEARSAL_TIMEOUT);
-    let stopped = controller.shutdown();
+    let stopped = controller.shutdown_blocking();
     tokio.shutdown_background();
-    stopped.map_err(StartError::other)?;
+    stopped?;
     image.map_err(|_| StartError::other("the recovered controller has committed nothing"))
 }
 
@@ -113,7 +112,7 @@ fn recover_in_memory(
     let directory = Some(DirectoryId(os_seeded_rng().uuid()));
     let endpoint =
         Endpoint { name: "CONTROLLER".into(), host: "rehearsal.invalid".into(), port: 1 };
-    let mut spec = ControllerSpec::new(node, "rehearsal", path.to_owned(), endpoint.clone());
+    let mut spec = ControllerSpec::formatted(node, "rehearsal", path, endpoint.clone());
     spec.vfs = Arc::new(MemVfs::new());
     if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
         spec.settings.plugins = Plugins::default().with_manager(IdleManager);

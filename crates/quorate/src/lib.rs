@@ -93,18 +93,27 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+pub mod loggers;
 pub mod manager;
 mod nodes;
 #[cfg(feature = "properties")]
 pub mod settings;
 
+#[cfg(feature = "tls")]
+pub use nodes::controller::certificates::CertificateError;
 pub use nodes::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,
-    LatestMetadata, ListenerSecurity, ListenerSpec, MetadataUpdate, Observer, ObserverError,
-    ObserverSpec, OnEvent, Routed, RunningBroker, RunningDiscovery, RunningNode, Session,
+    ListenerSecurity, ListenerSpec, MetadataUpdate, MetadataWatch, Observer, ObserverError,
+    ObserverSpec, Routed, RunningBroker, RunningNode, Session,
 };
 #[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, SessionError};
+#[doc(inline)]
+pub use quorate_node::bootstrap::StartMode;
+#[doc(inline)]
+pub use quorate_runtime::{DirectoryError, NodeError, StartError};
+#[doc(inline)]
+pub use quorate_types::NodeId;
 
 #[doc(inline)]
 pub use quorate_broker as broker;

@@ -45,7 +45,8 @@ pub struct ReplicaArgs {
 }
 
 pub async fn run_replica(args: ReplicaArgs) -> anyhow::Result<()> {
-    let service = Service::start(KeyValue, args.id, args.directory, &args.peers).await?;
+    let service =
+        ServiceSpec::new(KeyValue, NodeId(args.id), args.directory, &args.peers).start().await?;
     Ok(service.serve(&args.listener).await?)
 }
 

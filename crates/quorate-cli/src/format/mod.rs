@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
 use quorate::kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
-use quorate::node::founding::{Founders, Founding};
+use quorate::node::bootstrap::{ClusterBootstrap, InitialVoters};
 use quorate::node::io::Address;
 use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
@@ -124,8 +124,11 @@ impl Format {
             let joins = self.no_initial_controllers && node.controller_listener.is_some();
             if is_metadata && joins && settings.is_from_environment() {
                 let owner = ReplicaKey::new(spec.node, Some(spec.directory));
-                let founding = Founding { cluster_id: spec.cluster_id, founders: Founders::new() };
-                founding.save(&OsVfs, dir, owner, spec.at)?;
+                let bootstrap = ClusterBootstrap {
+                    cluster_id: spec.cluster_id,
+                    initial_voters: InitialVoters::new(),
+                };
+                bootstrap.save(&OsVfs, dir, owner, spec.at)?;
             }
         }
         Ok(true)

@@ -141,7 +141,7 @@ impl Recover {
         let file = self.config.as_deref().unwrap_or(Path::new("KAFKA_LISTENERS")).display();
 
         // Static voters have no directory ids. Two empty ones would elect each other, and an old one would have a vote.
-        // In the environment the key only names founders.
+        // In the environment the key only names initial voters.
         if self.config.is_some() && controller.quorum.static_voters.is_some() {
             bail!(
                 "{file} sets controller.quorum.voters, but a recovered quorum is dynamic. On all controllers, \

@@ -153,7 +153,7 @@ pub fn next_steps_text(
             "\nRecovered. The cluster has a manager, so all controllers must run in your program. Next:\n\
              1. Start this controller.\n\
              2. {brokers}\n\
-             3. Start each other controller with an empty directory. With found_or_join it becomes a voter by itself.\n   \
+             3. Start each other controller with an empty directory. With ControllerSpec::new it becomes a voter by itself.\n   \
                 Otherwise format it with --cluster-id {cluster_id} --no-initial-controllers, and run `quorate quorum add`.\n\
              Do not run `quorate recover` for them: each would be a quorum of its own."
         );

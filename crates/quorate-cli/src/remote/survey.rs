@@ -11,7 +11,7 @@ use anyhow::Context;
 use clap::Args;
 use quorate::client::{ClientError, Connection, ConnectionConfig};
 use quorate::kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
-use quorate::node::founding::{Answer, StatusRequest};
+use quorate::node::bootstrap::{Answer, StatusRequest};
 use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
 use quorate::settings;
 use quorate::types::{Address, ErrorCode, NodeId, Uuid};
@@ -112,8 +112,10 @@ pub enum SurveyError {
     Refused(String),
     #[error("it denied the request; the principal needs Describe on the cluster")]
     Denied,
-    #[error("its directory is empty, and it waits for the other founders; its log says for which")]
-    Founding,
+    #[error(
+        "its directory is empty, and it waits for the other initial voters; its log says for which"
+    )]
+    Bootstrapping,
     #[error("it is a broker")]
     Broker,
     #[error("it belongs to the cluster {0}")]
@@ -163,8 +165,8 @@ impl Controller {
             }
 
             let (quorum, report) = match describe(&connection, request).await {
-                Err(SurveyError::Closed) if is_founding(&address, config).await => {
-                    return Err(SurveyError::Founding);
+                Err(SurveyError::Closed) if is_bootstrapping(&address, config).await => {
+                    return Err(SurveyError::Bootstrapping);
                 }
                 result => result?,
             };
@@ -261,7 +263,7 @@ impl Controller {
 }
 
 /// Whether the controller at an address has no cluster yet. It closes the connection after any request but ApiVersions.
-async fn is_founding(address: &str, config: &ConnectionConfig) -> bool {
+async fn is_bootstrapping(address: &str, config: &ConnectionConfig) -> bool {
     let Ok(connection) = Connection::open(address, config).await else {
         return false;
     };
@@ -270,7 +272,7 @@ async fn is_founding(address: &str, config: &ConnectionConfig) -> bool {
     else {
         return false;
     };
-    matches!(Answer::from_response(&response), Answer::Status(status) if status.founding().is_none())
+    matches!(Answer::from_response(&response), Answer::Status(status) if status.bootstrap().is_none())
 }
 
 /// Sends DescribeQuorum with a health request. The response of a controller that does not lead is no error.

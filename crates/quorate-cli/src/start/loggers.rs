@@ -4,33 +4,12 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quorate::kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
+use quorate::loggers::{
+    AUDIT, AUTHORIZER, BROKERS, CHANGES, CONNECTIONS, MANAGER, METADATA, QUORUM, REJECTIONS, TOPICS,
+};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::reload::{Handle, Layer};
-
-/// Elections and the active controller.
-pub const QUORUM: &str = "quorate.quorum";
-/// Registration, fencing and removal of brokers.
-pub const BROKERS: &str = "quorate.brokers";
-/// Topics and partition leaders.
-pub const TOPICS: &str = "quorate.topics";
-/// The metadata that this node has applied.
-pub const METADATA: &str = "quorate.metadata";
-/// Connections, authentication, certificates, and invalid requests.
-pub const CONNECTIONS: &str = "quorate.connections";
-/// Administrative requests, unless they are denied.
-pub const AUDIT: &str = "quorate.audit";
-/// The same for the requests to a user's manager, which can be frequent.
-pub const MANAGER: &str = "quorate.manager";
-/// Denied requests. Kafka's logger for them has this name.
-pub const AUTHORIZER: &str = "kafka.authorizer.logger";
-
-/// The target of the audit lines of changes. The level of their logger is checked when the request ends, so no level
-/// disables the target. It is not a logger, so clients cannot name it.
-pub const CHANGES: &str = "changes";
-
-/// The same for the lines of denials and failures. Any client can cause them, so they are not queued with the changes.
-pub const REJECTIONS: &str = "rejections";
 
 const LOGGER_NAMES: [&str; 8] =
     [AUDIT, AUTHORIZER, BROKERS, CONNECTIONS, MANAGER, METADATA, QUORUM, TOPICS];

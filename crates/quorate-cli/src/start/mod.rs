@@ -3,17 +3,12 @@
 //! 1. Read the configuration, and check that the log directories belong to this node.
 //! 2. Read the certificates and open all listeners, including that for metrics, so that a port in use is
 //!    reported before the node starts.
-//! 3. Without a file, found or find the cluster if the directory is empty. Then start the node and log its events.
-//! 4. Reload the certificates when their files change, and after SIGHUP.
+//! 3. Start the node. Without a file, it bootstraps or joins the cluster if the directory is empty.
+//! 4. Read the configuration again after SIGHUP, and reload the certificates.
 //! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends the process
 //!    at once.
 
-mod audit_log;
-mod certificates;
-mod dynamic_quotas;
-mod event_log;
 mod file_descriptors;
-mod founding;
 mod log_queue;
 mod loggers;
 mod logging;
@@ -26,28 +21,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{ArgAction, Args};
-use quorate::RunningNode;
 use quorate::kafka::Plugins;
-use quorate::node::io::Address;
-use quorate::runtime::http::HttpServer;
-use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
-use quorate::settings::{
-    ControllerSettings, Settings, connection_limits, controller_spec, open_listeners,
-};
+use quorate::settings::{Settings, SettingsError, read_authorizer_config};
+use quorate::{ControllerSpec, RunningNode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
-use self::certificates::ReloadableCertificates;
-use self::dynamic_quotas::DynamicQuotas;
 use self::logging::{Log, LogFormat};
 use self::process_metrics::ProcessMetrics;
 use self::signals::StopSignals;
 use self::systemd::Notifier;
 use crate::output::error_with_causes;
 use crate::settings_source;
-
-/// How often to check whether the node has stopped by itself, and whether quotas have changed.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Run a controller until a signal stops it.
 ///
@@ -60,7 +45,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// SIGTERM or Ctrl-C transfers the leadership and stops
 /// the controller within a second; SIGHUP reloads certificates. It logs to stderr, one line for each event;
 /// RUST_LOG selects the level (debug, info, warn).
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct Start {
     /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
     #[arg(value_name = "FILE")]
@@ -87,8 +72,8 @@ impl Start {
         }
     }
 
-    fn load_settings(&self) -> anyhow::Result<Settings> {
-        Ok(settings_source::load_settings(self.config.as_deref(), &self.overrides)?)
+    fn load_settings(&self) -> Result<Settings, SettingsError> {
+        settings_source::load_settings(self.config.as_deref(), &self.overrides)
     }
 
     fn log_setting_warnings(&self, settings: &Settings) {
@@ -109,22 +94,6 @@ impl Start {
         let settings = self.load_settings()?;
         self.log_setting_warnings(&settings);
 
-        let mut controller = ControllerSettings::new(&settings)?;
-        let cluster_id = match self.config {
-            Some(_) => controller.check_log_directories()?,
-            None => controller.prepare_log_directories(&settings)?,
-        };
-        let (security, certificates) = ReloadableCertificates::load(&settings, &controller)?;
-        for warning in &security.warnings {
-            warn!("{warning}");
-        }
-
-        let names = controller.listener_names();
-        let limits = Limits {
-            max_accepted_connections: file_descriptors::raise_descriptor_limit(),
-            ..connection_limits(&settings, &names)?
-        };
-
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -138,79 +107,31 @@ impl Start {
         let mut signals = StopSignals::new(&runtime)?;
         let notifier = Notifier::from_environment();
 
-        let listeners = open_listeners(&mut controller.listeners, &settings)?;
-        let http = controller.metrics_address.as_ref().map(start_http_server).transpose()?;
+        let spec = controller_spec(&settings, log, plugins)?;
+        log_start(&spec);
+        let directory = spec.metadata_log_dir.clone();
 
-        let mut spec = controller_spec(&settings, controller, security, &cluster_id);
-        spec.settings.loggers = Some(log.loggers.clone());
-        if plugins.authorizer().is_some() {
-            spec.settings.authorizer = Some(quorate::settings::read_authorizer_config(&settings)?);
-        }
-        spec.settings.plugins = plugins;
-        spec.http = http;
-        let quotas = DynamicQuotas::new(settings, spec.node, names);
-
-        info!(
-            "quorate {} starts as controller {} of cluster {cluster_id} at {}",
-            env!("CARGO_PKG_VERSION"),
-            spec.node,
-            spec.listeners[0].endpoint
-        );
-        for listener in &spec.listeners[1..] {
-            info!("additional listener: {}", listener.endpoint);
-        }
-        if let Some(topics) = &spec.settings.protected_topics {
-            info!(
-                "topics whose whole name matches the regular expression {} cannot be deleted",
-                topics.pattern()
-            );
-        }
-
-        let runtime_config = RuntimeConfig { tokio: runtime.handle(), clock: Clock::new(), limits };
-        if self.config.is_none()
-            && !founding::wait_for_cluster(
-                &spec,
-                &listeners,
-                &runtime_config,
-                &mut signals,
-                &notifier,
-            )?
-        {
-            runtime.shutdown_background();
-            info!("stopped");
-            return Ok(true);
-        }
-
-        let seed = os_seeded_rng().next_u64();
-        let (on_event, writer) = event_log::start_event_log(runtime_config.clock)?;
         notifier.notify_status("looking for the leader");
-        let on_event = notifier.with_leader_status(on_event);
-        let node = match self.config {
-            Some(_) => spec.start_with_listeners(listeners, &runtime_config, seed, on_event)?,
-            None => spec.start_member(listeners, &runtime_config, seed, on_event)?,
-        };
+        let node = runtime.block_on(spec.with_event_handler(notifier.leader_status()).start())?;
+        if node.cluster_id().is_none() {
+            notifier.notify_status(&format!(
+                "{} is empty; asking the other controllers whether the cluster exists",
+                directory.display()
+            ));
+        }
         notifier.notify_ready();
 
-        let signal = runtime.block_on(self.run_until_stopped(
-            &node,
-            hangup,
-            &mut signals,
-            &certificates,
-            quotas,
-        ));
-        if let Some(name) = signal {
+        if let Some(name) = runtime.block_on(self.run_until_stopped(&node, hangup, &mut signals)) {
             info!("{name}: stopping");
             runtime.spawn(signals.exit_at_next());
         }
         notifier.notify_stopping();
-        let result = node.shutdown().map_err(anyhow::Error::from);
+        let result = runtime.block_on(node.shutdown());
 
-        // Logs the remaining events. A panic was logged already.
-        let _ = writer.join();
         runtime.shutdown_timeout(Duration::from_millis(50));
         match &result {
             Ok(()) => info!("stopped"),
-            Err(error) => error!("{}", error_with_causes(error)),
+            Err(error) => error!("{error}"),
         }
         Ok(result.is_ok())
     }
@@ -221,33 +142,61 @@ impl Start {
         node: &RunningNode,
         mut hangup: Signal,
         signals: &mut StopSignals,
-        certificates: &ReloadableCertificates,
-        mut quotas: DynamicQuotas,
     ) -> Option<&'static str> {
-        let mut interval = tokio::time::interval(CHECK_INTERVAL);
         loop {
             tokio::select! {
                 name = signals.receive() => return Some(name),
-                _ = hangup.recv() => match certificates.reload_certificates(self) {
-                    Ok(listeners) => info!("SIGHUP: reloaded the certificates of {listeners} listeners"),
-                    Err(error) => error!("SIGHUP: the certificates are unchanged: {}", error_with_causes(&error)),
-                },
-                _ = interval.tick() => {
-                    if node.has_ended() {
-                        return None;
-                    }
-                    quotas.update_quotas(node);
-                }
+                () = node.stopped() => return None,
+                _ = hangup.recv() => self.reload_certificates(node).await,
             }
+        }
+    }
+
+    async fn reload_certificates(&self, node: &RunningNode) {
+        let start = self.clone();
+        match node.reload_certificates(move || start.load_settings()).await {
+            Ok(listeners) => info!("SIGHUP: reloaded the certificates of {listeners} listeners"),
+            Err(error) => error!("SIGHUP: the certificates are unchanged: {error}"),
         }
     }
 }
 
-/// Opens the listener for probes, metrics and the status page.
-fn start_http_server(address: &Address) -> std::io::Result<HttpServer> {
-    let server = HttpServer::bind(address)?;
-    let process = ProcessMetrics::started_now();
-    server.add_metrics(move || process.prometheus_text());
-    info!("status page at http://{}/, with /metrics, /livez and /readyz", server.address());
-    Ok(server)
+/// The controller of these settings, with its listeners open.
+fn controller_spec(
+    settings: &Settings,
+    log: &Log,
+    plugins: Plugins,
+) -> Result<ControllerSpec, SettingsError> {
+    let mut spec = ControllerSpec::from_settings(settings)?;
+    spec.limits.max_accepted_connections = file_descriptors::raise_descriptor_limit();
+    spec.settings.loggers = Some(log.loggers.clone());
+    if plugins.authorizer().is_some() {
+        spec = spec.with_authorizer_config(read_authorizer_config(settings)?);
+    }
+
+    if let Some(server) = spec.http_server() {
+        let process = ProcessMetrics::started_now();
+        server.add_metrics(move || process.prometheus_text());
+        info!("status page at http://{}/, with /metrics, /livez and /readyz", server.address());
+    }
+    Ok(spec.with_plugins(plugins))
+}
+
+fn log_start(spec: &ControllerSpec) {
+    info!(
+        "quorate {} starts as controller {} of cluster {} at {}",
+        env!("CARGO_PKG_VERSION"),
+        spec.node,
+        spec.cluster_id,
+        spec.listeners[0].endpoint
+    );
+    for listener in &spec.listeners[1..] {
+        info!("additional listener: {}", listener.endpoint);
+    }
+    if let Some(topics) = &spec.settings.protected_topics {
+        info!(
+            "topics whose whole name matches the regular expression {} cannot be deleted",
+            topics.pattern()
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Reports the state of the controller to systemd (`Type=notify`; see sd_notify(3)).
 //!
 //! "Ready" means that the start has succeeded on this machine: the settings are valid, the listeners are open, and the
-//! log is loaded or the controller waits for the other founders. It does not depend on a leader. Otherwise the first of
+//! log is loaded or the controller waits for the other initial voters. It does not depend on a leader. Otherwise the first of
 //! three controllers that are started in turn would block its `systemctl start`, and be killed at the timeout.
 //! Unlike `/readyz`, it does not wait until a controller with a new disk votes either, because that needs a leader.
 
@@ -10,7 +10,6 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 
-use quorate::OnEvent;
 use quorate::kafka_node::events::KafkaEvent;
 use quorate::node::events::NodeEvent;
 use tracing::warn;
@@ -52,15 +51,14 @@ impl Notifier {
         let _ = self.send("STOPPING=1\nSTATUS=stopping");
     }
 
-    /// Shows each change of the leader as the status, and passes all events on.
-    pub fn with_leader_status(&self, mut on_event: OnEvent) -> OnEvent {
+    /// A handler of events that shows each change of the leader as the status.
+    pub fn leader_status(&self) -> impl FnMut(&KafkaEvent) + Send + 'static {
         let notifier = self.clone();
-        Box::new(move |event| {
-            if let KafkaEvent::Node(change @ NodeEvent::QuorumLeader { .. }) = &event {
+        move |event| {
+            if let KafkaEvent::Node(change @ NodeEvent::QuorumLeader { .. }) = event {
                 notifier.notify_status(&change.to_string());
             }
-            on_event(event);
-        })
+        }
     }
 
     fn send(&self, message: &str) -> io::Result<()> {

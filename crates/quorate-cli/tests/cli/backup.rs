@@ -102,8 +102,7 @@ fn a_leader_without_its_followers_gives_neither_a_backup_nor_a_first_image() {
         signal_followers("STOP");
 
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let mut observer =
-            runtime.block_on(ObserverSpec::from_addresses(&address).unwrap().start()).unwrap();
+        let mut observer = runtime.block_on(ObserverSpec::new(&address).unwrap().start()).unwrap();
         let backup =
             ["backup", "--output", "stale", "--timeout", "4", "--bootstrap-controller", &address];
         assert_eq!(run_quorate(cluster.path(), &backup).status.code(), Some(1));

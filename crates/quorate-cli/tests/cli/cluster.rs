@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate::node::io::Address;
-use quorate::runtime::{Clock, Limits, RuntimeConfig, os_seeded_rng};
+use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::types::{DirectoryId, Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions, RunningNode};
 use serde_json::Value;
@@ -233,10 +233,9 @@ pub fn start_broker(
     };
     let ports = cluster.ports.iter();
     let bootstrap = ports.map(|port| Address::new("localhost", *port)).collect();
-    let spec = BrokerSpec::new(node, CLUSTER_ID, path, bootstrap).listener(endpoint, listener);
-    let runtime_config =
-        RuntimeConfig { tokio: runtime.handle(), clock, limits: Limits::default() };
-    spec.start_dataless(&runtime_config, 1, Box::new(|_| {})).unwrap()
+    let spec =
+        BrokerSpec::formatted(node, CLUSTER_ID, path, bootstrap).with_listener(endpoint, listener);
+    runtime.block_on(spec.start_dataless()).unwrap()
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn three_controllers_start_from_variables_and_one_with_an_empty_disk_becomes_a_v
     let properties = MetaProperties::read(&OsVfs, &cluster.data(1)).unwrap();
     assert_eq!(properties.cluster_id.as_deref(), Some(CLUSTER_ID));
 
-    // This one has founded the cluster.
+    // This one has bootstrapped the cluster.
     cluster.lose_disk(1, &mut first);
     first = cluster.start(1);
 
@@ -277,7 +277,7 @@ fn a_removed_voter_joins_neither_after_a_restart_nor_with_an_empty_disk() {
 }
 
 #[test]
-fn two_empty_disks_found_no_cluster_and_a_recovery_from_the_third_is_joined() {
+fn two_empty_disks_bootstrap_no_cluster_and_a_recovery_from_the_third_is_joined() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);
     let [mut first, mut second, mut third] = [1, 2, 3].map(|id| cluster.start(id));
@@ -289,7 +289,7 @@ fn two_empty_disks_found_no_cluster_and_a_recovery_from_the_third_is_joined() {
     cluster.lose_disk(2, &mut second);
     let waiting = [1, 2].map(|id| cluster.start(id));
     waiting.iter().for_each(|process| assert_logs(process, "node 3 at localhost"));
-    cluster.wait_for_health(1, 1, &["waits for the other founders"]);
+    cluster.wait_for_health(1, 1, &["waits for the other initial voters"]);
     for mut process in waiting {
         assert!(process.terminate().success(), "{}", process.log());
     }
@@ -451,7 +451,7 @@ fn systemd_is_notified_without_a_quorum_and_learns_the_leader_and_the_stop() {
     let socket = UnixDatagram::bind(&path).unwrap();
     let start = || cluster.spawn(1, cluster.command(1, &["start"]).env("NOTIFY_SOCKET", &path));
 
-    // The other founders are started only after the first is ready.
+    // The other initial voters are started only after the first is ready.
     let mut first = start();
     wait_for_notification(&socket, "READY=1");
     let others = [2, 3].map(|id| cluster.start(id));

@@ -1,7 +1,6 @@
 //! `quorate backup` and `quorate recover` for controllers and brokers that run in a user's program.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,25 +130,23 @@ impl Program {
 
     fn controller_spec(&self, id: i32) -> ControllerSpec {
         let directory = self.path().join(format!("data-{id}"));
-        let mut spec =
-            ControllerSpec::from_addresses(NodeId(id), directory, &self.addresses()).unwrap();
+        let mut spec = ControllerSpec::new(NodeId(id), directory, &self.addresses()).unwrap();
         spec.settings.plugins = Plugins::default().with_manager(Collections).with_placer(LowestId);
         spec.settings.broker_session_timeout = Duration::from_secs(3);
         spec
     }
 
     fn start_controllers(&self, ids: &[i32]) -> Vec<RunningNode> {
-        let start = |id: &i32| self.runtime.spawn(self.controller_spec(*id).found_or_join());
+        let start = |id: &i32| self.runtime.spawn(self.controller_spec(*id).start());
         let starts = Vec::from_iter(ids.iter().map(start));
         starts.into_iter().map(|start| self.wait_for(start).unwrap().unwrap()).collect()
     }
 
     fn worker_spec(&self, directory: &str) -> BrokerSpec {
         let mut spec =
-            BrokerSpec::from_addresses(NodeId(1), self.path().join(directory), &self.addresses())
-                .unwrap();
+            BrokerSpec::new(NodeId(1), self.path().join(directory), &self.addresses()).unwrap();
         spec.heartbeat_interval = Duration::from_millis(100);
-        spec.storage(self.storage.clone())
+        spec.with_storage(self.storage.clone())
     }
 
     fn start_worker(&self, directory: &str) -> RunningBroker {
@@ -200,7 +197,7 @@ impl Program {
 }
 
 fn has_schema(node: &RunningNode, name: &str) -> bool {
-    node.published().get().is_some_and(|it| SCHEMAS.get(&it.image, name).unwrap().is_some())
+    node.metadata().is_some_and(|it| SCHEMAS.get(&it.image, name).unwrap().is_some())
 }
 
 #[test]
@@ -217,7 +214,7 @@ fn a_managers_cluster_is_recovered_from_a_backup_and_its_worker_keeps_newer_repl
     program.remove(&["data-1", "data-2", "data-3"]);
 
     let output = program.recover(2, &["backup"]);
-    assert!(output.contains("found_or_join") && !output.contains("also brokers"), "{output}");
+    assert!(output.contains("ControllerSpec::new") && !output.contains("also brokers"), "{output}");
     let controllers = program.start_controllers(&[1, 2, 3]);
 
     // The worker should have been stopped, so it sees the topic vanish.
@@ -286,12 +283,11 @@ fn a_combined_node_is_a_source_and_keeps_its_replicas_as_a_broker() {
         initial_voters: Some(VoterSet::default().with_voter(NodeId(1), voter)),
     };
     options.format(WallTime(0)).unwrap();
-    let socket = TcpListener::bind(("localhost", program.ports[0])).unwrap();
-    let combined = program
-        .wait_for(program.worker_spec("data-1").controller(controller, vec![socket]).start());
+    let combined =
+        program.wait_for(program.worker_spec("data-1").with_controller(controller).start());
     program.create("older");
     program.backup();
-    program.wait_for(combined.unwrap().shut_down()).unwrap();
+    program.wait_for(combined.unwrap().shutdown()).unwrap();
 
     let output = program.recover(2, &["data-1"]);
     assert!(output.contains("old voters are also brokers"), "{output}");

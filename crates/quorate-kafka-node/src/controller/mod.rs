@@ -29,9 +29,8 @@ use quorate_kafka::{
 };
 use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
-use quorate_node::connection_pool::ConnIdAllocator;
+use quorate_node::bootstrap::{Handover, NodeStatus};
 use quorate_node::events::NodeEvent;
-use quorate_node::founding::NodeStatus;
 use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
@@ -122,14 +121,31 @@ impl ControllerNode {
     pub fn new(
         config: ControllerNodeConfig,
         recovered: PersistentState,
-        mut rng: Rng,
+        rng: Rng,
         now: Now,
     ) -> Result<ControllerNode, RecoveryError> {
+        ControllerNode::after_discovery(config, recovered, rng, Handover::default(), now)
+    }
+
+    /// Creates a controller that takes the place of the node that has found its cluster.
+    ///
+    /// # Errors
+    /// As [`new`](ControllerNode::new).
+    pub fn after_discovery(
+        config: ControllerNodeConfig,
+        recovered: PersistentState,
+        mut rng: Rng,
+        mut handover: Handover,
+        now: Now,
+    ) -> Result<ControllerNode, RecoveryError> {
+        // The authenticator has not seen the logins of these connections.
+        handover.close_connections();
+        let Handover { conn_ids, events, outputs, .. } = handover;
+
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
         let (quorum, controller, engine) = (config.quorum, config.controller, config.engine);
 
-        let conn_ids = ConnIdAllocator::default();
         let mut registration = ControllerRegistrationManager::new(
             config.registration,
             &quorum,
@@ -166,13 +182,13 @@ impl ControllerNode {
             split_brain,
             counts: ControllerCounts::default(),
             is_stopping: false,
-            events: VecDeque::new(),
-            outputs: VecDeque::new(),
+            events: events.into_iter().map(KafkaEvent::from).collect(),
+            outputs,
         })
     }
 
     /// Reports this status on that listener, so that controllers with an empty directory
-    /// [find the cluster](quorate_node::founding).
+    /// [find the cluster](quorate_node::bootstrap).
     pub fn set_status(&mut self, status: NodeStatus, listener: &str) {
         self.status = Some((status, listener.to_owned()));
     }

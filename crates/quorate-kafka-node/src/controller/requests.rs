@@ -12,8 +12,8 @@ use quorate_kafka::{
     describe_cluster, describe_configs, hosts_to_resolve, list_reassignments, no_authorizer_error,
     not_controller_error,
 };
+use quorate_node::bootstrap::{NodeStatus, StatusRequest};
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
-use quorate_node::founding::{NodeStatus, StatusRequest};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
@@ -578,5 +578,6 @@ fn unwrap_envelope(
 
 /// Whether the quorum is known to be dynamic. A static one would count an empty directory as the voter with its id.
 fn can_be_joined(status: &NodeStatus, version: KRaftVersion) -> bool {
-    version > KRaftVersion::STATIC || status.founding().is_some_and(|it| !it.founders.is_empty())
+    version > KRaftVersion::STATIC
+        || status.bootstrap().is_some_and(|it| !it.initial_voters.is_empty())
 }

@@ -25,7 +25,7 @@ use quorate_types::{
 pub use self::file_checks::FileCheck;
 use self::file_checks::FileChecks;
 use crate::background::BackgroundWorker;
-use crate::founding::Founding;
+use crate::bootstrap::ClusterBootstrap;
 use crate::replica::CodecError;
 use crate::snapshots::{SnapshotProgress, SnapshotStep};
 
@@ -137,10 +137,10 @@ pub enum DiskWrite {
         /// The voters, which version 0 of the file contains.
         voters: Vec<NodeId>,
     },
-    /// Make the directory a member of a cluster; see [`Founding::save`].
-    SaveFounding {
+    /// Make the directory a member of a cluster; see [`ClusterBootstrap::save`].
+    SaveBootstrap {
         /// The cluster.
-        founding: Founding,
+        bootstrap: ClusterBootstrap,
         /// The node and its directory.
         owner: ReplicaKey,
         /// The timestamp in `meta.properties`.
@@ -455,9 +455,9 @@ impl DiskWorker {
                 let ElectionState { epoch, leader, voted } = state;
                 self.log.save_election(&QuorumState { epoch, leader, voted, voters }, version)?;
             }
-            DiskWrite::SaveFounding { founding, owner, at } => {
+            DiskWrite::SaveBootstrap { bootstrap, owner, at } => {
                 let (vfs, directory) = self.log.vfs_and_log_dir();
-                founding.save(&*vfs, &directory, owner, at)?;
+                bootstrap.save(&*vfs, &directory, owner, at)?;
                 self.log.on_meta_properties_written()?;
             }
 

@@ -15,7 +15,7 @@ use quorate_storage::{LogFiles, MetaProperties, QuorumState, StorageError};
 use quorate_types::{KRaftVersion, OffsetAndEpoch, WallTime};
 
 use super::RecoverError;
-use crate::founding::FOUNDERS_FILE;
+use crate::bootstrap::INITIAL_VOTERS_FILE;
 use crate::snapshots::SnapshotContent;
 
 /// The name of `meta.properties` until all other files are durable.
@@ -80,7 +80,7 @@ pub fn write_directory(
 
     // A controller that knows only addresses tells its own directory from a broker's by this file. It names no
     // voters, because the snapshot has them.
-    write_file(vfs, &log_dir.join(FOUNDERS_FILE), b"\n")?;
+    write_file(vfs, &log_dir.join(INITIAL_VOTERS_FILE), b"\n")?;
     vfs.sync_dir(log_dir).map_err(failed("sync", log_dir))?;
 
     vfs.rename(&pending, &log_dir.join(META_PROPERTIES)).map_err(failed("rename", &pending))?;
@@ -92,7 +92,7 @@ fn check_is_empty(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), RecoverError> {
     let is_interrupted = entries.iter().any(|entry| entry.name == PENDING_META_PROPERTIES);
     let is_data = |entry: &DirEntry| match entry.name.as_str() {
         LOCK | LOST_AND_FOUND | PENDING_META_PROPERTIES => false,
-        METADATA_PARTITION_DIR | FOUNDERS_FILE => !is_interrupted,
+        METADATA_PARTITION_DIR | INITIAL_VOTERS_FILE => !is_interrupted,
         _ => true,
     };
 

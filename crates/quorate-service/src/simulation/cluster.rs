@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::bootstrap::{Discovery, StartMode};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
@@ -22,11 +23,12 @@ use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng};
 use tokio::sync::watch;
 
 use super::NewService;
-use crate::directory::read_status;
-use crate::first_start::{ReplicaNode, StartMode};
+use crate::directory::{new_cluster_id, replica_directory};
 use crate::peers::Peers;
-use crate::running_replica::NodeConfig;
-use crate::service::{CommittedState, event_text, quorum_config};
+use crate::replica_node::{ReplicaNode, ReplicaParts};
+use crate::running_replica::{NodeConfig, RunningReplica};
+use crate::service::{CommittedState, event_text};
+use crate::spec::quorum_config;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{HandlerCall, StateMachine};
 
@@ -88,12 +90,9 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
     }
 }
 
-impl<S: StateMachine> Process for ReplicaNode<S> {
+impl<S: StateMachine> Process for RunningReplica<S> {
     fn quorum(&self) -> Option<&Quorum> {
-        match self {
-            ReplicaNode::Starting(_) => None,
-            ReplicaNode::Running(node) => Some(node.quorum()),
-        }
+        Some(RunningReplica::quorum(self))
     }
 }
 
@@ -112,8 +111,10 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         now: Now,
     ) -> Result<ReplicaNode<S>, Box<dyn Error>> {
         let (vfs, recovered) = disk.ok_or("a replica has a disk")?;
-        let (_, address) = self.peers.replica(id.0)?;
-        let status = read_status::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, recovered)?;
+        let address = self.peers.replica(id)?;
+        let (vfs, mode) = (Arc::new(vfs.clone()), StartMode::BootstrapOrJoin);
+        let directory = replica_directory::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, mode)?;
+        let status = directory.read_status(recovered)?;
         let state = startup::initial_raft_state(recovered, None, true)?;
 
         let (publisher, committed) = watch::channel(CommittedState::empty());
@@ -124,9 +125,8 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             handled.push(request);
         };
 
-        let config = NodeConfig {
+        let mut config = NodeConfig {
             service: (self.new_service)(),
-            status,
             quorum: self.quorum_config(id, &address),
             rng: rng.fork(),
             committed_state: publisher,
@@ -134,7 +134,10 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             dropper: StateDropper::default(),
             on_handled: Some(Box::new(on_handled)),
         };
-        Ok(ReplicaNode::new(config, state, StartMode::FoundOrJoin, now)?)
+        let is_new = status.bootstrap().is_none();
+        let cluster_id = is_new.then(|| new_cluster_id::<S>(&mut config.rng, &status));
+        let discovery = Discovery::new(status, cluster_id, now.mono);
+        Ok(ReplicaParts { config, state, can_be_joined: true }.into_node(discovery, now)?)
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: NodeEvent) -> CheckResult {

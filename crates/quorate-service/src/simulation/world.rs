@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::io::ConnId;
+use quorate_runtime::empty_cluster_id;
 use quorate_sim::cluster::Process;
 use quorate_sim::cpu_costs::CpuCosts;
 use quorate_sim::disk::DiskHealth;
@@ -15,12 +16,11 @@ use quorate_sim::simulation::{Simulation, Timing};
 use quorate_sim::violation::InvariantViolation;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, format};
-use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng};
+use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng, WallTime};
 
 use super::clients::{ClientEvent, Operation, PendingAttempt};
 use super::cluster::ServiceCluster;
 use super::{Fault, FaultKind, NewRequest, NewService, Summary};
-use crate::directory::empty_format;
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
 
@@ -37,8 +37,8 @@ const TIMING: Timing = Timing {
 };
 /// The longest pause of a client between two operations, and between two faults.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(800);
-/// About how long the founding takes.
-const FOUNDING_TIME: Duration = Duration::from_millis(150);
+/// About how long the bootstrap takes.
+const BOOTSTRAP_TIME: Duration = Duration::from_millis(150);
 /// After the faults all operations must end within this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -88,8 +88,8 @@ impl<'a, S: StateMachine> World<'a, S> {
     pub(super) fn run(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.start().map_err(|violation| violation.to_string())?;
         for (index, fault) in faults.iter().enumerate() {
-            let hits_founding = index == 0 && self.simulation.rng.one_in(2);
-            let pause_max = if hits_founding { FOUNDING_TIME } else { PAUSE_MAX };
+            let hits_bootstrap = index == 0 && self.simulation.rng.one_in(2);
+            let pause_max = if hits_bootstrap { BOOTSTRAP_TIME } else { PAUSE_MAX };
             let pause = self.simulation.rng.duration(Duration::ZERO, pause_max);
             self.run_for(pause)?;
             self.inject_fault(*fault).map_err(|violation| violation.to_string())?;
@@ -222,5 +222,18 @@ impl<'a, S: StateMachine> World<'a, S> {
             }
             self.handle_responses()?;
         }
+    }
+}
+
+/// How an empty directory is formatted.
+fn empty_format<S: StateMachine>(id: NodeId, rng: &mut Rng, at: WallTime) -> FormatSpec {
+    FormatSpec {
+        cluster_id: empty_cluster_id(S::name()),
+        node: id,
+        directory: DirectoryId(rng.uuid()),
+        features: Vec::new(),
+        records: Vec::new(),
+        initial_voters: None,
+        at,
     }
 }

@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_service::EncodingError;
@@ -72,13 +73,20 @@ pub fn peers(ids: impl IntoIterator<Item = i32>) -> Peers {
     peers.join(",").parse().unwrap()
 }
 
-/// Starts a replica. A single one without a directory founds the service.
+/// Starts a replica. A single one without a directory bootstraps the service.
 pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Service<Words> {
     let directory = directory.path().join(id.to_string());
-    if !directory.exists() && !peers.to_string().contains(',') {
-        quorate_service::found_alone::<Words>(peers, &directory).unwrap();
-    }
-    Service::start(Words, id, directory, peers).await.unwrap()
+    let is_standalone = !directory.exists() && !peers.to_string().contains(',');
+    let mode = if is_standalone { StartMode::Standalone } else { StartMode::BootstrapOrJoin };
+    let spec = ServiceSpec::new(Words, NodeId(id), directory, peers);
+    spec.with_start_mode(mode).start().await.unwrap()
+}
+
+/// Bootstraps a service whose only replica has the id 1, and stops it.
+pub async fn bootstrap_alone<S: StateMachine>(state_machine: S, peers: &Peers, directory: &Path) {
+    let spec = ServiceSpec::new(state_machine, NodeId(1), directory, peers);
+    let replica = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
+    replica.shutdown().await.unwrap();
 }
 
 pub async fn read_words(replica: &Service<Words>) -> Vec<String> {

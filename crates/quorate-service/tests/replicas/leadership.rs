@@ -85,7 +85,7 @@ async fn a_leader_that_is_cut_off_loses_its_epoch_and_its_late_work_is_fenced() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_replica_leads_until_it_stops_and_in_a_later_epoch_after_a_restart() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
-    quorate_service::found_alone::<Notes>(&peers, directory.path().join("1")).unwrap();
+    crate::common::bootstrap_alone(Notes::<true>, &peers, &directory.path().join("1")).await;
     let mut last_epoch = 0;
     for count in 0..3 {
         let replica = start_notes(&directory, 1, &peers).await;

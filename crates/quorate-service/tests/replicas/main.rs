@@ -153,9 +153,9 @@ async fn a_new_replica_joins_and_replaces_one_that_is_gone() {
         replicas.push(start_replica(&directory, id, &three).await);
     }
     replicas[0].submit("before".into()).await.unwrap();
-    let peer = all.to_string().split(',').next_back().unwrap().parse().unwrap();
     let files = directory.path().join("4");
-    let fourth = Service::join(Words, &peer, files, &three).await.unwrap();
+    let spec = ServiceSpec::new(Words, NodeId(4), files, &all);
+    let fourth = spec.with_start_mode(StartMode::JoinOnly).start().await.unwrap();
     let voters = |metrics: &str| {
         let name = "kafka_server_raftmetrics_number_of_voters ";
         let line = metrics.lines().find(|line| line.starts_with(name));
@@ -171,7 +171,7 @@ async fn a_new_replica_joins_and_replaces_one_that_is_gone() {
     };
     wait_for_voters("4").await;
     replicas.remove(0).shutdown().await.unwrap();
-    fourth.remove_voter(1).await.unwrap();
+    fourth.remove_voter(NodeId(1)).await.unwrap();
     wait_for_voters("3").await;
     replicas.remove(0).shutdown().await.unwrap();
     // Replicas 3 and 4 are a majority of 2, 3 and 4.
@@ -195,15 +195,15 @@ async fn a_removal_that_would_cost_the_quorum_is_rejected() {
     // Each remaining replica tries to remove the other, so one request is forwarded.
     drop(replicas.pop());
     for (replica, other) in replicas.iter().zip([2, 1]) {
-        let result = replica.remove_voter(other).await;
+        let result = replica.remove_voter(NodeId(other)).await;
         let Err(RequestError::Rejected(reason)) = result else { panic!("{result:?}") };
         assert!(reason.contains("voter 3 (directory "), "{reason}");
     }
     replicas[0].submit("after".into()).await.unwrap();
 
-    replicas[0].remove_voter(3).await.unwrap();
+    replicas[0].remove_voter(NodeId(3)).await.unwrap();
     let not_a_voter = RequestError::Rejected("replica 3 is not a voter".into());
-    assert_eq!(replicas[0].remove_voter(3).await, Err(not_a_voter));
+    assert_eq!(replicas[0].remove_voter(NodeId(3)).await, Err(not_a_voter));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,14 +211,14 @@ async fn the_last_voter_is_not_removed() {
     let directory = TempDir::new().unwrap();
     let replica = start_replica(&directory, 1, &peers(1..=1)).await;
     replica.submit("before".into()).await.unwrap();
-    let result = replica.remove_voter(1).await;
+    let result = replica.remove_voter(NodeId(1)).await;
     assert!(matches!(result, Err(RequestError::Rejected(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn a_replica_that_is_not_listed_does_not_start() {
     let peers = peers(1..=3);
-    let started = Service::start(Words, 4, Path::new("/nowhere"), &peers).await;
+    let started = ServiceSpec::new(Words, NodeId(4), Path::new("/nowhere"), &peers).start().await;
     let error = started.err().unwrap().to_string();
     assert!(error.contains("does not contain replica 4"), "{error}");
 }

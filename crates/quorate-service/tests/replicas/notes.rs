@@ -71,7 +71,10 @@ impl<const IS_STRICT: bool> StateMachine for Notes<IS_STRICT> {
 }
 
 pub async fn start_notes(directory: &TempDir, id: i32, peers: &Peers) -> Service<Notes> {
-    Service::start(Notes, id, directory.path().join(id.to_string()), peers).await.unwrap()
+    ServiceSpec::new(Notes, NodeId(id), directory.path().join(id.to_string()), peers)
+        .start()
+        .await
+        .unwrap()
 }
 
 pub async fn start_three(directory: &TempDir, peers: &Peers) -> Vec<Service<Notes>> {

@@ -82,8 +82,11 @@ impl StateMachine for Counter {
 
 async fn start_counter(directory: &TempDir) -> (Arc<Service<Counter>>, Arc<Gates>) {
     let (files, peers) = (directory.path().join("1"), peers(1..=1));
-    quorate_service::found_alone::<Counter>(&peers, &files).unwrap();
-    let counter = Service::start(Counter, 1, &files, &peers).await.unwrap();
+    let counter = ServiceSpec::new(Counter, NodeId(1), &files, &peers)
+        .with_start_mode(StartMode::Standalone)
+        .start()
+        .await
+        .unwrap();
     let gates = Arc::clone(&counter.read().await.unwrap().0.gates);
     (Arc::new(counter), gates)
 }

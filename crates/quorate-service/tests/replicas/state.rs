@@ -68,8 +68,11 @@ async fn failed_requests_between_uncommitted_ones_leave_no_trace() {
 async fn a_replica_that_cannot_apply_a_committed_record_stops_and_shows_no_state() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
     let files = directory.path().join("1");
-    quorate_service::found_alone::<Notes>(&peers, &files).unwrap();
-    let lenient = Service::start(Notes::<false>, 1, &files, &peers).await.unwrap();
+    let lenient = ServiceSpec::new(Notes::<false>, NodeId(1), &files, &peers)
+        .with_start_mode(StartMode::Standalone)
+        .start()
+        .await
+        .unwrap();
     lenient.submit(Request::Add(vec!["half".into(), INVALID.into()])).await.unwrap();
     lenient.shutdown().await.unwrap();
 

@@ -1,10 +1,10 @@
 //! Formats the log directories of controllers and brokers.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::MetadataVersion;
-use quorate_runtime::{StartError, format_if_new};
+use quorate_runtime::{Clock, StartError, format_if_new, os_seeded_rng};
 use quorate_storage::FormatSpec;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_types::{DirectoryId, NodeId, VoterSet, WallTime};
@@ -38,16 +38,39 @@ impl FormatOptions {
     /// # Errors
     /// As [`format`](FormatOptions::format).
     pub fn format_on(&self, vfs: &dyn Vfs, now: WallTime) -> Result<bool, StartError> {
-        let levels = default_feature_levels(MetadataVersion::DEFAULT);
         let spec = FormatSpec {
             cluster_id: self.cluster_id.clone(),
             node: self.node,
             directory: self.directory,
-            features: levels.into_iter().map(|(name, level)| (name.to_owned(), level)).collect(),
+            features: default_features(),
             records: Vec::new(),
             initial_voters: self.initial_voters.clone(),
             at: now,
         };
         format_if_new(vfs, &self.path, &spec)
     }
+}
+
+/// The features of a new cluster, with their levels.
+pub(super) fn default_features() -> Vec<(String, i16)> {
+    let levels = default_feature_levels(MetadataVersion::DEFAULT);
+    levels.into_iter().map(|(name, level)| (name.to_owned(), level)).collect()
+}
+
+/// Formats a directory with a random id and without voters, unless it is formatted.
+pub(crate) fn format_directory(
+    path: &Path,
+    cluster_id: &str,
+    node: NodeId,
+    clock: Clock,
+) -> Result<(), StartError> {
+    let options = FormatOptions {
+        path: path.to_owned(),
+        cluster_id: cluster_id.to_owned(),
+        node,
+        directory: DirectoryId(os_seeded_rng().uuid()),
+        initial_voters: None,
+    };
+    options.format(clock.now().wall)?;
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_runtime::StartError;
+use quorate_runtime::{DirectoryError, StartError};
 use quorate_storage::vfs::{LockGuard, OsVfs, Vfs};
 use quorate_storage::{MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId};
@@ -49,13 +49,8 @@ pub(crate) fn check_log_directories(
         // The node would start without that log.
         let log = path.join(file_names::METADATA_PARTITION_DIR);
         if path != metadata_log_dir && log.is_dir() {
-            return Err(StartError::other(format!(
-                "{} contains a metadata log, but the metadata log directory is {}; set \
-                 metadata.log.dir={}, or move the log away if it is obsolete",
-                log.display(),
-                metadata_log_dir.display(),
-                path.display()
-            )));
+            let (directory, configured) = (path.clone(), metadata_log_dir.to_owned());
+            return Err(DirectoryError::MisplacedLog { directory, configured }.into());
         }
 
         let Some(id) = properties.directory else {
@@ -67,12 +62,8 @@ pub(crate) fn check_log_directories(
             None => checked.online.push((id, path.clone())),
             Some(other) if other == path => {}
             Some(other) => {
-                return Err(StartError::other(format!(
-                    "{} and {} have the same directory.id={id}: one is a copy of the other; restore its \
-                     own meta.properties, or empty and format it",
-                    other.display(),
-                    path.display()
-                )));
+                let (directory, other) = (path.clone(), other.clone());
+                return Err(DirectoryError::DuplicateId { directory, other, id }.into());
             }
         }
     }

@@ -1,36 +1,50 @@
 //! Controllers, brokers and observers of Kafka's metadata in this process.
 
 mod broker;
-mod controller;
-mod format;
-pub(crate) mod founding;
+pub(crate) mod controller;
+pub(crate) mod format;
 #[cfg(feature = "http")]
 mod http;
 pub(crate) mod log_directories;
+mod metadata_watch;
 mod observer;
 mod observer_updates;
 mod running_node;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
 
 use quorate_client::ConnectionConfig;
-use quorate_runtime::ClientSecurity;
+use quorate_node::io::Address;
+use quorate_runtime::{ClientSecurity, StartError};
 
 pub use broker::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
 };
 pub use controller::{ControllerSpec, ListenerSecurity, ListenerSpec};
 pub use format::FormatOptions;
-pub use founding::RunningDiscovery;
+use metadata_watch::LatestMetadata;
+pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, Observer, ObserverError, ObserverSpec};
-pub use running_node::{LatestMetadata, OnEvent, RunningNode};
+pub use running_node::RunningNode;
+
+/// Parses the addresses of controllers: `host:port`, separated by commas.
+fn parse_addresses(text: &str) -> Result<Vec<Address>, StartError> {
+    let addresses: Result<Vec<Address>, _> = text.split(',').map(str::parse).collect();
+    let addresses = addresses.map_err(StartError::invalid_config)?;
+    if BTreeSet::from_iter(&addresses).len() < addresses.len() {
+        let reason = format!("{text}: two controllers have the same address");
+        return Err(StartError::invalid_config(reason));
+    }
+    Ok(addresses)
+}
 
 /// Runs work that blocks on a thread of the current runtime.
 ///
 /// # Errors
 /// If the runtime is shutting down.
-async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| match error.try_into_panic() {

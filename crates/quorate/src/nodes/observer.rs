@@ -1,10 +1,8 @@
 //! Follows the metadata of a cluster from any program.
 
 use std::io;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError, Connection, ConnectionConfig, RetryPolicy};
@@ -29,12 +27,13 @@ use quorate_runtime::{
 use quorate_sasl::Nonces;
 use quorate_storage::vfs::{MemVfs, OsVfs};
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
-use quorate_types::{DirectoryId, ErrorCode, NodeId, Offset, ReplicaKey};
-use tokio::runtime::{self, Handle, Runtime};
+use quorate_types::{ErrorCode, NodeId, Offset, ReplicaKey};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::format::format_directory;
 use super::observer_updates::UpdateSender;
-use super::{FormatOptions, connection_config, run_blocking};
+use super::{connection_config, run_blocking};
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
 pub(super) const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
@@ -48,9 +47,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the controllers are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a blocking start asks controllers that know no leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// A start that waits logs the reason after this many attempts.
 const ATTEMPTS_PER_WARNING: u32 = 100;
 
@@ -60,8 +56,10 @@ const PENDING_UPDATES_MAX: usize = 16;
 /// The bytes of log after which an observer without a directory replaces its log by a snapshot.
 const MEMORY_LOG_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The configuration of an [`Observer`].
+/// The configuration of an [`Observer`]. Create it, chain its `with_` methods, and [`start`](Self::start) it.
 #[derive(Debug, Clone)]
+#[must_use]
+#[non_exhaustive]
 pub struct ObserverSpec {
     /// Addresses of controllers. One is enough, since they know each other.
     pub bootstrap_servers: Vec<Address>,
@@ -78,10 +76,18 @@ pub struct ObserverSpec {
 }
 
 impl ObserverSpec {
-    /// An observer that keeps the log in memory, of controllers that require no authentication.
-    pub fn new(bootstrap: Vec<Address>) -> ObserverSpec {
+    /// An observer of the controllers at these addresses: `host:port`, separated by commas. It keeps the log in memory.
+    ///
+    /// # Errors
+    /// If an address has another form.
+    pub fn new(controllers: &str) -> Result<ObserverSpec, ObserverError> {
+        let servers: Result<Vec<Address>, _> = controllers.split(',').map(str::parse).collect();
+        Ok(ObserverSpec::from_servers(servers?))
+    }
+
+    pub(super) fn from_servers(bootstrap_servers: Vec<Address>) -> ObserverSpec {
         ObserverSpec {
-            bootstrap_servers: bootstrap,
+            bootstrap_servers,
             security: ClientSecurity::default(),
             controller_listener: "CONTROLLER".to_owned(),
             cluster_id: None,
@@ -89,13 +95,19 @@ impl ObserverSpec {
         }
     }
 
-    /// The same for addresses as text: `host:port`, separated by commas.
-    ///
-    /// # Errors
-    /// If an address has another form.
-    pub fn from_addresses(controllers: &str) -> Result<ObserverSpec, ObserverError> {
-        let bootstrap: Result<Vec<Address>, _> = controllers.split(',').map(str::parse).collect();
-        Ok(ObserverSpec::new(bootstrap?))
+    /// Sets [how connections to controllers are secured](Self::security).
+    pub fn with_client_security(self, security: ClientSecurity) -> ObserverSpec {
+        ObserverSpec { security, ..self }
+    }
+
+    /// Follows only the cluster with this id, and asks no controller for it.
+    pub fn with_cluster_id(self, cluster_id: &str) -> ObserverSpec {
+        ObserverSpec { cluster_id: Some(cluster_id.to_owned()), ..self }
+    }
+
+    /// Keeps the log in [a directory](Self::log_dir).
+    pub fn with_log_dir(self, directory: impl Into<PathBuf>) -> ObserverSpec {
+        ObserverSpec { log_dir: Some(directory.into()), ..self }
     }
 
     /// Starts the observer on the current tokio runtime. It waits for controllers that are down without a time limit,
@@ -108,30 +120,6 @@ impl ObserverSpec {
         let tokio = Handle::current();
         let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
         started.map_err(StartError::from)?
-    }
-
-    /// Starts the observer with a runtime of its own, for tools. Blocks until a controller has responded, but does not
-    /// wait for controllers that are down.
-    ///
-    /// # Errors
-    /// If none of the addresses is that of a controller that accepts this client, or the directory cannot be
-    /// used.
-    pub fn start_blocking(self) -> Result<Observer, ObserverError> {
-        // The caller may be asynchronous, where a runtime can neither block nor be dropped.
-        let start = || {
-            let runtime = runtime::Builder::new_multi_thread()
-                .worker_threads(1)
-                .thread_name("observer-sockets")
-                .enable_all()
-                .build()
-                .map_err(StartError::from)?;
-            let cluster_id = runtime.block_on(self.discover_cluster_id_after_election())?;
-            let mut observer = self.start_node(cluster_id, runtime.handle())?;
-            observer.runtime = Some(runtime);
-            Ok(observer)
-        };
-        thread::scope(|scope| scope.spawn(start).join())
-            .unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     fn start_node(self, cluster_id: String, tokio: &Handle) -> Result<Observer, ObserverError> {
@@ -184,7 +172,7 @@ impl ObserverSpec {
         let worker = DiskWorker::for_observer(log);
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
-        Ok(Observer { updates, node: Some(node.map_err(StartError::from)?), runtime: None })
+        Ok(Observer { updates, node: Some(node.map_err(StartError::from)?) })
     }
 
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
@@ -210,15 +198,6 @@ impl ObserverSpec {
 
         let retries = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL);
         retries.run(|| self.discover_cluster_id(), is_temporary).await
-    }
-
-    /// Asks again while the cluster is starting or has no leader.
-    async fn discover_cluster_id_after_election(&self) -> Result<String, ObserverError> {
-        let has_no_leader = |result: &Result<String, ObserverError>| {
-            matches!(result, Err(ObserverError::ClusterId { error: ErrorCode::NotController, .. }))
-        };
-        let retries = RetryPolicy::new(LEADER_TIMEOUT, RETRY_INTERVAL);
-        retries.run(|| self.discover_cluster_id(), has_no_leader).await
     }
 
     /// Tries each server once. Returns the cluster's id.
@@ -299,14 +278,7 @@ fn open_observer_directory(
     cluster_id: &str,
     clock: Clock,
 ) -> Result<OpenedLog, StartError> {
-    let options = FormatOptions {
-        path: path.to_path_buf(),
-        cluster_id: cluster_id.to_owned(),
-        node: DIRECTORY_NODE_ID,
-        directory: DirectoryId(os_seeded_rng().uuid()),
-        initial_voters: None,
-    };
-    options.format(clock.now().wall)?;
+    format_directory(path, cluster_id, DIRECTORY_NODE_ID, clock)?;
     let (vfs, log) = (Arc::new(OsVfs), LogConfig::default());
     let files = LogDirectory::open(vfs, path, cluster_id, DIRECTORY_NODE_ID, log)?;
     Ok((files.log, files.recovered_state, SnapshotConfig::default()))
@@ -347,7 +319,7 @@ pub enum ObserverError {
     /// The controller did not return the cluster's id.
     #[error(
         "{address} does not return the cluster's id ({error}); allow this client Read on the topic \
-         quorate:observer. With ClusterAction, set ObserverSpec::cluster_id, or allow Alter on the cluster"
+         quorate:observer. With ClusterAction, call ObserverSpec::with_cluster_id, or allow Alter on the cluster"
     )]
     ClusterId {
         /// The controller.
@@ -422,59 +394,48 @@ impl MetadataUpdate {
 /// warnings with `tracing`.
 ///
 /// ```no_run
-/// use quorate::Observer;
-///
-/// for update in Observer::follow("localhost:9093")? {
-///     let update = update?;
-///     for topic in update.delta.topics_created() {
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut observer = quorate::ObserverSpec::new("localhost:9093")?.start().await?;
+/// while let Some(update) = observer.recv().await {
+///     for topic in update?.delta.topics_created() {
 ///         println!("{} has {} partitions", topic.name(), topic.partition_count());
 ///     }
 /// }
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(()) }
 /// ```
 pub struct Observer {
     updates: mpsc::Receiver<MetadataUpdate>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
-    /// Its own runtime, unless it runs on the caller's.
-    runtime: Option<Runtime>,
 }
 
 impl Observer {
-    /// Follows the cluster of these controllers, `host:port` separated by commas. Blocks until one has
-    /// responded. [`ObserverSpec`] has more options.
-    ///
-    /// # Errors
-    /// As [`ObserverSpec::start_blocking`].
-    pub fn follow(bootstrap: &str) -> Result<Observer, ObserverError> {
-        ObserverSpec::from_addresses(bootstrap)?.start_blocking()
-    }
-
-    /// Waits for the next update. Outside of async code, use the observer as an iterator.
+    /// Waits for the next update.
     ///
     /// Returns an error if the observer has failed, and then `None`. It can be started again.
     pub async fn recv(&mut self) -> Option<Result<MetadataUpdate, NodeError>> {
         match self.updates.recv().await {
             Some(update) => Some(Ok(update)),
-            None => self.take_failure(),
+            None => self.stop_node().await.err().map(Err),
         }
     }
 
-    /// The reason why the node has ended.
-    fn take_failure(&mut self) -> Option<Result<MetadataUpdate, NodeError>> {
-        self.node.take()?.shutdown().err().map(Err)
+    /// Stops the observer and closes its files. Dropping it does the same, but blocks meanwhile.
+    ///
+    /// # Errors
+    /// If the observer had failed before, or its files could not be closed in time.
+    pub async fn shutdown(mut self) -> Result<(), NodeError> {
+        self.stop_node().await
     }
-}
 
-/// Blocks until there is an update. The last item is an error.
-impl Iterator for Observer {
-    type Item = Result<MetadataUpdate, NodeError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match self.updates.blocking_recv() {
-            Some(update) => Some(Ok(update)),
-            None => self.take_failure(),
-        }
+    async fn stop_node(&mut self) -> Result<(), NodeError> {
+        // The node may be waiting for an update to be received.
+        self.updates.close();
+        let Some(node) = self.node.take() else {
+            return Ok(());
+        };
+        let stopped = run_blocking(move || node.shutdown()).await;
+        stopped.unwrap_or_else(|error| Err(NodeError::Failed(error.to_string())))
     }
 }
 
@@ -487,10 +448,6 @@ impl Drop for Observer {
             && let Err(error) = node.shutdown()
         {
             tracing::warn!("observer: {error}");
-        }
-        if let Some(runtime) = self.runtime.take() {
-            // Unlike dropping it, this is allowed in async code.
-            runtime.shutdown_background();
         }
     }
 }

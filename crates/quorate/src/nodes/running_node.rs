@@ -1,66 +1,85 @@
 //! A running controller or broker.
 
-use std::io;
-use std::ops::Deref;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::{fmt, io};
 
-use parking_lot::RwLock;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
 use quorate_node::io::Node;
-use quorate_runtime::{NodeError, NodeHandle, RuntimeConfig, Sockets};
+use quorate_runtime::{
+    ConnectionQuotaConfig, MetricsReader, NodeError, NodeHandle, RuntimeConfig, Sockets,
+};
 use quorate_types::NodeId;
 use tokio_util::sync::CancellationToken;
 
+use super::{LatestMetadata, MetadataWatch, run_blocking};
+use crate::loggers::AUTHORIZER;
+
 /// Called on the node's event loop with each event; it must not block.
-pub type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
+pub(super) type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
 
-/// The newest metadata that a node has published; clones share it.
-#[derive(Clone, Default)]
-pub struct LatestMetadata(Arc<RwLock<Option<PublishedMetadata>>>);
+type EventFunction = Box<dyn FnMut(&KafkaEvent) + Send>;
 
-impl LatestMetadata {
-    /// The newest metadata, or `None` if the node has not published any yet.
-    pub fn get(&self) -> Option<PublishedMetadata> {
-        let newest = self.0.read();
-        newest.clone()
+/// The user's function for the events of a node, if there is one.
+#[derive(Default)]
+pub(crate) struct EventHandler(Option<EventFunction>);
+
+impl EventHandler {
+    pub(super) fn new(handler: impl FnMut(&KafkaEvent) + Send + 'static) -> EventHandler {
+        EventHandler(Some(Box::new(handler)))
     }
 
-    fn set(&self, metadata: PublishedMetadata) {
-        *self.0.write() = Some(metadata);
+    /// A function that calls this handler, and then `next`.
+    pub(super) fn before(self, mut next: OnEvent) -> OnEvent {
+        let Some(mut handler) = self.0 else {
+            return next;
+        };
+        Box::new(move |event| {
+            handler(&event);
+            next(event);
+        })
     }
 }
 
-/// A running controller or broker: its [`NodeHandle`], and the metadata that it has published. Dropping it stops the
-/// node as in a crash.
+impl fmt::Debug for EventHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EventHandler").field("is_set", &self.0.is_some()).finish()
+    }
+}
+
+/// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it is a
+/// [`crash`](Self::crash).
 pub struct RunningNode {
-    handle: NodeHandle<KafkaMetrics>,
-    published: LatestMetadata,
+    pub(super) handle: NodeHandle<KafkaMetrics>,
+    pub(super) published: LatestMetadata,
     stop_token: CancellationToken,
+    pub(super) cluster_id: Arc<OnceLock<String>>,
+    /// It ends after the event loop, when all events are logged.
+    pub(super) event_writer: Option<JoinHandle<()>>,
+    #[cfg(feature = "tls")]
+    pub(crate) stores: Option<super::controller::certificates::WatchedStores>,
     #[cfg(feature = "http")]
-    _http: Option<quorate_runtime::http::HttpServer>,
+    pub(super) http: Option<quorate_runtime::http::HttpServer>,
 }
 
 impl RunningNode {
     /// Starts a node as [`NodeHandle::start`] does.
-    ///
-    /// # Errors
-    /// If a listener cannot be used, or a thread cannot be started.
-    pub fn start<N>(
+    pub(super) fn start<N>(
         name: &str,
         node: N,
         worker: DiskWorker,
-        sockets: impl Into<Sockets>,
+        sockets: Sockets,
         runtime: &RuntimeConfig<'_>,
         mut on_event: OnEvent,
     ) -> io::Result<RunningNode>
     where
         N: Node<Event = KafkaEvent, Metrics = KafkaMetrics> + Send + 'static,
     {
-        let published = LatestMetadata::default();
-        let newest = published.clone();
+        let (publisher, published) = LatestMetadata::channel();
 
         // The event loop drops the function however it ends.
         let stop_token = CancellationToken::new();
@@ -68,29 +87,56 @@ impl RunningNode {
         let on_event = Box::new(move |event| {
             let _held = &cancel_on_drop;
             if let KafkaEvent::Published(metadata) = &event {
-                newest.set(PublishedMetadata::clone(metadata));
+                publisher.send_replace(Some(PublishedMetadata::clone(metadata)));
             }
             on_event(event);
         });
-        let handle = NodeHandle::start(name, node, worker, sockets, runtime, on_event)?;
         Ok(RunningNode {
-            handle,
+            handle: NodeHandle::start(name, node, worker, sockets, runtime, on_event)?,
             published,
             stop_token,
+            cluster_id: Arc::default(),
+            event_writer: None,
+            #[cfg(feature = "tls")]
+            stores: None,
             #[cfg(feature = "http")]
-            _http: None,
+            http: None,
         })
     }
 
-    /// Serves this controller on its HTTP listener, if it has one.
-    #[cfg(feature = "http")]
-    pub(super) fn with_http(self, http: Option<super::http::ControllerHttp>) -> RunningNode {
-        RunningNode { _http: http.map(|http| http.serve(&self)), ..self }
+    /// The address of the first listener.
+    pub fn address(&self) -> SocketAddr {
+        self.handle.address()
     }
 
-    /// The newest metadata that the node has published.
-    pub fn published(&self) -> &LatestMetadata {
-        &self.published
+    /// The id of the cluster, or `None` while the controller's directory is empty.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.get().map(String::as_str)
+    }
+
+    /// The newest metadata, or `None` if the node has not published any yet.
+    pub fn metadata(&self) -> Option<PublishedMetadata> {
+        self.published.get()
+    }
+
+    /// Waits for changes of the metadata.
+    pub fn watch(&self) -> MetadataWatch {
+        self.published.watch()
+    }
+
+    /// Reads the node's metrics. It has none while its directory is empty.
+    pub fn metrics(&self) -> &MetricsReader<KafkaMetrics> {
+        self.handle.metrics()
+    }
+
+    /// Changes the limits on the number of connections, until the cluster's dynamic configs for them change.
+    pub fn set_quotas(&self, quotas: ConnectionQuotaConfig) {
+        self.handle.set_quotas(quotas);
+    }
+
+    /// Whether the node has stopped by itself.
+    pub fn has_ended(&self) -> bool {
+        self.handle.has_ended()
     }
 
     /// Completes when the node has stopped by itself, for example because its disk is full.
@@ -99,34 +145,35 @@ impl RunningNode {
         self.stop_token.cancelled().await;
     }
 
-    /// Stops the node cleanly; see [`NodeHandle::shutdown`].
+    /// Stops the node cleanly: it hands its leadership over, and closes its files and listeners. The shutdown continues
+    /// if the future is dropped after its first poll.
     ///
     /// # Errors
     /// If the node had failed before, or was not stopped cleanly.
-    pub fn shutdown(self) -> Result<(), NodeError> {
-        self.handle.shutdown()
+    pub async fn shutdown(self) -> Result<(), NodeError> {
+        let stopped = run_blocking(move || self.shutdown_blocking()).await;
+        stopped.unwrap_or_else(|error| Err(NodeError::Failed(error.to_string())))
     }
 
-    /// Stops the node as a crash of its process would; see [`NodeHandle::crash`].
+    pub(crate) fn shutdown_blocking(self) -> Result<(), NodeError> {
+        let stopped = self.handle.shutdown();
+        if let Some(writer) = self.event_writer {
+            // A panic was logged already.
+            let _ = writer.join();
+        }
+        stopped
+    }
+
+    /// Stops the node as a crash of its process would: nothing is flushed, and other nodes are not notified. It blocks
+    /// until the threads have ended, so that the directory and the ports are free.
     pub fn crash(self) {
         self.handle.crash();
-    }
-}
-
-impl Deref for RunningNode {
-    type Target = NodeHandle<KafkaMetrics>;
-
-    fn deref(&self) -> &NodeHandle<KafkaMetrics> {
-        &self.handle
     }
 }
 
 /// Logs the events of a broker with `tracing`; its denials in the format of controllers, under Kafka's name for their
 /// logger.
 pub(super) fn log_broker_events(node: NodeId) -> OnEvent {
-    const AUTHORIZER: &str = "kafka.authorizer.logger";
-
-    let mut log_other_event = log_events("broker", node);
     Box::new(move |event| match event {
         KafkaEvent::Audit(denial) => {
             for entry in denial.entries() {
@@ -136,27 +183,17 @@ pub(super) fn log_broker_events(node: NodeId) -> OnEvent {
         KafkaEvent::AuditSuppressed(lines) => {
             tracing::info!(target: AUTHORIZER, "broker {node}: audit: {lines}");
         }
-        other => log_other_event(other),
-    })
-}
 
-/// Logs the events of a node with `tracing`.
-pub(super) fn log_events(role: &'static str, node: NodeId) -> OnEvent {
-    Box::new(move |event| match event {
         KafkaEvent::Published(_) => {}
-        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("{role} {node}: {event}"),
+        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("broker {node}: {event}"),
         KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
-            tracing::warn!("{role} {node}: {event}")
-        }
-        KafkaEvent::Audit(ref audit) if audit.has_denials() => {
-            tracing::info!("{role} {node}: {event}")
+            tracing::warn!("broker {node}: {event}")
         }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
-        | KafkaEvent::Audit(_)
         | KafkaEvent::TopicCreated { .. }
         | KafkaEvent::TopicDeleted { .. }
-        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("{role} {node}: {event}"),
-        _ => tracing::info!("{role} {node}: {event}"),
+        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("broker {node}: {event}"),
+        _ => tracing::info!("broker {node}: {event}"),
     })
 }

@@ -4,12 +4,14 @@ use std::path::Path;
 
 use super::authorizer::read_authorizer;
 use super::controller::read_data_directories;
-use super::controller_spec::{apply_log_settings, apply_quorum_settings, timeout_value};
+use super::controller_spec::{
+    apply_log_settings, apply_quorum_settings, connection_limits, controller_spec, timeout_value,
+};
 use super::listeners::read_listeners;
 use super::security::{listener_security, read_client_security};
+use super::sockets::open_listeners;
 use super::{
-    ControllerSettings, NodeSettings, ProcessRoles, SecuritySettings, Settings, SettingsError,
-    connection_limits, controller_spec, open_listeners, read_cluster_id, sasl,
+    ControllerSettings, NodeSettings, ProcessRoles, Settings, SettingsError, read_cluster_id, sasl,
 };
 use crate::{BrokerListener, BrokerSpec, ListenerSpec};
 
@@ -23,7 +25,7 @@ const QUOTA_KEYS: [&str; 3] =
 impl BrokerSpec {
     /// Reads a broker's properties file with Kafka's keys, and opens its listeners. It logs unknown keys as warnings.
     ///
-    /// With `process.roles=broker,controller`, the broker has a [controller](BrokerSpec::controller) in its process.
+    /// With `process.roles=broker,controller`, the broker has a [controller](BrokerSpec::with_controller) in its process.
     /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id comes from them.
     ///
     /// # Errors
@@ -49,7 +51,8 @@ impl BrokerSpec {
         let cluster_id = read_cluster_id(&node.metadata_log_dir)?;
 
         let bootstrap = node.quorum.bootstrap_servers;
-        let mut spec = BrokerSpec::new(node.node, &cluster_id, node.metadata_log_dir, bootstrap);
+        let mut spec =
+            BrokerSpec::formatted(node.node, &cluster_id, node.metadata_log_dir, bootstrap);
         spec.static_voters = node.quorum.static_voters;
         spec.log_dirs = read_data_directories(settings);
         spec.limits = connection_limits(settings, &[])?;
@@ -60,14 +63,8 @@ impl BrokerSpec {
             return Ok(spec);
         }
 
-        let mut controller = ControllerSettings::with_roles(settings, roles)?;
-        let security = SecuritySettings::new(settings, &controller)?;
-        for warning in &security.warnings {
-            tracing::warn!("{warning}");
-        }
-        spec.limits = connection_limits(settings, &controller.listener_names())?;
-        let sockets = open_listeners(&mut controller.listeners, settings)?;
-        Ok(spec.controller(controller_spec(settings, controller, security, &cluster_id), sockets))
+        let controller = ControllerSettings::with_roles(settings, roles)?;
+        Ok(spec.with_controller(controller_spec(settings, controller, roles, &cluster_id)?))
     }
 }
 
@@ -117,9 +114,10 @@ fn apply_broker_settings(spec: &mut BrokerSpec, settings: &Settings) {
         cache.max_partitions_per_response = limit;
     }
 
-    spec.settings = settings.static_configs();
+    spec.topic_defaults = settings.static_configs();
     for key in AUTO_CREATION_KEYS.into_iter().filter(|key| settings.is_set(key)) {
-        spec.settings.extend(settings.text_value(key).map(|value| (key.into(), value.into())));
+        spec.topic_defaults
+            .extend(settings.text_value(key).map(|value| (key.into(), value.into())));
     }
     spec.router.described_settings = settings.described_settings();
     spec.router.token_key =

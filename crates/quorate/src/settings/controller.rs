@@ -9,7 +9,7 @@ use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 use super::authorizer::read_authorizer;
 use super::config_providers::compile_name_pattern;
 use super::listeners::{ListenerSettings, read_listeners};
-use super::quotas::{DynamicConfigs, check_failed_authentication_delay, read_quotas};
+use super::quotas::{check_failed_authentication_delay, read_quotas};
 use super::{ProcessRoles, Settings, SettingsError, addresses, related_settings};
 
 /// The validated configuration of a controller.
@@ -53,7 +53,7 @@ impl ControllerSettings {
     }
 
     /// The same for a controller that may share its process with a broker.
-    pub(super) fn with_roles(
+    pub(crate) fn with_roles(
         settings: &Settings,
         roles: ProcessRoles,
     ) -> Result<ControllerSettings, SettingsError> {
@@ -78,7 +78,7 @@ impl ControllerSettings {
             protected_topics: read_protected_topics(settings)?,
         };
 
-        read_quotas(settings, &controller.listener_names(), &DynamicConfigs::new())?;
+        read_quotas(settings, &controller.listener_names())?;
         Ok(controller)
     }
 
@@ -252,7 +252,7 @@ pub fn voter_at(
 }
 
 /// With variables, an empty directory is formatted without a command. So a cluster in the default directory would be
-/// founded anew whenever `/tmp` is emptied, which systemd's `PrivateTmp` does at each restart.
+/// bootstrapped anew whenever `/tmp` is emptied, which systemd's `PrivateTmp` does at each restart.
 fn check_directory_is_set(settings: &Settings) -> Result<(), SettingsError> {
     let is_set = ["log.dirs", "log.dir", "metadata.log.dir"].iter().any(|key| settings.is_set(key));
     if is_set || !settings.is_from_environment() {

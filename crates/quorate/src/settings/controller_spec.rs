@@ -1,5 +1,6 @@
 //! Converts the settings into the configuration of the controller.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_kafka::DelegationTokenConfig;
@@ -8,10 +9,12 @@ use quorate_raft::Config;
 use quorate_runtime::Limits;
 use quorate_storage::{LogConfig, Retention};
 
-use super::{
-    ControllerSettings, DynamicConfigs, SecuritySettings, Settings, SettingsError, read_quotas,
-};
-use crate::{ControllerSpec, ListenerSpec};
+use super::quotas::read_quotas;
+use super::sockets::open_listeners;
+use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
+#[cfg(feature = "tls")]
+use crate::nodes::controller::certificates::StoreWatcher;
+use crate::{ControllerSpec, ListenerSpec, StartMode};
 
 /// The minimum of timeouts. Kafka accepts 0, with which every request would time out.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -19,15 +22,73 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 /// The minimum of `queued.max.request.bytes`, since the largest batch has 8 MiB.
 const QUEUED_REQUEST_BYTES_MIN: usize = 16 * 1024 * 1024;
 
-/// The configuration of the controller. `controller` and `security` were read from `settings`.
-pub fn controller_spec(
+impl ControllerSpec {
+    /// Reads a controller's properties file with Kafka's keys, and opens its listeners. It logs unknown keys as warnings.
+    /// It needs the feature `properties`.
+    ///
+    /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id comes from them. The
+    /// controller reloads its key and trust stores when they change.
+    ///
+    /// # Errors
+    /// Invalid settings, with file and line; a directory that is not formatted; a port that is in use.
+    pub fn from_properties(file: impl AsRef<Path>) -> Result<ControllerSpec, SettingsError> {
+        let settings = Settings::load_file(file.as_ref(), &[])?;
+        for warning in settings.warnings() {
+            tracing::warn!("{warning}");
+        }
+        ControllerSpec::from_settings(&settings)
+    }
+
+    /// The same for settings that you have loaded. With [settings from the environment](Settings::from_environment) the
+    /// directories may be empty: the controllers in `controller.quorum.voters` then bootstrap or join the cluster.
+    ///
+    /// # Errors
+    /// As [`from_properties`](ControllerSpec::from_properties).
+    pub fn from_settings(settings: &Settings) -> Result<ControllerSpec, SettingsError> {
+        let controller = ControllerSettings::new(settings)?;
+        let cluster_id = match settings.is_from_environment() {
+            true => controller.prepare_log_directories(settings)?,
+            false => controller.check_log_directories()?,
+        };
+
+        #[cfg(feature = "http")]
+        let metrics_address = controller.metrics_address.clone();
+        let mut spec =
+            controller_spec(settings, controller, ProcessRoles::Controller, &cluster_id)?;
+        spec.start_mode = settings.is_from_environment().then_some(StartMode::BootstrapOrJoin);
+        #[cfg(feature = "http")]
+        if let Some(address) = metrics_address {
+            let server = quorate_runtime::http::HttpServer::bind(&address);
+            spec.http = Some(server.map_err(SettingsError::new)?);
+        }
+        Ok(spec)
+    }
+}
+
+/// Reads the stores of the controller, and opens its listeners. `controller` was read from `settings` with these `roles`.
+pub(super) fn controller_spec(
     settings: &Settings,
-    controller: ControllerSettings,
-    security: SecuritySettings,
+    mut controller: ControllerSettings,
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables))] roles: ProcessRoles,
     cluster_id: &str,
-) -> ControllerSpec {
+) -> Result<ControllerSpec, SettingsError> {
+    #[cfg(feature = "tls")]
+    let (security, watcher) = StoreWatcher::from_settings(settings, &controller, roles)?;
+    #[cfg(not(feature = "tls"))]
+    let security = super::SecuritySettings::new(settings, &controller)?;
+    for warning in &security.warnings {
+        tracing::warn!("{warning}");
+    }
+    let limits = connection_limits(settings, &controller.listener_names())?;
+    let sockets = open_listeners(&mut controller.listeners, settings)?;
+
     let (endpoint, path) = (controller.endpoint().clone(), controller.metadata_log_dir);
-    let mut spec = ControllerSpec::new(controller.node, cluster_id, path, endpoint);
+    let mut spec = ControllerSpec::formatted(controller.node, cluster_id, path, endpoint);
+    (spec.limits, spec.sockets) = (limits, sockets);
+    #[cfg(feature = "tls")]
+    {
+        spec.store_watcher = Some(watcher);
+    }
     let listeners = controller.listeners.into_iter().zip(security.listeners);
     spec.listeners = listeners
         .map(|(listener, security)| ListenerSpec { endpoint: listener.endpoint, security })
@@ -38,7 +99,7 @@ pub fn controller_spec(
     spec.settings.authorizer = controller.authorizer;
     spec.settings.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
-    spec
+    Ok(spec)
 }
 
 /// Applies numeric and boolean settings.
@@ -99,7 +160,7 @@ pub fn connection_limits(
         // A negative number means never.
         idle_timeout: settings.integer_value("connections.max.idle.ms").map(Duration::from_millis),
         tls_failure_delay: settings.duration_value("connection.failed.authentication.delay.ms"),
-        quotas: read_quotas(settings, listeners, &DynamicConfigs::new())?,
+        quotas: read_quotas(settings, listeners)?,
         ..Limits::default()
     };
 
@@ -187,7 +248,7 @@ mod tests {
 
     fn default_spec() -> ControllerSpec {
         let endpoint = Endpoint { name: "CONTROLLER".into(), host: "localhost".into(), port: 1 };
-        ControllerSpec::new(NodeId(1), "cluster", PathBuf::new(), endpoint)
+        ControllerSpec::formatted(NodeId(1), "cluster", PathBuf::new(), endpoint)
     }
 
     #[test]

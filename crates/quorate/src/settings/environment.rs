@@ -104,7 +104,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Whether the settings are from environment variables. `controller.quorum.voters` then names the founders of a
+    /// Whether the settings are from environment variables. `controller.quorum.voters` then names the initial voters of a
     /// dynamic quorum.
     pub fn is_from_environment(&self) -> bool {
         self.file.is_none()

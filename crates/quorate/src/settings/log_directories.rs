@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use quorate_runtime::Clock;
+use quorate_runtime::{Clock, empty_cluster_id};
 use quorate_storage::MetaProperties;
 use quorate_storage::vfs::OsVfs;
 
 use super::environment::CLUSTER_ID;
 use super::{ControllerSettings, Settings, SettingsError};
-use crate::nodes::founding::{self, NO_CLUSTER_ID};
+use crate::nodes::controller::NODE_KIND;
+use crate::nodes::format::format_directory;
 use crate::nodes::log_directories::check_log_directories;
 
 /// The id that the image `apache/kafka` uses without `CLUSTER_ID`, so that its brokers have the same.
@@ -32,17 +33,18 @@ impl ControllerSettings {
     }
 
     /// The same for [settings from the environment](Settings::from_environment), whose directories may be empty. Formats
-    /// those, except that of the metadata log, which [the discovery](crate::ControllerSpec::start_discovery) formats.
+    /// those, except that of the metadata log, which the start of the controller formats.
     ///
     /// # Errors
-    /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no other founders to ask.
+    /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no other initial voters to ask.
     /// Nothing is formatted then.
     pub fn prepare_log_directories(&self, settings: &Settings) -> Result<String, SettingsError> {
         let (mut formatted, mut empty) = (Vec::new(), Vec::new());
         let mut stored_id = None;
         for directory in &self.log_dirs {
-            let found = founding::read_cluster_id(&OsVfs, directory).map_err(SettingsError::new)?;
-            match found.filter(|id| id != NO_CLUSTER_ID) {
+            let found =
+                quorate_runtime::read_cluster_id(&OsVfs, directory).map_err(SettingsError::new)?;
+            match found.filter(|id| *id != empty_cluster_id(NODE_KIND)) {
                 Some(id) => {
                     stored_id = stored_id.or(Some((directory.as_path(), id)));
                     formatted.push(directory.clone());
@@ -55,18 +57,23 @@ impl ControllerSettings {
         check_log_directories(self.node, &cluster_id, &self.metadata_log_dir, &formatted)
             .map_err(SettingsError::new)?;
         if empty.contains(&&self.metadata_log_dir) {
-            self.check_founders(settings)?;
+            self.check_initial_voters(settings)?;
         }
 
         for directory in empty.into_iter().filter(|it| **it != self.metadata_log_dir) {
-            founding::format_directory(&OsVfs, directory, &cluster_id, self.node, Clock::new())
+            format_directory(directory, &cluster_id, self.node, Clock::new())
                 .map_err(SettingsError::new)?;
         }
         Ok(cluster_id)
     }
 
-    fn check_founders(&self, settings: &Settings) -> Result<(), SettingsError> {
-        if self.quorum.static_voters.as_ref().is_some_and(|founders| founders.len() >= 2) {
+    fn check_initial_voters(&self, settings: &Settings) -> Result<(), SettingsError> {
+        if self
+            .quorum
+            .static_voters
+            .as_ref()
+            .is_some_and(|initial_voters| initial_voters.len() >= 2)
+        {
             return Ok(());
         }
 
@@ -90,7 +97,7 @@ fn choose_cluster_id(
             directory.display()
         ))),
         (_, Some((_, stored))) => Ok(stored),
-        (Some(id), None) if id == NO_CLUSTER_ID => {
+        (Some(id), None) if *id == empty_cluster_id(NODE_KIND) => {
             Err(SettingsError::new(format!("{CLUSTER_ID}={id}: this id is reserved")))
         }
         (Some(id), None) => Ok(id.clone()),

@@ -4,9 +4,8 @@
 //! together. Keys for brokers are accepted, so that brokers and controllers can share a file. Unknown keys
 //! cause a warning. The protocols `SSL` and `SASL_SSL` are an error without the feature `tls`.
 //!
-//! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties) is all that a broker needs. The program `quorate`
-//! starts a controller in these steps: [`Settings`], [`ControllerSettings`], [`SecuritySettings`], [`open_listeners`],
-//! [`controller_spec`].
+//! [`ControllerSpec::from_properties`](crate::ControllerSpec::from_properties) and
+//! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties) are all that a node needs.
 
 mod addresses;
 mod authorizer;
@@ -46,20 +45,17 @@ use quorate_storage::properties;
 
 use self::config_providers::ConfigProviders;
 use self::log_directories::read_cluster_id;
-use self::node::ProcessRoles;
+pub(crate) use self::node::ProcessRoles;
 
 pub use addresses::{AddressError, parse_address, parse_initial_controller};
 pub use authorizer::read_authorizer_config;
 pub use command_config::load_connection_config;
 pub use controller::{ControllerSettings, QuorumServers, voter_at};
-pub use controller_spec::{connection_limits, controller_spec};
 pub use environment::Environment;
 pub use listeners::ListenerSettings;
 pub use node::NodeSettings;
-pub use quotas::{DynamicConfigs, is_dynamic_key, read_quotas};
 pub use security::SecuritySettings;
 pub use setting_key::keys_to_markdown;
-pub use sockets::open_listeners;
 
 /// Why a configuration cannot be used: a line for each problem, with the file, the line and the key. It contains no
 /// secrets.
@@ -180,19 +176,6 @@ impl Settings {
     /// The settings of a listener: `listener.name.<listener>.<key>` takes precedence over `<key>`.
     fn for_listener(&self, listener: &str) -> Settings {
         Settings { prefix: format!("listener.name.{}.", listener.to_lowercase()), ..self.clone() }
-    }
-
-    /// The settings with these dynamic configs, except invalid ones.
-    fn with_dynamic_configs(&self, changes: &DynamicConfigs) -> Settings {
-        let mut settings = self.clone();
-        for (name, value) in changes {
-            let key = setting_key::find_controller_setting(name)
-                .or_else(|| setting_key::find_listener_setting(name));
-            if key.is_some_and(|key| setting_key::value_problem(key, value).is_none()) {
-                settings.insert_entry(name.clone(), value.clone(), SettingOrigin::Override);
-            }
-        }
-        settings
     }
 
     /// Problems that do not prevent the use of the file.

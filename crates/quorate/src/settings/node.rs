@@ -11,7 +11,7 @@ use super::{ControllerSettings, ListenerSettings, QuorumServers, Settings, Setti
 
 /// `process.roles`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProcessRoles {
+pub(crate) enum ProcessRoles {
     Broker,
     Controller,
     /// A broker and a controller in one process.

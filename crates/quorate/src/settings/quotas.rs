@@ -1,48 +1,25 @@
-//! Reads the connection quotas (`max.connections` and others) from the file and from dynamic configs.
-
-use std::collections::BTreeMap;
-use std::net::{IpAddr, ToSocketAddrs};
+//! Reads the connection quotas (`max.connections` and others) from the file.
 
 use quorate_runtime::{ConnectionQuotaConfig, ListenerQuotas};
 
 use super::{Settings, SettingsError};
+use crate::nodes::controller::dynamic_quotas::{
+    MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_IP,
+    MAX_CONNECTIONS_PER_IP_OVERRIDES, parse_connections_per_ip,
+};
 
-const MAX_CONNECTIONS: &str = "max.connections";
-const MAX_CONNECTION_CREATION_RATE: &str = "max.connection.creation.rate";
-const MAX_CONNECTIONS_PER_IP: &str = "max.connections.per.ip";
-const MAX_CONNECTIONS_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
 const CONNECTIONS_MAX_IDLE_MS: &str = "connections.max.idle.ms";
 const FAILED_AUTHENTICATION_DELAY_MS: &str = "connection.failed.authentication.delay.ms";
 
-/// Dynamic configs by name.
-pub type DynamicConfigs = BTreeMap<String, String>;
-
-/// Whether a key can be changed at runtime.
-pub fn is_dynamic_key(name: &str) -> bool {
-    let of_listener = name.strip_prefix("listener.name.");
-    match of_listener.and_then(|rest| rest.split_once('.')) {
-        Some((_, key)) => [MAX_CONNECTIONS, MAX_CONNECTION_CREATION_RATE].contains(&key),
-        None => [
-            MAX_CONNECTIONS,
-            MAX_CONNECTION_CREATION_RATE,
-            MAX_CONNECTIONS_PER_IP,
-            MAX_CONNECTIONS_PER_IP_OVERRIDES,
-        ]
-        .contains(&name),
-    }
-}
-
-/// The quotas of a controller with these listeners. Invalid dynamic values are ignored.
+/// The quotas of a controller with these listeners.
 ///
 /// # Errors
 /// Invalid settings, with file and line.
 pub fn read_quotas(
     settings: &Settings,
     listeners: &[String],
-    changes: &DynamicConfigs,
 ) -> Result<ConnectionQuotaConfig, SettingsError> {
-    let current = settings.with_dynamic_configs(changes);
-    let number = |name: &str| current.integer_value::<u32>(name);
+    let number = |name: &str| settings.integer_value::<u32>(name);
     let count = |name: &str| number(name).map(|count| count as usize);
     let unlimited = ConnectionQuotaConfig::default();
 
@@ -57,13 +34,8 @@ pub fn read_quotas(
         (listener.clone(), quotas)
     };
 
-    let overrides = |settings: &Settings| {
-        parse_connections_per_ip(
-            settings.text_value(MAX_CONNECTIONS_PER_IP_OVERRIDES).unwrap_or_default(),
-        )
-    };
-    let overrides = overrides(&current)
-        .or_else(|_| overrides(settings))
+    let overrides = settings.text_value(MAX_CONNECTIONS_PER_IP_OVERRIDES).unwrap_or_default();
+    let overrides = parse_connections_per_ip(overrides)
         .map_err(|problem| settings.setting_error(MAX_CONNECTIONS_PER_IP_OVERRIDES, problem))?;
 
     let max_per_ip = count(MAX_CONNECTIONS_PER_IP).unwrap_or(unlimited.max_per_ip);
@@ -101,35 +73,17 @@ pub fn check_failed_authentication_delay(settings: &Settings) -> Result<(), Sett
     }
 }
 
-/// Parses a comma-separated list of `host:count`. A host name means all of its addresses.
-fn parse_connections_per_ip(text: &str) -> Result<BTreeMap<IpAddr, usize>, String> {
-    let mut overrides = BTreeMap::new();
-    let pairs = text.split(',').map(str::trim);
-    for pair in pairs.filter(|pair| !pair.is_empty()) {
-        let form = || format!("{pair} is not of the form host:count");
-        let (host, count) = pair.rsplit_once(':').ok_or_else(form)?;
-        let count: i32 = count.trim().parse().map_err(|_| form())?;
-        let host = host.trim();
-        if host.starts_with('[') {
-            return Err(format!("{host}: write the address without brackets"));
-        }
-        let found = (host, 0)
-            .to_socket_addrs()
-            .map_err(|error| format!("{host} has no address: {error}"))?;
-        overrides.extend(found.map(|it| (it.ip().to_canonical(), count.max(0) as usize)));
-    }
-    Ok(overrides)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::net::IpAddr;
+
     use super::*;
 
-    fn read(text: &str, changes: &[(&str, &str)]) -> Result<ConnectionQuotaConfig, SettingsError> {
+    fn read(text: &str) -> Result<ConnectionQuotaConfig, SettingsError> {
         let settings = Settings::from_text(text)?;
         check_failed_authentication_delay(&settings)?;
-        let changes = changes.iter().map(|(k, v)| ((*k).into(), (*v).into()));
-        read_quotas(&settings, &["CONTROLLER".into(), "CLIENTS".into()], &changes.collect())
+        read_quotas(&settings, &["CONTROLLER".into(), "CLIENTS".into()])
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -138,7 +92,7 @@ mod tests {
 
     #[test]
     fn connections_are_unlimited_by_default() {
-        let quotas = read("", &[]).unwrap();
+        let quotas = read("").unwrap();
         assert_eq!(quotas.max_connections, i32::MAX as usize);
         assert_eq!(quotas.max_per_ip, i32::MAX as usize);
         assert_eq!(quotas.max_creation_rate, i32::MAX as u32);
@@ -153,7 +107,6 @@ mod tests {
              max.connections.per.ip.overrides=127.0.0.1:7, ::1:8,10.0.0.1:9\n\
              listener.name.clients.max.connections=30\n\
              listener.name.clients.max.connection.creation.rate=4\n",
-            &[],
         )
         .unwrap();
         assert_eq!((quotas.max_connections, quotas.max_creation_rate), (100, 20));
@@ -164,33 +117,6 @@ mod tests {
         assert_eq!((clients.max_connections, clients.max_creation_rate), (30, 4));
         let controllers = quotas.listeners["CONTROLLER"];
         assert_eq!(controllers, ListenerQuotas::default());
-    }
-
-    #[test]
-    fn valid_dynamic_configs_take_precedence() {
-        let file = "max.connections=100\nmax.connections.per.ip=5\n\
-                    max.connections.per.ip.overrides=127.0.0.1:7\n";
-        let quotas = read(
-            file,
-            &[
-                ("max.connections", "50"),
-                ("max.connections.per.ip", "many"),
-                ("max.connections.per.ip.overrides", "invalid"),
-                ("listener.name.clients.max.connections", "3"),
-            ],
-        )
-        .unwrap();
-        assert_eq!((quotas.max_connections, quotas.max_per_ip), (50, 5));
-        assert_eq!(quotas.max_per_ip_overrides, BTreeMap::from([(ip("127.0.0.1"), 7)]));
-        assert_eq!(quotas.listeners["CLIENTS"].max_connections, 3);
-        for (name, expected) in [
-            ("max.connections", true),
-            ("listener.name.clients.max.connections", true),
-            ("listener.name.clients.max.connections.per.ip", false),
-            ("connections.max.idle.ms", false),
-        ] {
-            assert_eq!(is_dynamic_key(name), expected, "{name}");
-        }
     }
 
     #[test]
@@ -207,9 +133,9 @@ mod tests {
                 "delay.ms is not set: must be less than connections.max.idle.ms=100",
             ),
         ] {
-            let problem = read(text, &[]).unwrap_err().to_string();
+            let problem = read(text).unwrap_err().to_string();
             assert!(problem.contains(expected), "{expected}\nin\n{problem}");
         }
-        assert!(read("connections.max.idle.ms=-1\n", &[]).is_ok());
+        assert!(read("connections.max.idle.ms=-1\n").is_ok());
     }
 }

@@ -50,7 +50,7 @@ fn start_restricted_controllers(count: i32) -> (TestCluster, Vec<(RunningNode, S
     let acl = allow_request("User:worker", AclOperation::CLUSTER_ACTION, resource);
     assert_eq!(cluster.client(active).send(&acl).unwrap().results[0].error_code, ErrorCode::None);
     let has_acl =
-        |node: &RunningNode| node.published().get().is_some_and(|it| !it.image.acls().is_empty());
+        |node: &RunningNode| node.metadata().is_some_and(|it| !it.image.acls().is_empty());
     assert!(eventually(|| nodes.iter().all(|(node, _)| has_acl(node))));
     nodes.sort_by_key(|(node, _)| node.address() == cluster.members[&active.0].address);
     (cluster, nodes)
@@ -135,11 +135,11 @@ impl Proxy {
 
 #[test]
 fn a_request_needs_no_other_permission_than_its_own() {
-    let (_cluster, mut nodes) = start_restricted_controllers(3);
+    let (cluster, mut nodes) = start_restricted_controllers(3);
     let client = connect_client(&Vec::from_iter(nodes.iter().map(|(_, address)| address.clone())));
     assert_reaches_active_controller(&client);
 
-    nodes.pop().unwrap().0.shutdown().unwrap();
+    cluster.shutdown(nodes.pop().unwrap().0).unwrap();
     assert_reaches_active_controller(&client);
 }
 

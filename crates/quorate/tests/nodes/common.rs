@@ -25,7 +25,7 @@ use quorate::protocol::messages::{
     ApiRequest, ApiVersionsRequest, CreateAclsRequest, IncrementalAlterConfigsRequest, Request,
     RequestHeader, Response,
 };
-use quorate::runtime::{Clock, Limits, RuntimeConfig, StartError, os_seeded_rng};
+use quorate::runtime::{Clock, Limits, NodeError, StartError, os_seeded_rng};
 use quorate::storage::vfs::{MemVfs, Vfs};
 use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, VersionRange, Voter, VoterSet};
 use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningNode};
@@ -145,21 +145,24 @@ impl TestCluster {
         is_started.recv().unwrap();
     }
 
-    fn on_event(&self, node: NodeId) -> Box<dyn FnMut(KafkaEvent) + Send> {
-        let sender = self.event_sender.clone();
-        Box::new(move |event| {
+    fn start_controller(
+        &self,
+        spec: ControllerSpec,
+        listener: TcpListener,
+    ) -> Result<RunningNode, StartError> {
+        let (node, sender) = (spec.node, self.event_sender.clone());
+        let mut spec = spec.with_socket(listener).with_event_handler(move |event| {
             if let KafkaEvent::Node(event) = event {
-                drop(sender.send((node, event)));
+                drop(sender.send((node, event.clone())));
             }
-        })
+        });
+        spec.limits = self.limits.clone();
+        self.runtime.block_on(spec.start())
     }
 
-    fn runtime_config(&self) -> RuntimeConfig<'_> {
-        RuntimeConfig {
-            tokio: self.runtime.handle(),
-            clock: self.clock,
-            limits: self.limits.clone(),
-        }
+    /// Stops a node cleanly.
+    pub fn shutdown(&self, node: RunningNode) -> Result<(), NodeError> {
+        self.runtime.block_on(node.shutdown())
     }
 
     /// Starts a member with files in a directory below `parent`, which is formatted if necessary.
@@ -216,24 +219,17 @@ impl TestCluster {
             directory: member.directory,
             initial_voters: Some(self.voters()),
         };
-        let mut spec = ControllerSpec::new(member.id, CLUSTER_ID, path, member.endpoint());
+        let mut spec = ControllerSpec::formatted(member.id, CLUSTER_ID, path, member.endpoint());
         configure(&mut spec);
         options.format_on(&*spec.vfs, self.clock.now().wall)?;
-        let mut sockets = vec![listener];
-        for listener in &spec.listeners[1..] {
-            let address = (listener.endpoint.host.as_str(), listener.endpoint.port);
-            sockets.push(TcpListener::bind(address)?);
-        }
-        let seed = os_seeded_rng().next_u64();
-        spec.start_with_listeners(sockets, &self.runtime_config(), seed, self.on_event(member.id))
+        self.start_controller(spec, listener)
     }
 
     /// Starts the first member with an unformatted directory, and returns why that fails.
     pub fn start_unformatted(&self, path: &Path) -> StartError {
         let (member, path) = (&self.members[&1], path.to_owned());
-        let spec = ControllerSpec::new(member.id, CLUSTER_ID, path, member.endpoint());
-        let listener = bind_free_port();
-        let result = spec.start(listener, &self.runtime_config(), 1, self.on_event(member.id));
+        let spec = ControllerSpec::formatted(member.id, CLUSTER_ID, path, member.endpoint());
+        let result = self.start_controller(spec, bind_free_port());
         result.err().expect("the directory is not formatted")
     }
 
@@ -296,10 +292,10 @@ impl TestCluster {
         let controllers = self.members.values();
         let bootstrap =
             controllers.map(|member| member.address.to_string().parse().unwrap()).collect();
-        BrokerSpec::new(node, CLUSTER_ID, options.path, bootstrap)
-            .listener(endpoint, listener)
-            .start_dataless(&self.runtime_config(), 7, Box::new(|_| {}))
-            .unwrap()
+        let mut spec = BrokerSpec::formatted(node, CLUSTER_ID, options.path, bootstrap)
+            .with_listener(endpoint, listener);
+        spec.limits = self.limits.clone();
+        self.runtime.block_on(spec.start_dataless()).unwrap()
     }
 
     /// Connects a client to a member.
@@ -310,6 +306,13 @@ impl TestCluster {
     pub fn address(&self, id: NodeId) -> String {
         self.members[&id.0].address.to_string()
     }
+}
+
+/// Starts a controller, and waits until it has the metadata of a cluster.
+pub async fn start_and_join(spec: ControllerSpec) -> Result<RunningNode, StartError> {
+    let controller = spec.start().await?;
+    controller.watch().next().await.expect("the controller runs");
+    Ok(controller)
 }
 
 /// Connects to a server without TLS and authentication.
@@ -361,7 +364,7 @@ pub fn set_config(client: &Connection, value: &str) -> Result<ErrorCode, ClientE
 
 /// The value of the test configuration in a node's published metadata.
 pub fn published_config(node: &RunningNode) -> Option<String> {
-    let image = node.published().get()?.image;
+    let image = node.metadata()?.image;
     let resource = ConfigResource::new(ConfigKind::BROKER, "");
     let value = image.configs().get(&resource, "log.retention.ms");
     value.map(str::to_owned)

@@ -24,7 +24,7 @@ use quorate::types::ErrorCode;
 fn wait_for_disk_failure(cluster: &TestCluster, node: RunningNode) -> String {
     assert!(eventually(|| node.has_ended()));
     let (_, warning) = cluster.wait_for_event(|event| matches!(event, NodeEvent::Warning(_)));
-    match node.shutdown() {
+    match cluster.shutdown(node) {
         Err(NodeError::Failed(fault)) => {
             assert_eq!(warning, NodeEvent::Warning(fault.clone()));
             fault

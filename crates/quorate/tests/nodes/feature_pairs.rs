@@ -2,7 +2,6 @@
 //!
 //! Every cluster here has a manager, a placer of its own, brokers on the library, and TLS with SASL.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,9 +16,10 @@ use quorate::protocol::messages::{CreateTopicsRequest, TransferLeaderRequest};
 use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 use quorate::runtime::{ClientSecurity, os_seeded_rng};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
-use quorate::types::{DirectoryId, Endpoint, NodeId, Rng, Voter, VoterSet, WallTime};
+use quorate::types::{DirectoryId, NodeId, Rng, Voter, VoterSet, WallTime};
 use quorate::{
     BrokerSpec, ControllerSpec, FormatOptions, ListenerSecurity, RunningBroker, RunningNode,
+    StartMode,
 };
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -88,6 +88,15 @@ struct Scenario {
     data: TempDir,
 }
 
+/// Adds what every controller here has.
+fn with_features(mut spec: ControllerSpec) -> ControllerSpec {
+    spec.listeners[0].security = listener_security();
+    spec.client_security = client_security();
+    spec.settings.plugins = Plugins::default().with_manager(Creator).with_placer(HighestIds);
+    spec.settings.broker_session_timeout = Duration::from_secs(3);
+    spec
+}
+
 impl Scenario {
     fn new() -> Scenario {
         // The nodes bind the ports themselves.
@@ -114,20 +123,15 @@ impl Scenario {
     }
 
     fn controller_spec(&self, id: i32) -> ControllerSpec {
-        let spec = ControllerSpec::from_addresses(NodeId(id), self.directory(id), &self.addresses);
-        let mut spec = spec.unwrap();
-        spec.listeners[0].security = listener_security();
-        spec.client_security = client_security();
-        spec.settings.plugins = Plugins::default().with_manager(Creator).with_placer(HighestIds);
-        spec.settings.broker_session_timeout = Duration::from_secs(3);
-        spec
+        let spec = ControllerSpec::new(NodeId(id), self.directory(id), &self.addresses);
+        with_features(spec.unwrap())
     }
 
     fn broker_spec(&self, id: i32, directory: PathBuf) -> BrokerSpec {
-        let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, &self.addresses).unwrap();
+        let mut spec = BrokerSpec::new(NodeId(id), directory, &self.addresses).unwrap();
         spec.controller_security = client_security();
         spec.heartbeat_interval = Duration::from_millis(200);
-        spec.storage(EmptyStorage)
+        spec.with_storage(EmptyStorage)
     }
 
     /// Formats the directory of a combined node.
@@ -148,11 +152,9 @@ impl Scenario {
         id: i32,
         static_voters: Option<VoterSet>,
     ) -> JoinHandle<RunningBroker> {
-        let cluster_id = CLUSTER_ID.to_owned();
-        let controller = ControllerSpec { cluster_id, static_voters, ..self.controller_spec(id) };
-        let Endpoint { host, port, .. } = &controller.listeners[0].endpoint;
-        let socket = TcpListener::bind((host.as_str(), *port)).unwrap();
-        let spec = self.broker_spec(id, self.directory(id)).controller(controller, vec![socket]);
+        let mut controller = self.controller_spec(id).with_cluster_id(CLUSTER_ID);
+        controller.static_voters = static_voters;
+        let spec = self.broker_spec(id, self.directory(id)).with_controller(controller);
         self.cluster.runtime.spawn(async { spec.start().await.unwrap() })
     }
 
@@ -219,7 +221,7 @@ fn combined_nodes_with_static_voters_transfer_the_leadership_and_restart() {
     scenario.assert_serves("before", &third, 1);
 
     // The broker signs off at its own controller, which then resigns.
-    scenario.cluster.runtime.block_on(third.shut_down()).unwrap();
+    scenario.cluster.runtime.block_on(third.shutdown()).unwrap();
     let third = scenario.wait_for(start(3));
     scenario.transfer_leadership(3, third.controller().unwrap());
     scenario.assert_serves("after", &third, 2);
@@ -244,7 +246,7 @@ fn a_combined_node_replaces_its_disk_and_then_leads() {
 /// Starts empty controllers and a worker, and replaces the disk of the leader.
 fn replace_disk_of_leader(scenario: &Scenario, spec: impl Fn(i32) -> ControllerSpec) {
     let runtime = &scenario.cluster.runtime;
-    let start = |id| runtime.spawn(spec(id).found_or_join());
+    let start = |id| runtime.spawn(start_and_join(spec(id)));
     let [first, _second, _third] = [1, 2, 3].map(start).map(|it| scenario.wait_for(it).unwrap());
     let worker = scenario.broker_spec(1, scenario.data.path().join("worker"));
     let worker = scenario.wait_for(runtime.spawn(worker.start())).unwrap();
@@ -269,8 +271,11 @@ fn a_controller_from_addresses_replaces_its_disk_and_then_leads() {
 fn a_controller_with_the_settings_of_variables_replaces_its_disk_and_then_leads() {
     let scenario = Scenario::new();
     replace_disk_of_leader(&scenario, |id| {
-        let mut spec = scenario.controller_spec(id);
-        spec.cluster_id = CLUSTER_ID.to_owned();
+        let endpoint = scenario.controller_spec(id).listeners.remove(0).endpoint;
+        let spec =
+            ControllerSpec::formatted(NodeId(id), CLUSTER_ID, scenario.directory(id), endpoint);
+        let mut spec = with_features(spec).with_start_mode(StartMode::BootstrapOrJoin);
+        spec.bootstrap_servers = scenario.controller_spec(id).bootstrap_servers;
         spec.static_voters = Some(scenario.static_voters());
         spec.raft.auto_join = false;
         spec
@@ -281,11 +286,11 @@ fn a_controller_with_the_settings_of_variables_replaces_its_disk_and_then_leads(
 fn a_combined_node_with_empty_directories_is_refused_with_the_remedy() {
     let scenario = Scenario::new();
     let spec = scenario.broker_spec(1, scenario.directory(1));
-    let spec = spec.controller(scenario.controller_spec(1), vec![bind_free_port()]);
+    let spec = spec.with_controller(scenario.controller_spec(1));
 
     let start = scenario.cluster.runtime.spawn(spec.start());
     assert!(eventually(|| start.is_finished()), "the broker waits for its own controller");
     let error = scenario.wait_for(start).err().unwrap().to_string();
-    assert!(error.contains("found_or_join"), "{error}");
+    assert!(error.contains("ControllerSpec::start"), "{error}");
     assert!(!scenario.directory(1).exists());
 }

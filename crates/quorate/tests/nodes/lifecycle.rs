@@ -38,7 +38,7 @@ fn acknowledged_changes_are_published_and_survive_shutdowns_and_crashes() {
             let closed_before = round > 0;
             assert_eq!(has_indexes(&log_dir(data.path(), 1)), closed_before);
         } else {
-            node.shutdown().unwrap();
+            cluster.shutdown(node).unwrap();
             assert!(has_indexes(&log_dir(data.path(), 1)));
         }
     }
@@ -54,7 +54,7 @@ fn a_stopped_node_does_not_listen() {
         let id = cluster.wait_for_active_controller();
         let client = cluster.client(id);
         if is_clean {
-            node.shutdown().unwrap();
+            cluster.shutdown(node).unwrap();
         } else {
             node.crash();
         }
@@ -73,7 +73,7 @@ fn the_port_of_a_stopped_node_is_free_even_if_the_runtime_is_busy() {
         cluster.wait_for_active_controller();
         cluster.block_runtime(Duration::from_millis(200));
         if is_clean {
-            node.shutdown().unwrap();
+            cluster.shutdown(node).unwrap();
         } else {
             node.crash();
         }
@@ -103,7 +103,7 @@ fn another_controller_takes_over_from_a_stopped_one() {
         let active = cluster.set_config("1");
         let node = nodes.remove(&active.0).unwrap();
         if is_clean {
-            node.shutdown().unwrap();
+            cluster.shutdown(node).unwrap();
         } else {
             node.crash();
         }
@@ -137,7 +137,8 @@ fn a_directory_in_use_is_rejected_and_its_node_keeps_running() {
 fn a_directory_of_another_node_is_rejected() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::new(1);
-    cluster.start(1, data.path()).shutdown().unwrap();
+    let stopped = cluster.start(1, data.path());
+    cluster.shutdown(stopped).unwrap();
     cluster.members.get_mut(&1).unwrap().id = NodeId(2);
     let error = cluster.try_start(1, data.path()).err().unwrap();
     assert!(matches!(error, StartError::Storage(_)));

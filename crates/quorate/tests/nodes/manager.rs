@@ -69,9 +69,7 @@ fn a_call_waits_for_the_controllers_and_outlasts_a_fail_over() {
     drop(nodes.remove(&cluster.set_config("1")));
     cluster.runtime.block_on(claims.call(&"b".to_owned())).unwrap();
     assert!(eventually(|| {
-        nodes
-            .values()
-            .all(|node| node.published().get().is_some_and(|it| it.image.tables().len() == 2))
+        nodes.values().all(|node| node.metadata().is_some_and(|it| it.image.tables().len() == 2))
     }));
 
     let counted = cluster.runtime.block_on(client::<Counts>(&servers, None).call(&"a".to_owned()));
@@ -112,7 +110,7 @@ fn a_client_needs_a_login_and_the_permission() {
     let error = claim(("guest", "secret")).unwrap_err();
     assert!(matches!(error, ManagerCallError::Refused(_)), "{error}");
     assert!(error.to_string().contains("ALTER on the cluster is needed"), "{error}");
-    assert!(node.published().get().unwrap().image.tables().is_empty());
+    assert!(node.metadata().unwrap().image.tables().is_empty());
 
     assert_eq!(claim(("admin", "secret")).unwrap(), "admin");
 }

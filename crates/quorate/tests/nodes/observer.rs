@@ -10,7 +10,30 @@ use quorate::runtime::StartError;
 use quorate::storage::StorageError;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, NodeId};
-use quorate::{Observer, ObserverError, ObserverSpec};
+use quorate::{MetadataUpdate, NodeError, Observer, ObserverError, ObserverSpec};
+use tokio::runtime::Runtime;
+
+/// An observer that runs on a runtime of its own, and blocks for its updates.
+struct BlockingObserver(Observer, Runtime);
+
+impl BlockingObserver {
+    fn start(spec: ObserverSpec) -> Result<BlockingObserver, ObserverError> {
+        let runtime = Runtime::new().unwrap();
+        Ok(BlockingObserver(runtime.block_on(spec.start())?, runtime))
+    }
+}
+
+impl Iterator for BlockingObserver {
+    type Item = Result<MetadataUpdate, NodeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.1.block_on(self.0.recv())
+    }
+}
+
+fn follow(controllers: &str) -> Result<BlockingObserver, ObserverError> {
+    BlockingObserver::start(ObserverSpec::new(controllers)?)
+}
 
 fn config_value(image: &MetadataImage) -> Option<&str> {
     let resource = ConfigResource::new(ConfigKind::BROKER, "");
@@ -18,7 +41,7 @@ fn config_value(image: &MetadataImage) -> Option<&str> {
 }
 
 /// Receives updates until the test configuration has that value.
-fn receive_until(observer: &mut Observer, value: &str) -> MetadataImage {
+fn receive_until(observer: &mut BlockingObserver, value: &str) -> MetadataImage {
     let mut values = Vec::new();
     for update in observer {
         let update = update.unwrap();
@@ -39,7 +62,7 @@ fn all_changes_are_received_in_order_across_leaders() {
         (1..=3).map(|id| (NodeId(id), cluster.start(id, data.path()))).collect();
     let mut active = cluster.wait_for_active_controller();
     let address = cluster.address(active);
-    let mut observer = Observer::follow(&address).unwrap();
+    let mut observer = follow(&address).unwrap();
     let first = observer.next().unwrap().unwrap();
     assert_eq!(first.delta.before(), &MetadataImage::default());
     assert!(first.image().features().metadata_version().level() > 0);
@@ -73,13 +96,9 @@ fn a_directory_belongs_to_one_cluster_and_keeps_the_log() {
     let active = cluster.wait_for_active_controller();
     let client = cluster.client(active);
     let observe = |cluster_id: Option<&str>, directory: &Path| {
-        let bootstrap = vec![cluster.address(active).parse().unwrap()];
-        let spec = ObserverSpec {
-            log_dir: Some(directory.to_path_buf()),
-            cluster_id: cluster_id.map(str::to_owned),
-            ..ObserverSpec::new(bootstrap)
-        };
-        spec.start_blocking()
+        let mut spec = ObserverSpec::new(&cluster.address(active))?.with_log_dir(directory);
+        spec.cluster_id = cluster_id.map(str::to_owned);
+        BlockingObserver::start(spec)
     };
     let directory = data.path().join("observer");
     for value in ["1", "2"] {
@@ -108,11 +127,13 @@ fn an_observer_can_be_used_and_dropped_in_async_code() {
     let _node = cluster.start(1, data.path());
     let active = cluster.wait_for_active_controller();
     let address = cluster.address(active);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut observer = Observer::follow(&address).unwrap();
+        let start = || ObserverSpec::new(&address).unwrap().start();
+        let mut observer = start().await.unwrap();
         let update = observer.recv().await.unwrap().unwrap();
         assert!(!update.delta.is_empty());
+        start().await.unwrap().shutdown().await.unwrap();
     });
 }
 
@@ -120,8 +141,9 @@ fn an_observer_can_be_used_and_dropped_in_async_code() {
 fn an_observer_on_the_callers_runtime_waits_for_controllers() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::new(1);
-    cluster.start(1, data.path()).shutdown().unwrap();
-    let spec = ObserverSpec::new(vec![cluster.address(NodeId(1)).parse().unwrap()]);
+    let stopped = cluster.start(1, data.path());
+    cluster.shutdown(stopped).unwrap();
+    let spec = ObserverSpec::new(&cluster.address(NodeId(1))).unwrap();
     let mut starting = Box::pin(spec.start());
     cluster.runtime.block_on(async {
         let early = tokio::time::timeout(std::time::Duration::from_millis(300), &mut starting);
@@ -141,7 +163,7 @@ fn an_observer_that_receives_nothing_can_be_dropped() {
     let mut cluster = TestCluster::new(1);
     let _node = cluster.start(1, data.path());
     let active = cluster.wait_for_active_controller();
-    let observer = Observer::follow(&cluster.address(active)).unwrap();
+    let observer = follow(&cluster.address(active)).unwrap();
     let client = cluster.client(active);
     for number in 0..50 {
         set_config(&client, &number.to_string()).unwrap();
@@ -156,8 +178,8 @@ fn the_error_for_a_brokers_address_names_the_controllers() {
     let _controller = cluster.start(1, data.path());
     let active = cluster.wait_for_active_controller();
     let broker = cluster.start_broker(100, data.path());
-    assert!(eventually(|| broker.published().get().is_some()));
-    let Err(error) = Observer::follow(&broker.address().to_string()) else {
+    assert!(eventually(|| broker.metadata().is_some()));
+    let Err(error) = follow(&broker.address().to_string()) else {
         panic!("the observer has started");
     };
     let expected = format!(
@@ -176,7 +198,7 @@ fn the_first_update_is_complete_although_the_log_takes_several_fetches() {
         assert_eq!(set_config(&client, &value(number)).unwrap(), ErrorCode::None);
     }
 
-    let first = Observer::follow(&cluster.address(NodeId(1))).unwrap().next().unwrap().unwrap();
+    let first = follow(&cluster.address(NodeId(1))).unwrap().next().unwrap().unwrap();
     let found = first.image().configs().cluster_config("log.retention.ms");
     assert_eq!(found.map(|it| it.trim_start_matches('0')), Some("100"));
 }

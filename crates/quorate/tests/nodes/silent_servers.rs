@@ -158,8 +158,7 @@ fn an_observer_starts_without_waiting_for_silent_controllers() {
     // Less than the timeout of one fetch.
     assert!(eventually(|| {
         succeeds_within(&cluster, Duration::from_millis(1900), async {
-            let mut observer =
-                ObserverSpec::from_addresses(&servers).unwrap().start().await.unwrap();
+            let mut observer = ObserverSpec::new(&servers).unwrap().start().await.unwrap();
             observer.recv().await.expect("the observer runs")
         })
     }));

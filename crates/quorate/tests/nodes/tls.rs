@@ -72,7 +72,7 @@ fn controllers_connect_with_mutual_tls() {
     // A TLS alert, or nothing.
     assert!(stream.read_to_end(&mut received).is_ok_and(|length| length < 16));
     for node in nodes {
-        node.shutdown().unwrap();
+        cluster.shutdown(node).unwrap();
     }
 }
 

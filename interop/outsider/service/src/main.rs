@@ -1,5 +1,4 @@
 //! A replicated counter: `counter-service DIRECTORY` starts one replica, adds 1 and prints the result.
-//! `counter-service DIRECTORY found` founds the service before its first start.
 
 use quorate_service::prelude::*;
 
@@ -29,12 +28,10 @@ impl StateMachine for Counter {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = std::env::args()
         .nth(1)
-        .ok_or("usage: counter-service DIRECTORY [found]")?;
+        .ok_or("usage: counter-service DIRECTORY")?;
     let peers: Peers = "1@localhost:7201".parse()?;
-    if std::env::args().nth(2).is_some_and(|command| command == "found") {
-        return Ok(quorate_service::found_alone::<Counter>(&peers, directory)?);
-    }
-    let counter = Service::start(Counter, 1, directory, &peers).await?;
+    let spec = ServiceSpec::new(Counter, NodeId(1), directory, &peers);
+    let counter = spec.with_start_mode(StartMode::Standalone).start().await?;
     println!("{}", counter.submit(1).await?);
     counter.shutdown().await?;
     Ok(())

@@ -233,7 +233,7 @@ fn no_controller_problem(survey: &Survey) -> Problem {
         )
     } else if has_error(|it| matches!(it, SurveyError::Refused(_))) {
         (ProblemKind::Unknown, "No controller accepts the request")
-    } else if has_error(|it| matches!(it, SurveyError::Founding)) {
+    } else if has_error(|it| matches!(it, SurveyError::Bootstrapping)) {
         (ProblemKind::NoLeader, "No controller that responds has a cluster yet")
     } else {
         (ProblemKind::NoLeader, "No controller responds")
@@ -245,7 +245,7 @@ fn no_controller_problem(survey: &Survey) -> Problem {
 fn describe_failure(error: &SurveyError) -> (ProblemKind, &'static str) {
     match error {
         SurveyError::Denied | SurveyError::Refused(_) => (ProblemKind::Unknown, "was not checked"),
-        SurveyError::Founding => (ProblemKind::NotVoting, "has no cluster yet"),
+        SurveyError::Bootstrapping => (ProblemKind::NotVoting, "has no cluster yet"),
         _ => (ProblemKind::UnreachableAddress, "cannot be reached"),
     }
 }

@@ -59,7 +59,7 @@ impl ClientConnection {
         self.peer
     }
 
-    /// The next request of an API that you [serve](crate::BrokerSpec::serves). All others are answered meanwhile.
+    /// The next request of an API that you [serve](crate::BrokerSpec::with_served_api). All others are answered meanwhile.
     /// `None` if the connection is closed or the broker has stopped.
     ///
     /// Respond before you call it again, unless the request has no response, like Produce with `acks=0`.

@@ -30,7 +30,7 @@ use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, ClientConnection, Session};
-use crate::nodes::{RunningNode, connection_config};
+use crate::nodes::{LatestMetadata, MetadataWatch, RunningNode, connection_config};
 
 /// How long a producer waits for a new block of ids before it is told to retry.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,6 +58,7 @@ pub(super) struct SharedBroker {
     pub(super) stop_token: CancellationToken,
     /// The state of the token, which takes a lock.
     is_stopped: AtomicBool,
+    published: LatestMetadata,
     listeners: Listeners,
     inter_broker_security: ClientSecurity,
     /// The unused ids of the current block. Held while the next block is requested, so that callers share it.
@@ -70,6 +71,7 @@ impl SharedBroker {
         node: &BrokerNode,
         listeners: Listeners,
         messages: MessageSender<BrokerMessage>,
+        published: LatestMetadata,
     ) -> SharedBroker {
         // The limit of frames is that of Produce requests, so it is not lowered to fit the memory.
         let Limits { max_memory_bytes, max_frame_bytes, .. } = spec.limits;
@@ -87,6 +89,7 @@ impl SharedBroker {
             connection_log: ConnectionLog::new(spec.node, spec.clock),
             stop_token: CancellationToken::new(),
             is_stopped: AtomicBool::new(false),
+            published,
             listeners,
             inter_broker_security: spec.inter_broker_security.clone(),
             producer_ids: tokio::sync::Mutex::new(0..0),
@@ -212,6 +215,11 @@ impl BrokerHandle {
         PublishedMetadata { image: cache.image().clone(), end: cache.end() }
     }
 
+    /// Waits for changes of the metadata.
+    pub fn watch(&self) -> MetadataWatch {
+        self.0.published.watch()
+    }
+
     /// The broker's id.
     pub fn node(&self) -> NodeId {
         self.0.node
@@ -248,8 +256,8 @@ pub(super) struct BrokerThreads {
 }
 
 impl BrokerThreads {
-    /// Stops the threads in the steps of [`RunningBroker::shut_down`], and blocks meanwhile.
-    fn shut_down(
+    /// Stops the threads in the steps of [`RunningBroker::shutdown`], and blocks meanwhile.
+    fn shutdown(
         self,
         shared: &SharedBroker,
         is_cancelled: impl Fn() -> bool,
@@ -266,7 +274,7 @@ impl BrokerThreads {
             None => Err(failure("the storage has panicked or blocked when it was dropped".into())),
         };
 
-        let controller = controller.map_or(Ok(()), RunningNode::shutdown);
+        let controller = controller.map_or(Ok(()), RunningNode::shutdown_blocking);
         stopped.and(marked).and(controller)
     }
 
@@ -338,7 +346,7 @@ impl RunningBroker {
     ///
     /// # Errors
     /// If the broker had stopped by itself, or if the stop is not marked as clean.
-    pub async fn shut_down(mut self) -> Result<(), NodeError> {
+    pub async fn shutdown(mut self) -> Result<(), NodeError> {
         let Some(threads) = self.threads.take() else {
             return Ok(());
         };
@@ -348,7 +356,7 @@ impl RunningBroker {
         // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain thread.
         let (sender, stopped) = oneshot::channel();
         let spawned = self.stopping_thread().spawn(move || {
-            let result = threads.shut_down(&shared, || sender.is_closed());
+            let result = threads.shutdown(&shared, || sender.is_closed());
             // Nobody may be waiting any more.
             let _ = sender.send(result);
         });

@@ -7,7 +7,7 @@ use crossbeam_channel::Sender;
 use quorate_broker::replicas::StorageJobResult;
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::broker::routing::TopicCreation;
-use quorate_kafka_node::events::KafkaEvent;
+use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::connection_pool::OutboundError;
 use quorate_node::disk::DiskJob;
@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 
 use super::handle::SharedBroker;
 use super::storage_thread::StorageCommand;
+use crate::nodes::metadata_watch::MetadataPublisher;
 
 type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
 
@@ -46,6 +47,7 @@ pub(super) struct HostedNode {
     node: BrokerNode,
     shared: Arc<SharedBroker>,
     storage: Sender<StorageCommand>,
+    publisher: MetadataPublisher,
     /// The tasks that wait for the active controller, by the ids of their requests.
     callers: BTreeMap<u64, ResponseSender>,
     last_request_id: u64,
@@ -60,11 +62,13 @@ impl HostedNode {
         node: BrokerNode,
         shared: Arc<SharedBroker>,
         storage: Sender<StorageCommand>,
+        publisher: MetadataPublisher,
     ) -> HostedNode {
         HostedNode {
             node,
             shared,
             storage,
+            publisher,
             callers: BTreeMap::new(),
             last_request_id: 0,
             is_shutdown_requested: false,
@@ -78,10 +82,12 @@ impl HostedNode {
         let _ = self.storage.send(command);
     }
 
-    /// Publishes the router and then the status, so that a task that sees the status can route with it.
+    /// Publishes the router, the status and the metadata in this order, so that a task that sees one also sees the
+    /// earlier ones.
     fn publish(&self) {
         let router = self.node.router();
-        if !Arc::ptr_eq(router, &self.shared.router.load()) {
+        let is_new_router = !Arc::ptr_eq(router, &self.shared.router.load());
+        if is_new_router {
             self.shared.router.store(router.clone());
         }
 
@@ -95,6 +101,12 @@ impl HostedNode {
             (status.epoch, status.is_unfenced) = (epoch, is_unfenced);
             is_new
         });
+
+        if is_new_router {
+            let cache = router.metadata_cache();
+            let metadata = PublishedMetadata { image: cache.image().clone(), end: cache.end() };
+            self.publisher.send_replace(Some(metadata));
+        }
     }
 
     fn record_failure(&mut self) {

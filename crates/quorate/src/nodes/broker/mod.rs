@@ -10,6 +10,7 @@
 //! The event loop publishes an immutable router, which the user's tasks read without a lock. They send it a message
 //! only for what needs the active controller.
 
+mod cluster_id;
 mod connection;
 mod connection_log;
 mod handle;

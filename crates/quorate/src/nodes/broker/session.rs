@@ -18,7 +18,7 @@ use super::hosted_node::BrokerMessage;
 pub enum Routed {
     /// Send this response.
     Answered(Bytes),
-    /// Handle this request, whose API you [serve](crate::BrokerSpec::serves).
+    /// Handle this request, whose API you [serve](crate::BrokerSpec::with_served_api).
     Yours(ClientRequest),
     /// Send this response and close the connection: the client's login has failed.
     Rejected(Bytes),

@@ -16,11 +16,12 @@ use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::ApiKey;
 use quorate_raft::Config;
-use quorate_runtime::{ClientSecurity, Clock, Limits};
+use quorate_runtime::{ClientSecurity, Clock, Limits, StartError};
 use quorate_storage::LogConfig;
 use quorate_types::{Endpoint, NodeId, ReplicaKey, VersionRange, VoterSet};
 
-use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, OnEvent};
+use crate::nodes::running_node::EventHandler;
+use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, parse_addresses};
 
 /// A listener of a broker.
 #[derive(Debug)]
@@ -32,8 +33,8 @@ pub struct BrokerListener {
     pub socket: Option<TcpListener>,
 }
 
-/// The configuration of a broker. Its directories must be [formatted](crate::FormatOptions), unless it is made
-/// [from addresses](BrokerSpec::from_addresses).
+/// The configuration of a broker. Create it, chain its `with_` methods, and [`start`](Self::start) it. The fields hold
+/// the settings that few programs change.
 ///
 /// The library registers the broker, follows the metadata, keeps the ISRs, authenticates clients, and answers or
 /// forwards every request about metadata. You store the records:
@@ -47,13 +48,12 @@ pub struct BrokerListener {
 /// use quorate::protocol::messages::ApiKey;
 /// use quorate::types::{Endpoint, NodeId};
 ///
-/// let controllers = vec!["localhost:9093".parse()?];
 /// let endpoint = Endpoint { name: "PLAINTEXT".into(), host: "localhost".into(), port: 9092 };
-/// let broker = BrokerSpec::new(NodeId(4), "mTGiFOYvQA-l7MVmesF4UQ", "/data".into(), controllers)
-///     .listener(endpoint, std::net::TcpListener::bind("localhost:9092")?)
-///     .storage(storage)
-///     .serves(ApiKey::Produce, 3..=13)
-///     .serves(ApiKey::Fetch, 4..=18)
+/// let broker = BrokerSpec::new(NodeId(4), "/data", "localhost:9093")?
+///     .with_listener(endpoint, std::net::TcpListener::bind("localhost:9092")?)
+///     .with_storage(storage)
+///     .with_served_api(ApiKey::Produce, 3..=13)
+///     .with_served_api(ApiKey::Fetch, 4..=18)
 ///     .start()
 ///     .await?;
 ///
@@ -65,9 +65,11 @@ pub struct BrokerListener {
 ///         }
 ///     });
 /// }
-/// broker.shut_down().await?;
+/// broker.shutdown().await?;
 /// # Ok(()) }
 /// ```
+#[must_use]
+#[non_exhaustive]
 pub struct BrokerSpec {
     /// `node.id`
     pub node: NodeId,
@@ -114,7 +116,7 @@ pub struct BrokerSpec {
     pub metadata_cache: MetadataCacheConfig,
     /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`. `num.partitions` and
     /// `default.replication.factor` apply to topics that are created automatically.
-    pub settings: BTreeMap<String, String>,
+    pub topic_defaults: BTreeMap<String, String>,
     /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames, the
     /// timeouts and the memory, which is at least 1.25 times the largest frame. It does not obey the quotas: the number of
     /// connections is up to your accept loop.
@@ -122,19 +124,38 @@ pub struct BrokerSpec {
     /// The clock, which all nodes of a process share.
     pub clock: Clock,
     pub(super) storage: Option<Box<dyn ReplicaStorage>>,
-    pub(super) on_event: Option<OnEvent>,
-    pub(super) controller: Option<(ControllerSpec, Vec<TcpListener>)>,
-    pub(crate) is_from_addresses: bool,
+    pub(super) event_handler: EventHandler,
+    pub(super) controller: Option<ControllerSpec>,
+    pub(super) is_from_addresses: bool,
 }
 
 impl BrokerSpec {
-    /// A broker with Kafka's defaults, one directory and no listener. It finds the controllers through `bootstrap`.
+    /// A broker of the controllers at these addresses: `host:port`, separated by commas. It has no listener yet. If its
+    /// directory is empty, [`start`](Self::start) asks a controller for the cluster's id, and formats the directory.
+    ///
+    /// The broker may have the id of a controller. For that it fetches the metadata log without an id, so
+    /// DescribeQuorum does not list it.
+    ///
+    /// # Errors
+    /// If an address is invalid or repeated.
     pub fn new(
         node: NodeId,
+        directory: impl Into<PathBuf>,
+        controllers: &str,
+    ) -> Result<BrokerSpec, StartError> {
+        let spec = BrokerSpec::formatted(node, "", directory, parse_addresses(controllers)?);
+        Ok(BrokerSpec { is_from_addresses: true, ..spec })
+    }
+
+    /// A broker whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's are. It has Kafka's
+    /// defaults and no listener, and finds the controllers through `bootstrap`.
+    pub fn formatted(
+        node: NodeId,
         cluster_id: &str,
-        directory: PathBuf,
+        directory: impl Into<PathBuf>,
         bootstrap: Vec<Address>,
     ) -> BrokerSpec {
+        let directory = directory.into();
         BrokerSpec {
             node,
             cluster_id: cluster_id.to_owned(),
@@ -156,38 +177,38 @@ impl BrokerSpec {
             directory_failure_timeout: Duration::from_secs(30),
             replica_lag_time_max: Duration::from_secs(30),
             metadata_cache: MetadataCacheConfig::default(),
-            settings: BTreeMap::new(),
+            topic_defaults: BTreeMap::new(),
             limits: Limits::default(),
             clock: Clock::new(),
             storage: None,
-            on_event: None,
+            event_handler: EventHandler::default(),
             controller: None,
             is_from_addresses: false,
         }
     }
 
     /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, that of the socket is advertised.
-    pub fn listener(self, endpoint: Endpoint, socket: TcpListener) -> BrokerSpec {
+    pub fn with_listener(self, endpoint: Endpoint, socket: TcpListener) -> BrokerSpec {
         let security = ListenerSecurity::default();
-        self.secure_listener(ListenerSpec { endpoint, security }, socket)
+        self.with_secure_listener(ListenerSpec { endpoint, security }, socket)
     }
 
     /// Adds a listener with TLS, SASL or both.
-    pub fn secure_listener(mut self, spec: ListenerSpec, socket: TcpListener) -> BrokerSpec {
+    pub fn with_secure_listener(mut self, spec: ListenerSpec, socket: TcpListener) -> BrokerSpec {
         self.listeners.push(BrokerListener { spec, socket: Some(socket) });
         self
     }
 
     /// Sets the storage. Its methods run on a thread of their own, so they may block. They may also spawn tasks on
     /// the tokio runtime that starts the broker.
-    pub fn storage(mut self, storage: impl ReplicaStorage + 'static) -> BrokerSpec {
+    pub fn with_storage(mut self, storage: impl ReplicaStorage + 'static) -> BrokerSpec {
         self.storage = Some(Box::new(storage));
         self
     }
 
     /// Lists these versions of an API in ApiVersions, and passes its requests to you. Any API of Kafka can be served,
     /// also one that the library would answer, except ApiVersions and those of SASL.
-    pub fn serves(mut self, api: ApiKey, versions: RangeInclusive<i16>) -> BrokerSpec {
+    pub fn with_served_api(mut self, api: ApiKey, versions: RangeInclusive<i16>) -> BrokerSpec {
         let (min, max) = versions.into_inner();
         // A known API can also be named by its key.
         self.router.served_apis.insert(ApiKey::from_code(api.code()), VersionRange { min, max });
@@ -197,7 +218,7 @@ impl BrokerSpec {
     /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization, with the super
     /// users in `router.authorizer`. Controllers check the forwarded requests, so give them the same authorizer with
     /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer).
-    pub fn authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
+    pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self
     }
@@ -208,25 +229,53 @@ impl BrokerSpec {
     /// # Panics
     /// See [`TopicConfigKeys::add`](quorate_kafka::configs::TopicConfigKeys::add).
     #[track_caller]
-    pub fn topic_config(mut self, key: ConfigKey) -> BrokerSpec {
+    pub fn with_topic_config(mut self, key: ConfigKey) -> BrokerSpec {
         self.router.topic_config_keys.add(key);
         self
     }
 
-    /// Passes the broker's events to a function instead of logging them with `tracing`. It runs on the thread that sends
-    /// heartbeats, so it must not block.
-    pub fn on_event(mut self, on_event: impl FnMut(KafkaEvent) + Send + 'static) -> BrokerSpec {
-        self.on_event = Some(Box::new(on_event));
+    /// Passes each event to a function too, before it is logged. It runs on the thread that sends heartbeats, so it must
+    /// not block.
+    pub fn with_event_handler(
+        mut self,
+        handler: impl FnMut(&KafkaEvent) + Send + 'static,
+    ) -> BrokerSpec {
+        self.event_handler = EventHandler::new(handler);
         self
     }
 
-    /// Runs a controller in the same process (`process.roles=broker,controller`), with the sockets of its listeners. It
-    /// starts before the broker and stops after it, and logs its events with `tracing`.
+    /// Runs a controller in the same process (`process.roles=broker,controller`). It starts before the broker and stops
+    /// after it.
     ///
     /// The two may share their id and their directories. The metadata log on disk is the controller's; the broker
     /// keeps its copy in memory. The controller needs its cluster id and a formatted directory.
-    pub fn controller(mut self, spec: ControllerSpec, sockets: Vec<TcpListener>) -> BrokerSpec {
-        self.controller = Some((spec, sockets));
+    pub fn with_controller(mut self, mut spec: ControllerSpec) -> BrokerSpec {
+        spec.start_mode = None;
+        self.controller = Some(spec);
+        self
+    }
+
+    /// Starts the broker only in the cluster with this id.
+    pub fn with_cluster_id(mut self, cluster_id: &str) -> BrokerSpec {
+        cluster_id.clone_into(&mut self.cluster_id);
+        self
+    }
+
+    /// Sets [how connections to controllers are secured](Self::controller_security).
+    pub fn with_client_security(mut self, security: ClientSecurity) -> BrokerSpec {
+        self.controller_security = security;
+        self
+    }
+
+    /// Sets [the interval of heartbeats](Self::heartbeat_interval).
+    pub fn with_heartbeat_interval(mut self, interval: Duration) -> BrokerSpec {
+        self.heartbeat_interval = interval;
+        self
+    }
+
+    /// Sets [how long a controlled shutdown may take](Self::shutdown_timeout).
+    pub fn with_shutdown_timeout(mut self, timeout: Duration) -> BrokerSpec {
+        self.shutdown_timeout = timeout;
         self
     }
 }

@@ -17,7 +17,7 @@ use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_raft::{Config, PersistentState};
 use quorate_runtime::{
-    BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, NodeHandle, RuntimeConfig, Sockets,
+    BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, NodeError, NodeHandle, RuntimeConfig, Sockets,
     StartError, message_channel, os_random_bytes, os_seeded_rng,
 };
 use quorate_sasl::Nonces;
@@ -34,8 +34,8 @@ use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
-use crate::nodes::running_node::{log_broker_events, log_events};
-use crate::nodes::{OnEvent, RunningNode, run_blocking};
+use crate::nodes::running_node::log_broker_events;
+use crate::nodes::{LatestMetadata, RunningNode, run_blocking};
 
 /// The timeout of the first registration: in effect none.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -83,21 +83,23 @@ impl BrokerSpec {
                 Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
             }
         }
-        Err(match broker.shut_down().await {
-            Err(error) => StartError::other(error),
-            Ok(()) => StartError::other("the broker has stopped before it was unfenced"),
+        Err(match broker.shutdown().await {
+            Err(error) => error.into(),
+            Ok(()) => {
+                NodeError::Failed("the broker has stopped before it was unfenced".into()).into()
+            }
         })
     }
 
     /// A combined node must not ask the controllers for the cluster's id, because its own has not started yet.
     fn take_cluster_id_of_controller(&mut self) -> Result<(), StartError> {
-        let Some((controller, _)) = &self.controller else {
+        let Some(controller) = &self.controller else {
             return Ok(());
         };
         if controller.cluster_id.is_empty() {
-            return Err(StartError::other(
-                "the controller of BrokerSpec::controller needs a cluster id and a formatted directory; start one from \
-                 addresses with ControllerSpec::found_or_join, and give the broker a directory of its own",
+            return Err(StartError::invalid_config(
+                "the controller of BrokerSpec::with_controller needs a cluster id and a formatted directory; start \
+                 one with an empty directory with ControllerSpec::start, and give the broker a directory of its own",
             ));
         }
 
@@ -109,9 +111,11 @@ impl BrokerSpec {
 
     fn start_threads(mut self, tokio: &Handle) -> Result<RunningBroker, StartError> {
         let Some(storage) = self.storage.take() else {
-            return Err(StartError::other("the broker needs a storage; call BrokerSpec::storage"));
+            return Err(StartError::invalid_config(
+                "the broker needs a storage; call BrokerSpec::with_storage",
+            ));
         };
-        if let Some((controller, _)) = &self.controller {
+        if let Some(controller) = &self.controller {
             self.metadata_log_dir.clone_from(&controller.metadata_log_dir);
         }
         let mut checked = self.check_and_complete()?;
@@ -151,15 +155,16 @@ impl BrokerSpec {
         node.set_waker(messages.waker());
         let (jobs, storage) =
             StorageThread::start(&name, storage, paths, locks, messages.clone(), tokio.clone())?;
-        let shared = Arc::new(SharedBroker::new(&self, &node, listeners, messages));
-        let node = HostedNode::new(node, shared.clone(), jobs);
+        let (publisher, published) = LatestMetadata::channel();
+        let shared = Arc::new(SharedBroker::new(&self, &node, listeners, messages, published));
+        let node = HostedNode::new(node, shared.clone(), jobs, publisher);
 
         // This node accepts no connections, so their memory limit would only halve the size of its frames. The response
         // to a forwarded request can be several times as large as the request.
         runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
         let worker = DiskWorker::for_observer(opened.log);
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
-        let on_event = self.on_event.unwrap_or_else(|| log_broker_events(self.node));
+        let on_event = self.event_handler.before(log_broker_events(self.node));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;
@@ -170,32 +175,32 @@ impl BrokerSpec {
     }
 
     /// Starts a broker that holds no records, for tests and tools, and returns at once. Its replicas are empty and stay
-    /// in sync, and it refuses producers and consumers. The node serves the listeners itself. `seed` seeds its random
-    /// number generator.
+    /// in sync, and it refuses producers and consumers. The node serves the listeners itself.
     ///
     /// # Errors
     /// If its files, sockets or threads cannot be used, or if it has a storage, a controller or several directories.
-    pub fn start_dataless(
-        mut self,
-        runtime: &RuntimeConfig<'_>,
-        seed: u64,
-        on_event: OnEvent,
-    ) -> Result<RunningNode, StartError> {
+    #[doc(hidden)]
+    pub async fn start_dataless(self) -> Result<RunningNode, StartError> {
+        let tokio = Handle::current();
+        run_blocking(move || self.start_dataless_threads(&tokio)).await?
+    }
+
+    fn start_dataless_threads(mut self, tokio: &Handle) -> Result<RunningNode, StartError> {
         let has_one_directory = self.log_dirs == [self.metadata_log_dir.clone()];
         if self.storage.is_some() || self.controller.is_some() || !has_one_directory {
-            return Err(StartError::other(
+            return Err(StartError::invalid_config(
                 "a broker with a storage, a controller or several directories needs BrokerSpec::start",
             ));
         }
         let directories = self.check_and_complete()?.online;
         let opened = self.open_log()?;
 
-        let mut rng = Rng::new(seed);
+        let mut rng = os_seeded_rng();
         let previous_epoch = take_previous_broker_epoch(&OsVfs, &self.metadata_log_dir)
             .map_err(StartError::other)?;
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.directories = directories.iter().map(|(id, _)| *id).collect();
-        let now = runtime.clock.now();
+        let now = self.clock.now();
         let mut node = BrokerNode::new(config, opened.state, rng, now)
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
         self.router.served_apis = dataless_apis();
@@ -204,7 +209,9 @@ impl BrokerSpec {
         let listeners = self.listeners.into_iter().map(|listener| {
             let (name, security) = (listener.spec.endpoint.name, listener.spec.security);
             let Some(socket) = listener.socket else {
-                return Err(StartError::other(format!("the listener {name} has no socket")));
+                return Err(StartError::invalid_config(format!(
+                    "the listener {name} has no socket"
+                )));
             };
             let requires_sasl = security.sasl.is_some();
             Ok(ListenerSocket { name, socket, tls: security.tls, requires_sasl })
@@ -213,7 +220,9 @@ impl BrokerSpec {
         let sockets = Sockets { listeners, outbound_tls: self.controller_security.tls };
         let (name, worker) =
             (format!("broker-{}", self.node), DiskWorker::for_observer(opened.log));
-        Ok(RunningNode::start(&name, node, worker, sockets, runtime, on_event)?)
+        let runtime = RuntimeConfig { tokio, clock: self.clock, limits: self.limits };
+        let on_event = self.event_handler.before(log_broker_events(self.node));
+        Ok(RunningNode::start(&name, node, worker, sockets, &runtime, on_event)?)
     }
 
     /// Checks the listeners and the directories, and fills in the ports that the system has chosen.
@@ -222,7 +231,7 @@ impl BrokerSpec {
         for listener in &mut self.listeners {
             let endpoint = &mut listener.spec.endpoint;
             if !names.insert(endpoint.name.clone()) {
-                return Err(StartError::other(format!(
+                return Err(StartError::invalid_config(format!(
                     "two listeners are named {}",
                     endpoint.name
                 )));
@@ -236,7 +245,7 @@ impl BrokerSpec {
             && self.static_voters.is_none()
             && self.controller.is_none()
         {
-            return Err(StartError::other("the broker needs the address of a controller"));
+            return Err(StartError::invalid_config("the broker needs the address of a controller"));
         }
 
         let (metadata, all) = (&self.metadata_log_dir, &self.log_dirs);
@@ -250,16 +259,19 @@ impl BrokerSpec {
         if checked.online.is_empty() {
             return Err(match checked.offline.into_iter().next() {
                 Some(error) => error.into(),
-                None => StartError::other("the broker needs a directory for its replicas"),
+                None => StartError::invalid_config("the broker needs a directory for its replicas"),
             });
         }
         Ok(checked)
     }
 
     fn min_insync_replicas(&self) -> Result<usize, StartError> {
-        let value = self.settings.get("min.insync.replicas").map_or("1", |value| value.trim());
+        let value =
+            self.topic_defaults.get("min.insync.replicas").map_or("1", |value| value.trim());
         value.parse().ok().filter(|count| *count >= 1).ok_or_else(|| {
-            StartError::other(format!("min.insync.replicas={value}: must be a whole number from 1"))
+            StartError::invalid_config(format!(
+                "min.insync.replicas={value}: must be a whole number from 1"
+            ))
         })
     }
 
@@ -268,7 +280,7 @@ impl BrokerSpec {
         &mut self,
         runtime: &RuntimeConfig<'_>,
     ) -> Result<Option<(RunningNode, DirectoryLock)>, StartError> {
-        let Some((spec, sockets)) = self.controller.take() else {
+        let Some(spec) = self.controller.take() else {
             return Ok(None);
         };
 
@@ -287,8 +299,7 @@ impl BrokerSpec {
             }
         }
 
-        let (seed, on_event) = (os_seeded_rng().next_u64(), log_events("controller", spec.node));
-        spec.start_and_share_lock(sockets, None, runtime, seed, on_event).map(Some)
+        spec.start_threads(runtime.tokio, runtime.clock).map(Some)
     }
 
     fn open_log(&self) -> Result<OpenedLog, StartError> {
@@ -345,7 +356,7 @@ impl BrokerSpec {
             },
             lifecycle,
             cache: self.metadata_cache.clone(),
-            static_configs: self.settings.clone(),
+            static_configs: self.topic_defaults.clone(),
         }
     }
 

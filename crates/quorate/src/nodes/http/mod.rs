@@ -8,7 +8,7 @@ mod leader_view;
 mod partition_cache;
 mod status;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use quorate_kafka_node::health::default_min_isr;
@@ -24,7 +24,8 @@ use self::changes::ChangeLog;
 use self::leader_view::{LeaderClient, LeaderView};
 use self::partition_cache::PartitionCache;
 use self::status::Status;
-use super::{ControllerSpec, LatestMetadata, OnEvent, RunningNode};
+use super::running_node::OnEvent;
+use super::{ControllerSpec, LatestMetadata, RunningNode};
 
 const PAGE_FILES: &[StaticFile] = &[
     StaticFile {
@@ -58,7 +59,8 @@ pub(super) struct ControllerHttp {
 /// What the status page keeps between two requests.
 struct StatusPage {
     node: NodeId,
-    cluster_id: String,
+    /// It is set before the controller has metrics.
+    cluster_id: Arc<OnceLock<String>>,
     shows_names: bool,
     changes: Arc<Mutex<ChangeLog>>,
     partitions: PartitionCache,
@@ -69,6 +71,7 @@ impl ControllerHttp {
     /// Prepares the listener of a controller, if it has one. The returned function also notes the changes for the page.
     pub(super) fn prepare(
         spec: &ControllerSpec,
+        cluster_id: Arc<OnceLock<String>>,
         mut on_event: OnEvent,
     ) -> (Option<ControllerHttp>, OnEvent) {
         let Some(server) = spec.http.clone() else {
@@ -82,7 +85,7 @@ impl ControllerHttp {
         let changes = Arc::new(Mutex::new(ChangeLog::new(shows_names)));
         let page = StatusPage {
             node: spec.node,
-            cluster_id: spec.cluster_id.clone(),
+            cluster_id,
             shows_names,
             changes: changes.clone(),
             partitions: PartitionCache::new(default_min_isr(&spec.settings)),
@@ -100,7 +103,8 @@ impl ControllerHttp {
     /// Serves the running controller.
     pub(super) fn serve(self, node: &RunningNode) -> HttpServer {
         let page = Arc::new(self.page);
-        let (published, certificates) = (node.published().clone(), node.certificates().clone());
+        let (published, certificates) =
+            (node.published.clone(), node.handle.certificates().clone());
 
         self.server.serve_node(node.metrics().clone(), move |metrics: KafkaMetrics| {
             if matches!(metrics.node.quorum.readiness, Readiness::Joining | Readiness::Ready) {
@@ -114,10 +118,12 @@ impl ControllerHttp {
 }
 
 /// Tells probes and the page that the controller belongs to no cluster yet.
-pub(super) fn report_founding(spec: &ControllerSpec) {
+pub(super) fn report_discovery(spec: &ControllerSpec) {
     if let Some(server) = &spec.http {
         server.set_files(PAGE_FILES);
-        server.set_starting("the controller waits for the other founders; its log says for which");
+        server.set_starting(
+            "the controller waits for the other initial voters; its log says for which",
+        );
     }
 }
 
@@ -151,9 +157,10 @@ impl NodeReport for ControllerReport {
 
     fn status_json(&self) -> Option<String> {
         let (page, quorum) = (&*self.page, &self.metrics.node.quorum);
+        let cluster_id = page.cluster_id.get()?;
         let response = page.leader.ask(page.node, quorum);
         let leader_view =
-            response.as_ref().and_then(|it| LeaderView::from_response(it, &page.cluster_id));
+            response.as_ref().and_then(|it| LeaderView::from_response(it, cluster_id));
         let is_view_denied =
             response.is_some_and(|it| it.error_code == ErrorCode::ClusterAuthorizationFailed);
         let image = self.image().unwrap_or_default();
@@ -162,7 +169,7 @@ impl NodeReport for ControllerReport {
 
         let status = Status {
             node: page.node,
-            cluster_id: &page.cluster_id,
+            cluster_id,
             shows_names: page.shows_names,
             now: self.metrics.node.timestamp,
             quorum,

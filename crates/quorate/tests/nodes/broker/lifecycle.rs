@@ -15,7 +15,8 @@ use super::*;
 fn a_broker_waits_for_controllers_that_are_down() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::new(1);
-    cluster.start(1, data.path()).shutdown().unwrap();
+    let stopped = cluster.start(1, data.path());
+    cluster.shutdown(stopped).unwrap();
     let mut starting = Box::pin(broker_spec(&cluster, 4, data.path()).start());
     cluster.runtime.block_on(async {
         assert!(tokio::time::timeout(Duration::from_millis(300), &mut starting).await.is_err());
@@ -23,7 +24,7 @@ fn a_broker_waits_for_controllers_that_are_down() {
 
     let controller = cluster.start(1, data.path());
     let broker = cluster.runtime.block_on(starting).unwrap();
-    for image in [controller.published().get().unwrap().image, broker.metadata().image] {
+    for image in [controller.metadata().unwrap().image, broker.metadata().image] {
         let registration = image.broker(NodeId(4)).unwrap();
         assert_eq!((registration.fenced, Some(registration.epoch)), (false, broker.epoch()));
         assert_eq!(registration.directories.len(), 2);
@@ -35,7 +36,8 @@ fn a_blocked_storage_delays_neither_heartbeats_nor_metadata() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, controller) = start_controller();
     let storage = TestStorage::default();
-    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()).storage(storage.clone()));
+    let broker =
+        start(&cluster, broker_spec(&cluster, 4, data.path()).with_storage(storage.clone()));
     let client = client_of(&broker);
     let heartbeats = || -> u64 {
         let metrics = cluster.runtime.block_on(controller.metrics().read()).unwrap();
@@ -63,8 +65,8 @@ fn a_panic_of_the_storage_costs_its_directory_and_the_last_directory_stops_the_b
     let (storage, events) = (TestStorage::default(), Arc::new(Mutex::new(Vec::new())));
     let seen = events.clone();
     let spec = broker_spec(&cluster, 4, data.path())
-        .storage(storage.clone())
-        .on_event(move |event: KafkaEvent| seen.lock().push(event.to_string()));
+        .with_storage(storage.clone())
+        .with_event_handler(move |event: &KafkaEvent| seen.lock().push(event.to_string()));
     let directories = spec.log_dirs.clone();
     let broker = start(&cluster, spec);
     let client = client_of(&broker);
@@ -74,7 +76,7 @@ fn a_panic_of_the_storage_costs_its_directory_and_the_last_directory_stops_the_b
     assert!(eventually(|| storage.is_leader("orders")));
     assert_eq!(create_topic(&client, "panics", &[4]), ErrorCode::None);
     let online = || {
-        let image = controller.published().get().unwrap().image;
+        let image = controller.metadata().unwrap().image;
         image.broker(NodeId(4)).unwrap().directories.to_vec()
     };
     let healthy = storage.replica("orders").unwrap().directory;
@@ -93,7 +95,7 @@ fn a_panic_of_the_storage_costs_its_directory_and_the_last_directory_stops_the_b
         .block_on(async { tokio::time::timeout(TIMEOUT, broker.stopped()).await })
         .unwrap();
     assert!(client.send(&metadata_request("orders")).is_err());
-    let error = cluster.runtime.block_on(broker.shut_down()).unwrap_err();
+    let error = cluster.runtime.block_on(broker.shutdown()).unwrap_err();
     assert!(error.to_string().contains("AllDirectoriesFailed"), "{error}");
     assert!(directories.iter().all(|path| !path.join(FILE_NAME).exists()));
 }
@@ -107,7 +109,7 @@ fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_cle
         spec.settings.broker_session_timeout = Duration::from_secs(4);
     });
     let start_worker = |id, storage: &TestStorage| {
-        start(&cluster, worker_spec(&cluster, id, data.path()).storage(storage.clone()))
+        start(&cluster, worker_spec(&cluster, id, data.path()).with_storage(storage.clone()))
     };
     let [first, second] = [(); 2].map(|()| TestStorage::default());
     let (worker, other) = (start_worker(4, &first), start_worker(5, &second));
@@ -127,7 +129,7 @@ fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_cle
     let files =
         worker_spec(&cluster, 4, data.path()).log_dirs.into_iter().map(|it| it.join(FILE_NAME));
     let files: Vec<PathBuf> = files.collect();
-    cluster.runtime.block_on(worker.shut_down()).unwrap();
+    cluster.runtime.block_on(worker.shutdown()).unwrap();
     assert_eq!(partition(&controller, "shards").leader, Some(NodeId(5)));
     assert_eq!(first.closed.lock().len(), 2);
     assert!(files.iter().all(|file| file.exists()));
@@ -137,7 +139,7 @@ fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_cle
     assert!(is_eligible() && files.iter().all(|file| !file.exists()));
 
     // The stop is clean only if every directory says so.
-    cluster.runtime.block_on(worker.shut_down()).unwrap();
+    cluster.runtime.block_on(worker.shutdown()).unwrap();
     std::fs::remove_file(&files[1]).unwrap();
     let storage = TestStorage::default();
     let worker = start_worker(4, &storage);
@@ -173,7 +175,7 @@ fn a_refused_start_changes_nothing() {
     assert!(refusal(second).contains("another process uses this directory"));
     assert!(refusal(spec()).contains("another process uses this directory"));
     let address = broker.address().unwrap();
-    cluster.runtime.block_on(broker.shut_down()).unwrap();
+    cluster.runtime.block_on(broker.shutdown()).unwrap();
     TcpListener::bind(address).unwrap();
 
     let mut foreign = spec();
@@ -191,7 +193,7 @@ fn a_start_that_gives_up_on_the_controllers_keeps_the_last_stop_clean() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, controller) = start_controller();
     let spec = || broker_spec(&cluster, 4, data.path());
-    cluster.runtime.block_on(start(&cluster, spec()).shut_down()).unwrap();
+    cluster.runtime.block_on(start(&cluster, spec()).shutdown()).unwrap();
     controller.crash();
 
     let starting = async { tokio::time::timeout(Duration::from_millis(300), spec().start()).await };
@@ -224,21 +226,22 @@ fn a_broker_shares_its_id_and_its_directory_with_a_controller() {
             port: *port.insert(socket.local_addr().unwrap().port()),
             ..endpoint("CONTROLLER")
         };
-        let mut controller = ControllerSpec::new(NodeId(1), CLUSTER_ID, path.clone(), own.clone());
+        let mut controller =
+            ControllerSpec::formatted(NodeId(1), CLUSTER_ID, path.clone(), own.clone());
         let kraft_versions = VersionRange { min: 0, max: 1 };
         let voter = Voter { directory: None, endpoints: vec![own], kraft_versions };
         controller.static_voters = Some([(NodeId(1), voter)].into_iter().collect());
 
         let storage = TestStorage::default();
-        let mut spec = BrokerSpec::new(NodeId(1), CLUSTER_ID, path.clone(), Vec::new())
-            .listener(endpoint("PLAINTEXT"), bind_free_port())
-            .storage(storage.clone())
-            .controller(controller, vec![socket]);
+        let mut spec = BrokerSpec::formatted(NodeId(1), CLUSTER_ID, path.clone(), Vec::new())
+            .with_listener(endpoint("PLAINTEXT"), bind_free_port())
+            .with_storage(storage.clone())
+            .with_controller(controller.with_socket(socket));
         spec.heartbeat_interval = Duration::from_millis(50);
         let broker = start(&cluster, spec);
         assert_eq!(create_topic(&client_of(&broker), topic, &[1]), ErrorCode::None);
         assert!(eventually(|| storage.is_leader("before") && storage.is_leader(topic)));
-        cluster.runtime.block_on(broker.shut_down()).unwrap();
+        cluster.runtime.block_on(broker.shutdown()).unwrap();
         assert!(path.join(FILE_NAME).exists());
     }
 }
@@ -270,7 +273,7 @@ fn a_cancelled_shutdown_ends_the_node_and_a_blocked_storage_keeps_its_only_direc
         spec
     };
     let storage = TestStorage::default();
-    let broker = start(&cluster, spec().storage(storage.clone()));
+    let broker = start(&cluster, spec().with_storage(storage.clone()));
     let metrics = broker.metrics().clone();
     let gate = storage.gate.lock();
     assert_eq!(create_topic(&client_of(&broker), "orders", &[4]), ErrorCode::None);
@@ -278,7 +281,7 @@ fn a_cancelled_shutdown_ends_the_node_and_a_blocked_storage_keeps_its_only_direc
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let stopping =
-        async { tokio::time::timeout(Duration::from_millis(100), broker.shut_down()).await };
+        async { tokio::time::timeout(Duration::from_millis(100), broker.shutdown()).await };
     assert!(runtime.block_on(stopping).is_err());
     drop(runtime);
     assert!(eventually(|| cluster.runtime.block_on(metrics.read()).is_none()));

@@ -45,7 +45,8 @@ fn incomplete_frames_beyond_the_memory_limit_close_their_connections() {
 fn large_requests_wait_while_the_storage_holds_earlier_ones() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, _controller) = start_controller();
-    let spec = spec_with_little_memory(&cluster, data.path()).serves(ApiKey::Produce, 3..=9);
+    let spec =
+        spec_with_little_memory(&cluster, data.path()).with_served_api(ApiKey::Produce, 3..=9);
     let broker = cluster.runtime.block_on(spec.start()).unwrap();
     let frame = encode_frame(9, 1, &produce_request("orders", -1).into());
 

@@ -1,6 +1,6 @@
 //! Brokers with a storage of the user's, and what their tests share.
 
-mod founding;
+mod bootstrap;
 mod lifecycle;
 mod memory;
 mod properties;
@@ -118,7 +118,7 @@ fn worker_spec(cluster: &TestCluster, id: i32, parent: &Path) -> BrokerSpec {
     let directories =
         ["a", "b"].map(|name| format_directory(parent.join(format!("{id}{name}")), id));
     let bootstrap = vec![cluster.address(NodeId(1)).parse().unwrap()];
-    let mut spec = BrokerSpec::new(NodeId(id), CLUSTER_ID, directories[0].clone(), bootstrap);
+    let mut spec = BrokerSpec::formatted(NodeId(id), CLUSTER_ID, directories[0].clone(), bootstrap);
     spec.log_dirs = directories.into();
     spec.heartbeat_interval = Duration::from_millis(50);
     spec
@@ -131,9 +131,9 @@ fn endpoint(name: &str) -> Endpoint {
 /// The same with a listener and a storage.
 fn broker_spec(cluster: &TestCluster, id: i32, parent: &Path) -> BrokerSpec {
     worker_spec(cluster, id, parent)
-        .listener(endpoint("PLAINTEXT"), bind_free_port())
-        .storage(TestStorage::default())
-        .serves(ApiKey::Produce, 3..=12)
+        .with_listener(endpoint("PLAINTEXT"), bind_free_port())
+        .with_storage(TestStorage::default())
+        .with_served_api(ApiKey::Produce, 3..=12)
 }
 
 /// Starts a broker and serves its clients.
@@ -219,7 +219,7 @@ fn create_topic(client: &Connection, name: &str, replicas: &[i32]) -> ErrorCode 
 
 /// The first partition of a topic, as a controller has published it.
 fn partition(controller: &RunningNode, topic: &str) -> Partition {
-    let image = controller.published().get().unwrap().image;
+    let image = controller.metadata().unwrap().image;
     image.topics().by_name(topic).unwrap().partitions().next().unwrap().1
 }
 

@@ -15,7 +15,7 @@ fn read(parent: &Path, id: i32, settings: &str) -> Result<BrokerSpec, SettingsEr
     let common = format!("node.id={id}\nlog.dirs={a},{b}\nbroker.heartbeat.interval.ms=50\n");
     std::fs::write(&file, common + settings).unwrap();
     let spec = BrokerSpec::from_properties(file)?;
-    Ok(spec.storage(TestStorage::default()).serves(ApiKey::Produce, 3..=12))
+    Ok(spec.with_storage(TestStorage::default()).with_served_api(ApiKey::Produce, 3..=12))
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_file_with_both_roles_starts_a_controller_too() {
     assert_eq!(client.send(&DescribeClusterRequest::default()).unwrap().cluster_id, CLUSTER_ID);
     assert_eq!(create_topic(&client, "orders", &[1]), ErrorCode::None);
     assert_eq!(partition(broker.controller().unwrap(), "orders").leader, Some(NodeId(1)));
-    cluster.runtime.block_on(broker.shut_down()).unwrap();
+    cluster.runtime.block_on(broker.shutdown()).unwrap();
 }
 
 /// Stock Kafka rejects each of these, except the first.
@@ -79,7 +79,7 @@ fn mistakes_are_reported_with_their_line() {
                  controller.listener.names=CONTROLLER\nlisteners=PLAINTEXT://127.0.0.1:0\n";
     let spec = read(data.path(), 4, valid).unwrap();
     assert_eq!(spec.bootstrap_servers, ["localhost:9093".parse().unwrap()]);
-    assert!(spec.settings.is_empty(), "the controller's defaults of topics apply");
+    assert!(spec.topic_defaults.is_empty(), "the controller's defaults of topics apply");
 
     for (from, to, expected) in [
         (

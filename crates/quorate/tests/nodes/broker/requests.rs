@@ -27,8 +27,8 @@ fn topics_are_created_automatically_and_described() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, _controller) = start_controller();
     let storage = TestStorage::default();
-    let mut spec = broker_spec(&cluster, 4, data.path()).storage(storage.clone());
-    spec.settings.insert("num.partitions".into(), "3".into());
+    let mut spec = broker_spec(&cluster, 4, data.path()).with_storage(storage.clone());
+    spec.topic_defaults.insert("num.partitions".into(), "3".into());
     let broker = start(&cluster, spec);
     let client = client_of(&broker);
 
@@ -160,7 +160,7 @@ fn producer_ids_are_unique_across_blocks_and_brokers() {
             for _ in 0..1001 {
                 assert!(ids.insert(broker.next_producer_id().await.unwrap()));
             }
-            broker.shut_down().await.unwrap();
+            broker.shutdown().await.unwrap();
             assert!(handle.accept().await.is_none());
         });
     }
@@ -171,8 +171,10 @@ fn only_produce_may_fill_a_whole_frame() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, _controller) = start_controller();
     let spec = broker_spec(&cluster, 4, data.path());
-    let broker =
-        start(&cluster, spec.serves(ApiKey::Fetch, 4..=12).serves(ApiKey::FindCoordinator, 4..=4));
+    let broker = start(
+        &cluster,
+        spec.with_served_api(ApiKey::Fetch, 4..=12).with_served_api(ApiKey::FindCoordinator, 4..=4),
+    );
     let mut session = broker.session("PLAINTEXT", Ipv4Addr::LOCALHOST.into(), None).unwrap();
     let mut route = |version, request: Request, bytes| {
         let mut frame = encode_frame(version, 1, &request).split_off(4);
@@ -237,7 +239,7 @@ fn a_users_topic_configuration_is_changed_and_described_through_a_broker() {
     let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
         spec.settings.plugins = Plugins::default().with_topic_config(ANALYZER);
     });
-    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()).topic_config(ANALYZER));
+    let broker = start(&cluster, broker_spec(&cluster, 4, data.path()).with_topic_config(ANALYZER));
     let client = client_of(&broker);
     assert_eq!(create_topic(&client, "books", &[4]), ErrorCode::None);
 

@@ -14,8 +14,8 @@ use quorate::protocol::messages::{
     DescribeClientQuotasRequest, DescribeConfigsRequest, DescribeDelegationTokenRequest,
     DescribeTopicPartitionsRequest, DescribeUserScramCredentialsRequest,
 };
+use quorate::runtime::ClientSecurity;
 use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
-use quorate::runtime::{ClientSecurity, Clock, Limits, RuntimeConfig};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash};
 use quorate::types::Secret;
 use quorate::{ListenerSecurity, ListenerSpec};
@@ -64,7 +64,7 @@ fn secure_spec(cluster: &TestCluster, parent: &Path) -> BrokerSpec {
     let security = ListenerSecurity { tls: server_tls(ClientAuth::None), sasl: Some(sasl) };
 
     let listener = ListenerSpec { endpoint: endpoint("SASL_SSL"), security };
-    let mut spec = worker_spec(cluster, 4, parent).secure_listener(listener, bind_free_port());
+    let mut spec = worker_spec(cluster, 4, parent).with_secure_listener(listener, bind_free_port());
     let own =
         ClientSecurity { tls: Some(client_tls()), credentials: Some(credentials("quorum-secret")) };
     (spec.controller_security, spec.inter_broker_security) = (own.clone(), own);
@@ -86,7 +86,10 @@ pub(super) fn plain(user: &str) -> Option<Credentials> {
 }
 
 fn start_secure_broker(cluster: &TestCluster, spec: BrokerSpec) -> RunningBroker {
-    start(cluster, spec.storage(TestStorage::default()).serves(ApiKey::Produce, 3..=12))
+    start(
+        cluster,
+        spec.with_storage(TestStorage::default()).with_served_api(ApiKey::Produce, 3..=12),
+    )
 }
 
 #[test]
@@ -154,10 +157,10 @@ fn an_own_authorizer_decides_served_answered_and_forwarded_requests() {
 
     let faults = Arc::new(Mutex::new(Vec::new()));
     let collected = faults.clone();
-    let spec = secure_spec(&cluster, data.path()).authorizer(OwnerAuthorizer);
-    let spec = spec.on_event(move |event| {
+    let spec = secure_spec(&cluster, data.path()).with_authorizer(OwnerAuthorizer);
+    let spec = spec.with_event_handler(move |event| {
         if let KafkaEvent::Node(NodeEvent::Fault(text)) = event {
-            collected.lock().push(text);
+            collected.lock().push(text.clone());
         }
     });
     let broker = start_secure_broker(&cluster, spec);
@@ -190,7 +193,7 @@ fn start_audited_broker(
 ) -> (RunningBroker, Arc<Mutex<Vec<String>>>) {
     let lines = Arc::new(Mutex::new(Vec::new()));
     let collected = lines.clone();
-    let spec = secure_spec(cluster, parent).on_event(move |event| match event {
+    let spec = secure_spec(cluster, parent).with_event_handler(move |event| match event {
         KafkaEvent::Audit(denial) => {
             collected.lock().extend(denial.entries().iter().map(ToString::to_string));
         }
@@ -293,7 +296,7 @@ fn denials_beyond_the_limit_are_counted_at_the_end_of_the_interval_and_at_a_shut
     assert_eq!(first[6..], [summary]);
 
     alice.send(&flood).unwrap();
-    cluster.runtime.block_on(broker.shut_down()).unwrap();
+    cluster.runtime.block_on(broker.shutdown()).unwrap();
     assert_eq!(lines.lock()[5..], [summary]);
 }
 
@@ -305,7 +308,7 @@ fn clients_and_brokers_authenticate_with_passwords_or_certificates() {
     let socket = bind_free_port();
     let with_certificates = socket.local_addr().unwrap();
     let listener = ListenerSpec { endpoint: endpoint("SSL"), security };
-    let spec = secure_spec(&cluster, data.path()).secure_listener(listener, socket);
+    let spec = secure_spec(&cluster, data.path()).with_secure_listener(listener, socket);
     let broker = start_secure_broker(&cluster, spec);
     let address = broker.address().unwrap();
 
@@ -361,9 +364,7 @@ fn a_broker_without_a_storage_has_the_same_security() {
     let (cluster, _controller) = start_secure_controller();
     let mut spec = secure_spec(&cluster, data.path());
     spec.log_dirs.truncate(1);
-    let (tokio, limits) = (cluster.runtime.handle(), Limits::default());
-    let runtime = RuntimeConfig { tokio, clock: Clock::new(), limits };
-    let broker = spec.start_dataless(&runtime, 7, Box::new(|_| {})).unwrap();
+    let broker = cluster.runtime.block_on(spec.start_dataless()).unwrap();
 
     let wrong = log_in(broker.address(), Some(credentials("guessed")));
     assert!(matches!(wrong, Err(ClientError::Authentication { .. })));

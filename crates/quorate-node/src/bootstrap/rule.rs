@@ -1,36 +1,38 @@
-//! The rule for founding: what a node without a cluster does with the answers of its peers.
+//! The rule of cluster bootstrap: what a node without a cluster does with the answers of its peers.
 //!
 //! An answer counts only if it has the node id that the list of peers expects at that address, and the same name.
 //! The first row that applies decides:
 //!
 //! | The answers | Decision |
 //! |---|---|
-//! | a member's founding names this directory | adopt it, as a founder |
+//! | a member's bootstrap names this directory | adopt it, as an initial voter |
 //! | members of several clusters | wait |
 //! | a member, and this directory was restored | wait: its data are not the cluster's |
 //! | only members whose peers have other addresses than ours, and they are no majority | wait |
-//! | a member | adopt its founding, as an observer |
+//! | a member | adopt its bootstrap, as an observer |
 //! | no member, and this node only joins, or is alone | wait |
-//! | a peer is silent, does not count, has other peers, or is saving a founding | wait |
+//! | a peer is silent, does not count, has other peers, or is saving a bootstrap | wait |
 //! | nodes were restored from different backups, or are no majority | wait |
-//! | a founder has a lower id | wait until it has founded |
-//! | otherwise | found |
+//! | an initial voter has a lower id | wait until it has bootstrapped |
+//! | otherwise | bootstrap |
 //!
-//! The founders are the restored nodes. If there are none, all nodes are founders.
+//! The initial voters are the restored nodes. If there are none, all nodes are initial voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::NodeId;
 
-use super::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, peers_text};
+use super::status::{
+    Answer, ClusterBootstrap, DirectoryState, InitialVoters, NodeStatus, peers_text,
+};
 
 /// What a node does after a round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Found this cluster, if the answers are confirmed.
-    Found(Founding),
+    /// Bootstrap this cluster, if the answers are confirmed.
+    Bootstrap(ClusterBootstrap),
     /// Become a member of this cluster.
-    Adopt(Founding),
+    Adopt(ClusterBootstrap),
     /// Ask again. The text says why, and what an operator can do.
     Wait(String),
 }
@@ -50,8 +52,8 @@ pub(super) fn decide(
         }
     }
 
-    let members: Vec<(&NodeStatus, &Founding)> =
-        peers.iter().filter_map(|peer| Some((*peer, peer.founding()?))).collect();
+    let members: Vec<(&NodeStatus, &ClusterBootstrap)> =
+        peers.iter().filter_map(|peer| Some((*peer, peer.bootstrap()?))).collect();
     if !members.is_empty() {
         return decide_with_members(own, &members);
     }
@@ -60,9 +62,9 @@ pub(super) fn decide(
         problems.insert(0, "it joins a cluster, but no peer has answered as a member".to_owned());
         return Decision::Wait(problems.join("; "));
     };
-    problems.extend(peers.iter().filter_map(|peer| obstacle_to_founding(own, peer)));
+    problems.extend(peers.iter().filter_map(|peer| obstacle_to_bootstrap(own, peer)));
     if !problems.is_empty() {
-        let rule = "a cluster is founded only when all of its initial voters have answered";
+        let rule = "a cluster is bootstrapped only when all of its initial voters have answered";
         return Decision::Wait(format!("{}; {rule}", problems.join("; ")));
     }
 
@@ -79,7 +81,7 @@ fn check_answer<'a>(
     match answer {
         Answer::Silent => Err("does not respond".to_owned()),
         Answer::Unsupported => {
-            Err("does not report its state: it is another program, an earlier version, or was started in another way; or this node lacks a login or ClusterAction there".into())
+            Err("does not report its state: it is another program, an earlier version, runs standalone, or was formatted; or this node lacks a login or ClusterAction there".into())
         }
         Answer::Status(peer) if peer.name != own.name => {
             Err(format!("belongs to {:?}, not to {:?}", peer.name, own.name))
@@ -93,14 +95,14 @@ fn check_answer<'a>(
 }
 
 /// At least one peer belongs to a cluster.
-fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &Founding)]) -> Decision {
-    // This node has answered the confirmation of that founding, and the others count on its vote.
-    if let Some((_, founding)) = members.iter().find(|(_, it)| it.has_founder(own.key())) {
-        return Decision::Adopt((*founding).clone());
+fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootstrap)]) -> Decision {
+    // This node has answered the confirmation of that bootstrap, and the others count on its vote.
+    if let Some((_, bootstrap)) = members.iter().find(|(_, it)| it.has_initial_voter(own.key())) {
+        return Decision::Adopt((*bootstrap).clone());
     }
 
-    let (first, founding) = members[0];
-    let (id, cluster_id) = (first.node, &founding.cluster_id);
+    let (first, bootstrap) = members[0];
+    let (id, cluster_id) = (first.node, &bootstrap.cluster_id);
     if let Some((other, theirs)) = members.iter().find(|(_, it)| it.cluster_id != *cluster_id) {
         return Decision::Wait(format!(
             "node {id} belongs to the cluster {cluster_id:?}, but node {} to {:?}; stop the wrong \
@@ -111,7 +113,7 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &Founding)]) -
 
     if matches!(own.state, DirectoryState::Restored { .. }) {
         return Decision::Wait(format!(
-            "node {id} belongs to the cluster {cluster_id:?}, which was founded without this \
+            "node {id} belongs to the cluster {cluster_id:?}, which was bootstrapped without this \
              directory; empty this directory to join that cluster, or, to replace that cluster, stop \
              that node, empty its directory and restore it too"
         ));
@@ -128,7 +130,7 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &Founding)]) -
             peers_text(&first.peers)
         ));
     }
-    Decision::Adopt(founding.clone())
+    Decision::Adopt(bootstrap.clone())
 }
 
 /// Whether the nodes that are in both lists of peers have the same addresses there.
@@ -136,8 +138,8 @@ fn has_same_addresses(one: &NodeStatus, other: &NodeStatus) -> bool {
     one.peers.iter().all(|(id, address)| other.peers.get(id).is_none_or(|it| it == address))
 }
 
-/// Why no cluster can be founded with a peer that is not a member of one.
-fn obstacle_to_founding(own: &NodeStatus, peer: &NodeStatus) -> Option<String> {
+/// Why no cluster can be bootstrapped with a peer that is not a member of one.
+fn obstacle_to_bootstrap(own: &NodeStatus, peer: &NodeStatus) -> Option<String> {
     if peer.state == DirectoryState::Saving {
         return Some(format!("node {} is writing its cluster id to its disk", peer.node));
     }
@@ -160,7 +162,8 @@ fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStat
 
     // Other nodes may have joined it before it lost its disk or was restored.
     if nodes.len() == 1 {
-        let reason = "it has no peers, and a single node founds a cluster only when it is told to";
+        let reason =
+            "it has no peers, and a single node bootstraps a cluster only when it is told to";
         return Decision::Wait(reason.to_owned());
     }
 
@@ -183,17 +186,18 @@ fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStat
     }
 
     // An empty voter could help to elect a leader without the restored data.
-    let founders = if restored.is_empty() { empty } else { restored };
-    let founder = |node: &&NodeStatus| {
+    let initial_voters = if restored.is_empty() { empty } else { restored };
+    let initial_voter = |node: &&NodeStatus| {
         Some((node.node, (own.peers.get(&node.node)?.clone(), node.directory)))
     };
-    let founders: Founders = founders.iter().filter_map(founder).collect();
-    match founders.keys().next() {
-        Some(lowest) if *lowest == own.node => {
-            Decision::Found(Founding { cluster_id: cluster_id.to_owned(), founders })
-        }
+    let initial_voters: InitialVoters = initial_voters.iter().filter_map(initial_voter).collect();
+    match initial_voters.keys().next() {
+        Some(lowest) if *lowest == own.node => Decision::Bootstrap(ClusterBootstrap {
+            cluster_id: cluster_id.to_owned(),
+            initial_voters,
+        }),
         Some(lowest) => Decision::Wait(format!(
-            "node {lowest} has the lowest id, but has not founded the cluster yet; see its log"
+            "node {lowest} has the lowest id, but has not bootstrapped the cluster yet; see its log"
         )),
         None => Decision::Wait("it is not among its own peers".to_owned()),
     }

@@ -1,14 +1,15 @@
 //! Controllers and brokers that start with empty directories.
 
-use quorate::ControllerSpec;
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka::{AuthorizerConfig, Principal};
-use quorate::node::founding::{Answer, StatusRequest};
+use quorate::metadata::MetadataImage;
+use quorate::node::bootstrap::{Answer, StatusRequest};
 use quorate::runtime::StartError;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret};
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
+use quorate::{ControllerSpec, DirectoryError, StartMode};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -24,8 +25,8 @@ fn start(
     id: i32,
     parent: &Path,
 ) -> JoinHandle<Result<RunningNode, StartError>> {
-    let spec = ControllerSpec::from_addresses(NodeId(id), log_dir(parent, id), addresses).unwrap();
-    runtime.spawn(spec.found_or_join())
+    let spec = ControllerSpec::new(NodeId(id), log_dir(parent, id), addresses).unwrap();
+    runtime.spawn(start_and_join(spec))
 }
 
 fn wait_for_start<T>(
@@ -42,9 +43,9 @@ fn start_worker(
     id: i32,
     directory: &Path,
 ) -> JoinHandle<Result<RunningBroker, StartError>> {
-    let mut spec = BrokerSpec::from_addresses(NodeId(id), directory, addresses).unwrap();
+    let mut spec = BrokerSpec::new(NodeId(id), directory, addresses).unwrap();
     spec.heartbeat_interval = Duration::from_millis(50);
-    runtime.spawn(spec.storage(TestStorage::default()).start())
+    runtime.spawn(spec.with_storage(TestStorage::default()).start())
 }
 
 fn cluster_id(directory: &Path) -> String {
@@ -52,7 +53,7 @@ fn cluster_id(directory: &Path) -> String {
 }
 
 #[test]
-fn empty_controllers_found_one_cluster_which_brokers_and_emptied_controllers_join() {
+fn empty_controllers_bootstrap_one_cluster_which_brokers_and_emptied_controllers_join() {
     let (runtime, addresses) = (Runtime::new().unwrap(), free_addresses());
     let data = tempfile::tempdir().unwrap();
     let (parent, worker_dir) = (data.path(), data.path().join("worker"));
@@ -62,17 +63,16 @@ fn empty_controllers_found_one_cluster_which_brokers_and_emptied_controllers_joi
     let starting = [1, 2, 3].map(|id| start(&runtime, &addresses, id, parent));
     let [first, _second, _third] = starting.map(|it| wait_for_start(&runtime, it).unwrap());
     let _worker = wait_for_start(&runtime, worker).unwrap();
-    let founded = cluster_id(&worker_dir);
-    assert!([1, 2, 3].iter().all(|id| cluster_id(&log_dir(parent, *id)) == founded));
+    let bootstrapped = cluster_id(&worker_dir);
+    assert!([1, 2, 3].iter().all(|id| cluster_id(&log_dir(parent, *id)) == bootstrapped));
 
-    // The controller that has founded the cluster loses its disk.
+    // The controller that has bootstrapped the cluster loses its disk.
     first.crash();
     std::fs::remove_dir_all(log_dir(parent, 1)).unwrap();
     let first = wait_for_start(&runtime, start(&runtime, &addresses, 1, parent)).unwrap();
-    assert_eq!(cluster_id(&log_dir(parent, 1)), founded);
-    let knows_worker = |node: &RunningNode| {
-        node.published().get().is_some_and(|it| it.image.broker(NodeId(1)).is_some())
-    };
+    assert_eq!(cluster_id(&log_dir(parent, 1)), bootstrapped);
+    let knows_worker =
+        |node: &RunningNode| node.metadata().is_some_and(|it| it.image.broker(NodeId(1)).is_some());
     assert!(eventually(|| knows_worker(&first)));
 
     // A broker must not use its directory, but the controller itself starts again.
@@ -87,7 +87,7 @@ fn empty_controllers_found_one_cluster_which_brokers_and_emptied_controllers_joi
 #[test]
 fn a_controller_refuses_wrong_addresses_and_a_directory_that_was_formatted_in_another_way() {
     let error = |id, addresses| {
-        ControllerSpec::from_addresses(NodeId(id), "unused", addresses).unwrap_err().to_string()
+        ControllerSpec::new(NodeId(id), "unused", addresses).unwrap_err().to_string()
     };
     assert!(error(3, "a:1,b:1").contains("those of controllers 1 to 2"));
     assert!(error(1, "a:1,a:1").contains("the same address"));
@@ -96,7 +96,7 @@ fn a_controller_refuses_wrong_addresses_and_a_directory_that_was_formatted_in_an
     let data = tempfile::tempdir().unwrap();
     let alone = addresses.split(',').next().unwrap();
     let refused = wait_for_start(&runtime, start(&runtime, alone, 1, data.path()));
-    assert!(refused.err().unwrap().to_string().contains("two or more controllers"));
+    assert!(matches!(refused, Err(StartError::Directory(DirectoryError::EmptyAndAlone { .. }))));
     assert!(!log_dir(data.path(), 1).exists());
 
     format_directory(log_dir(data.path(), 2), 2);
@@ -113,10 +113,10 @@ fn a_new_worker_with_a_cluster_id_starts_only_in_that_cluster() {
 
     let directory = data.path().join("worker");
     let start_worker = |cluster_id: &str| {
-        let mut spec = BrokerSpec::from_addresses(NodeId(1), &directory, &addresses).unwrap();
+        let mut spec = BrokerSpec::new(NodeId(1), &directory, &addresses).unwrap();
         spec.cluster_id = cluster_id.to_owned();
         spec.heartbeat_interval = Duration::from_millis(50);
-        wait_for_start(&runtime, runtime.spawn(spec.storage(TestStorage::default()).start()))
+        wait_for_start(&runtime, runtime.spawn(spec.with_storage(TestStorage::default()).start()))
     };
 
     // A typing error must not format the directory.
@@ -129,6 +129,71 @@ fn a_new_worker_with_a_cluster_id_starts_only_in_that_cluster() {
     assert_eq!(cluster_id(&directory), real);
 }
 
+#[tokio::test]
+async fn a_standalone_controller_keeps_its_cluster_and_its_worker_sees_changes() {
+    let data = tempfile::tempdir().unwrap();
+    let start =
+        || ControllerSpec::standalone(data.path().join("1"), "127.0.0.1:0").unwrap().start();
+    let first = start().await.unwrap();
+    let (id, address) = (first.cluster_id().unwrap().to_owned(), first.address().to_string());
+
+    let spec = BrokerSpec::new(NodeId(1), data.path().join("worker"), &address).unwrap();
+    let spec = spec.with_heartbeat_interval(Duration::from_millis(50));
+    let worker = spec.with_storage(TestStorage::default()).start().await.unwrap();
+    let mut changes = worker.watch();
+    assert!(changes.next().await.unwrap().image.broker(NodeId(1)).is_some());
+
+    let client = quorate::client::Client::connect(&address).await.unwrap();
+    client.send_to_controller(&set_config_request("1")).await.unwrap();
+    let has_config =
+        |image: &MetadataImage| image.configs().cluster_config("log.retention.ms").is_some();
+    while !has_config(&changes.next().await.unwrap().image) {}
+
+    worker.shutdown().await.unwrap();
+    while changes.next().await.is_some() {}
+    first.shutdown().await.unwrap();
+
+    let second = start().await.unwrap();
+    assert_eq!(second.cluster_id(), Some(&*id));
+    let mut changes = second.watch();
+    while !has_config(&changes.next().await.unwrap().image) {}
+    second.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_controller_that_only_joins_bootstraps_nothing_and_a_standalone_one_is_not_joined() {
+    let data = tempfile::tempdir().unwrap();
+    let addresses = free_addresses();
+    let spec = |id, addresses: &str, mode| {
+        let spec = ControllerSpec::new(NodeId(id), log_dir(data.path(), id), addresses);
+        spec.unwrap().with_start_mode(mode)
+    };
+
+    // The lowest id would bootstrap.
+    let first = spec(1, &addresses, StartMode::JoinOnly).start().await.unwrap();
+    let second = spec(2, &addresses, StartMode::default()).start().await.unwrap();
+    let third = spec(3, &addresses, StartMode::default()).start().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!([&first, &second, &third].iter().all(|it| it.cluster_id().is_none()));
+    first.shutdown().await.unwrap();
+
+    let alone = addresses.split(',').next().unwrap();
+    let first = spec(1, alone, StartMode::Standalone).start().await.unwrap();
+    first.watch().next().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!((second.cluster_id(), third.cluster_id()), (None, None));
+    first.shutdown().await.unwrap();
+
+    // In the default mode the cluster grows.
+    let first = spec(1, &addresses, StartMode::default()).start().await.unwrap();
+    for other in [second, third] {
+        other.watch().next().await.unwrap();
+        assert_eq!(other.cluster_id(), first.cluster_id());
+        other.shutdown().await.unwrap();
+    }
+    first.shutdown().await.unwrap();
+}
+
 /// A controller whose listener requires a login. The user `controller` is a super user, and `guest` has no permission.
 fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
     let users = ["controller", "guest"].map(|user| (user.to_owned(), Secret::new("secret")));
@@ -136,8 +201,7 @@ fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
     let scram = MechanismConfig { users: [].into(), session_lifetime: None };
     let mechanisms = [(Mechanism::Plain, plain), (Mechanism::Scram(ScramHash::Sha256), scram)];
 
-    let mut spec =
-        ControllerSpec::from_addresses(NodeId(id), log_dir(parent, id), addresses).unwrap();
+    let mut spec = ControllerSpec::new(NodeId(id), log_dir(parent, id), addresses).unwrap();
     spec.listeners[0].security.sasl =
         Some(SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO });
     spec.client_security.credentials =
@@ -159,7 +223,7 @@ fn tells_status(address: &str, credentials: Option<Credentials>) -> Result<bool,
 fn a_cluster_starts_under_sasl_and_tells_its_status_only_after_the_login() {
     let (runtime, addresses) = (Runtime::new().unwrap(), free_addresses());
     let data = tempfile::tempdir().unwrap();
-    let start = |id| runtime.spawn(sasl_controller(&addresses, id, data.path()).found_or_join());
+    let start = |id| runtime.spawn(start_and_join(sasl_controller(&addresses, id, data.path())));
     let address = addresses.split(',').next().unwrap();
     let log_in = |mechanism, user, password| {
         tells_status(address, Some(Credentials::new(mechanism, user, password)))
@@ -179,7 +243,7 @@ fn a_cluster_starts_under_sasl_and_tells_its_status_only_after_the_login() {
 
     let [first, _second, third] =
         [first, start(2), start(3)].map(|it| wait_for_start(&runtime, it).unwrap());
-    assert!(eventually(|| first.published().get().is_some()));
+    assert!(eventually(|| first.metadata().is_some()));
     assert!(!tells_status(address, None).unwrap());
     assert!(!log_in(Mechanism::Plain, "guest", "secret").unwrap());
     assert!(log_in(Mechanism::Plain, "controller", "secret").unwrap());

@@ -1,23 +1,23 @@
 //! Logs the events of a node. A separate thread formats the lines, since the node must not wait for that. The
 //! rate of events that clients can cause is limited.
 
+use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::Context;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
-use quorate::OnEvent;
-use quorate::kafka_node::events::KafkaEvent;
-use quorate::node::events::{ConnectionErrorKind, NodeEvent};
-use quorate::node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
-use quorate::runtime::Clock;
-use quorate::types::NodeId;
-use tracing::{Level, debug, enabled, error, info, warn};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::events::{ConnectionErrorKind, NodeEvent};
+use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
+use quorate_runtime::Clock;
+use quorate_types::NodeId;
+use tracing::{Level, debug, enabled, error, error_span, info, warn};
 
 use super::audit_log::AuditLog;
-use super::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
+use crate::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
+use crate::nodes::running_node::OnEvent;
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
 const TOPIC_LINES_MAX: usize = 4;
@@ -31,32 +31,32 @@ pub(super) const COLLECT_TIME: Duration = Duration::from_millis(1);
 
 /// Returns a function that logs events, and the thread that writes them. The thread ends when the function is
 /// dropped and all events are written.
-pub fn start_event_log(clock: Clock) -> anyhow::Result<(OnEvent, JoinHandle<()>)> {
+pub(super) fn start_event_log(node: NodeId, clock: Clock) -> io::Result<(OnEvent, JoinHandle<()>)> {
     let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
     let limiter = Arc::new(Mutex::new(EventRateLimiter::new(event_kind)));
     let writer_limiter = limiter.clone();
-    let (audit_log, audit_writer) = AuditLog::start(clock)?;
+    // It tells the controllers of a process apart. With this level it is enabled whenever a line is.
+    let span = error_span!("controller", id = node.0);
+    let (audit_log, audit_writer) = AuditLog::start(span.clone(), clock)?;
 
-    let writer = thread::Builder::new()
-        .name("events".into())
-        .spawn(move || {
-            loop {
-                match events.recv_timeout(SUPPRESSED_EVENTS_INTERVAL) {
-                    Ok(first) => log_queued_events(first, &events),
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
-                }
-                let mut limiter = writer_limiter.lock();
-                let suppressed = limiter.take_suppressed_events(clock.mono());
-                drop(limiter);
-                for (last, count) in &suppressed {
-                    log_suppressed_events(last, *count);
-                }
+    let writer = thread::Builder::new().name("events".into()).spawn(move || {
+        let _entered = span.enter();
+        loop {
+            match events.recv_timeout(SUPPRESSED_EVENTS_INTERVAL) {
+                Ok(first) => log_queued_events(first, &events),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
             }
-            // A panic was logged already.
-            let _ = audit_writer.join();
-        })
-        .context("cannot start a thread")?;
+            let mut limiter = writer_limiter.lock();
+            let suppressed = limiter.take_suppressed_events(clock.mono());
+            drop(limiter);
+            for (last, count) in &suppressed {
+                log_suppressed_events(last, *count);
+            }
+        }
+        // A panic was logged already.
+        let _ = audit_writer.join();
+    })?;
 
     let mut together = Vec::new();
     let on_event = move |event: KafkaEvent| {
@@ -301,11 +301,11 @@ mod tests {
 
     #[test]
     fn all_events_are_documented() {
-        let document = include_str!("../../../../docs/operations/logging.md");
+        let document = include_str!("../../../../../docs/operations/logging.md");
         let source = concat!(
             include_str!("event_log.rs"),
             include_str!("audit_log.rs"),
-            include_str!("certificates.rs")
+            include_str!("certificates/mod.rs")
         );
         let names = source.split("event = \"").skip(1);
         let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();

@@ -1,4 +1,4 @@
-//! The founding of a cluster as a file, and the status of a node as a message.
+//! The bootstrap of a cluster as a file, and the status of a node as a message.
 //!
 //! The request and the status are tagged fields of ApiVersions. Every node handles that request before it knows its
 //! cluster, and Kafka's own nodes ignore the field. ApiVersions needs no login, so a listener with SASL adds the status
@@ -23,28 +23,30 @@ use quorate_types::{
 use crate::io::Address;
 use crate::quorum::KRAFT_VERSIONS;
 
-/// The file with the founders, beside `meta.properties`.
-pub(crate) const FOUNDERS_FILE: &str = "founders";
+/// The file with the initial voters, beside `meta.properties`.
+pub(crate) const INITIAL_VOTERS_FILE: &str = "initial-voters";
 
 /// The maximum size of the file. The voters of a status need less than three times their bytes as text.
 const BYTES_MAX: usize = 3 * BootstrapStatusResponse::BYTES_MAX;
 
 /// The first voters of a cluster, each with its address and its directory.
-pub type Founders = BTreeMap<NodeId, (Address, DirectoryId)>;
+pub type InitialVoters = BTreeMap<NodeId, (Address, DirectoryId)>;
 
 /// How a cluster began. It never changes, and every member has a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Founding {
+pub struct ClusterBootstrap {
     /// The id of the cluster.
     pub cluster_id: String,
     /// The first voters. Empty if the cluster was formatted or recovered, so that only its log has them.
-    pub founders: Founders,
+    pub initial_voters: InitialVoters,
 }
 
-impl Founding {
+impl ClusterBootstrap {
     /// Whether this node with this directory is one of the first voters.
-    pub fn has_founder(&self, key: ReplicaKey) -> bool {
-        self.founders.get(&key.id).is_some_and(|(_, directory)| Some(*directory) == key.directory)
+    pub fn has_initial_voter(&self, key: ReplicaKey) -> bool {
+        self.initial_voters
+            .get(&key.id)
+            .is_some_and(|(_, directory)| Some(*directory) == key.directory)
     }
 
     /// Makes the log directory of `owner` a member of the cluster. It is one as soon as `meta.properties` has the
@@ -59,8 +61,8 @@ impl Founding {
         owner: ReplicaKey,
         at: WallTime,
     ) -> Result<(), StorageError> {
-        let path = log_dir.join(FOUNDERS_FILE);
-        let text = founders_text(&self.founders) + "\n";
+        let path = log_dir.join(INITIAL_VOTERS_FILE);
+        let text = initial_voters_text(&self.initial_voters) + "\n";
         replace_file(vfs, &path, text.as_bytes()).map_err(io_error("write", &path))?;
 
         let properties = MetaProperties {
@@ -71,15 +73,21 @@ impl Founding {
         properties.write(vfs, log_dir, at)
     }
 
-    /// Reads the founding from a log directory whose `meta.properties` has this cluster id.
+    /// Reads the bootstrap from a log directory whose `meta.properties` has this cluster id.
     ///
     /// # Errors
     /// If the file is missing or invalid.
-    pub fn read(vfs: &dyn Vfs, log_dir: &Path, cluster_id: &str) -> Result<Founding, StorageError> {
-        let path = log_dir.join(FOUNDERS_FILE);
+    pub fn read(
+        vfs: &dyn Vfs,
+        log_dir: &Path,
+        cluster_id: &str,
+    ) -> Result<ClusterBootstrap, StorageError> {
+        let path = log_dir.join(INITIAL_VOTERS_FILE);
         let bytes = vfs.read_all(&path, BYTES_MAX as u64).map_err(io_error("read", &path))?;
-        match str::from_utf8(&bytes).ok().and_then(parse_founders) {
-            Some(founders) => Ok(Founding { cluster_id: cluster_id.to_owned(), founders }),
+        match str::from_utf8(&bytes).ok().and_then(parse_initial_voters) {
+            Some(initial_voters) => {
+                Ok(ClusterBootstrap { cluster_id: cluster_id.to_owned(), initial_voters })
+            }
             None => {
                 let error = ParseError::Syntax("list of ID@HOST:PORT:DIRECTORY");
                 Err(StorageError::Parse { path, error })
@@ -87,7 +95,7 @@ impl Founding {
         }
     }
 
-    /// Adds the first voters to the recovered state of a founder, as if it had been formatted with them. The first
+    /// Adds the first voters to the recovered state of an initial voter, as if it had been formatted with them. The first
     /// leader writes them to the log, where other members find them. `listener` is the name of their listener.
     pub fn add_initial_voters(
         &self,
@@ -101,11 +109,11 @@ impl Founding {
         let is_replaced = log.control_records.iter().any(|(offset, record)| {
             *offset < snapshot_end && matches!(record, ControlRecord::Voters(_))
         });
-        if is_replaced || !self.has_founder(local) {
+        if is_replaced || !self.has_initial_voter(local) {
             return;
         }
 
-        let voters = self.founders.iter().map(|(id, (address, directory))| {
+        let voters = self.initial_voters.iter().map(|(id, (address, directory))| {
             let Address { host, port } = address.clone();
             let endpoints = vec![Endpoint { name: listener.to_owned(), host, port }];
             (*id, Voter { directory: Some(*directory), endpoints, kraft_versions: KRAFT_VERSIONS })
@@ -128,21 +136,21 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> S
 pub enum DirectoryState {
     /// Only its directory id.
     Empty,
-    /// The data of a backup, from which no cluster has been founded yet.
+    /// The data of a backup, from which no cluster has been bootstrapped yet.
     Restored {
         /// Identifies the content of the backup.
         backup: String,
     },
-    /// The node is writing a founding, which may or may not become durable.
+    /// The node is writing a bootstrap, which may or may not become durable.
     Saving,
-    /// The founding of its cluster, and any number of records.
-    Member(Founding),
+    /// The bootstrap of its cluster, and any number of records.
+    Member(ClusterBootstrap),
 }
 
 /// Who a node is, and what it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// What all nodes of the cluster have in common before it is founded, such as the name of their state machine.
+    /// What all nodes of the cluster have in common before it is bootstrapped, such as the name of their state machine.
     pub name: String,
     /// The node.
     pub node: NodeId,
@@ -160,10 +168,10 @@ impl NodeStatus {
         ReplicaKey::new(self.node, Some(self.directory))
     }
 
-    /// The founding of its cluster, if the node is a member of one.
-    pub fn founding(&self) -> Option<&Founding> {
+    /// The bootstrap of its cluster, if the node is a member of one.
+    pub fn bootstrap(&self) -> Option<&ClusterBootstrap> {
         match &self.state {
-            DirectoryState::Member(founding) => Some(founding),
+            DirectoryState::Member(bootstrap) => Some(bootstrap),
             _ => None,
         }
     }
@@ -197,9 +205,9 @@ impl NodeStatus {
                 BootstrapStatusResponse::RESTORED
             }
             DirectoryState::Saving => BootstrapStatusResponse::SAVING,
-            DirectoryState::Member(founding) => {
-                message.cluster_id = founding.cluster_id.clone();
-                for (id, (address, directory)) in &founding.founders {
+            DirectoryState::Member(bootstrap) => {
+                message.cluster_id = bootstrap.cluster_id.clone();
+                for (id, (address, directory)) in &bootstrap.initial_voters {
                     let voter =
                         BootstrapPeer { directory_id: directory.0, ..peer_to_wire(*id, address) };
                     message.initial_voters.push(voter);
@@ -228,9 +236,9 @@ impl NodeStatus {
                 DirectoryState::Restored { backup: message.backup }
             }
             BootstrapStatusResponse::SAVING => DirectoryState::Saving,
-            BootstrapStatusResponse::MEMBER => DirectoryState::Member(Founding {
+            BootstrapStatusResponse::MEMBER => DirectoryState::Member(ClusterBootstrap {
                 cluster_id: message.cluster_id,
-                founders: message
+                initial_voters: message
                     .initial_voters
                     .iter()
                     .map(initial_voter)
@@ -253,7 +261,7 @@ impl NodeStatus {
 /// Requests the [`NodeStatus`] of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StatusRequest {
-    /// Whether the sender founds a cluster if all answers are as in its previous round.
+    /// Whether the sender bootstraps a cluster if all answers are as in its previous round.
     pub is_confirmation: bool,
 }
 
@@ -316,19 +324,20 @@ fn parse_peer(text: &str) -> Option<(NodeId, Address)> {
 }
 
 /// `ID@HOST:PORT:DIRECTORY`, separated by commas, like Kafka's `--initial-controllers`.
-fn founders_text(founders: &Founders) -> String {
-    let founders =
-        founders.iter().map(|(id, (address, directory))| format!("{id}@{address}:{directory}"));
-    founders.collect::<Vec<_>>().join(",")
+fn initial_voters_text(initial_voters: &InitialVoters) -> String {
+    let initial_voters = initial_voters
+        .iter()
+        .map(|(id, (address, directory))| format!("{id}@{address}:{directory}"));
+    initial_voters.collect::<Vec<_>>().join(",")
 }
 
-fn parse_founders(text: &str) -> Option<Founders> {
-    let founder = |text: &str| {
+fn parse_initial_voters(text: &str) -> Option<InitialVoters> {
+    let initial_voter = |text: &str| {
         let (peer, directory) = text.rsplit_once(':')?;
         let (id, address) = parse_peer(peer)?;
         Some((id, (address, valid_directory(directory.parse().ok()?)?)))
     };
-    text.trim().split_terminator(',').map(founder).collect()
+    text.trim().split_terminator(',').map(initial_voter).collect()
 }
 
 fn valid_directory(id: Uuid) -> Option<DirectoryId> {

@@ -1,12 +1,12 @@
-//! The rule for founding: each row of its table, and foundings with crashes and lost disks at random moments.
+//! The rule for bootstrap: each row of its table, and bootstraps with crashes and lost disks at random moments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_node::founding::{
-    Answer, DirectoryState, Discovery, DiscoveryNode, DiscoveryOutput, Founding, NodeStatus,
-    StatusRequest,
+use quorate_node::bootstrap::{
+    Answer, ClusterBootstrap, DirectoryState, Discovery, DiscoveryNode, DiscoveryOutput,
+    NodeStatus, StatusRequest,
 };
 use quorate_node::io::{AcceptedPeer, Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_protocol::codec::RawTaggedField;
@@ -39,14 +39,15 @@ fn restored(id: i32, backup: &str) -> NodeStatus {
     node(id, DirectoryState::Restored { backup: backup.into() })
 }
 
-fn founding(cluster_id: &str, founders: &[i32]) -> Founding {
-    let founders = founders.iter().map(|id| (NodeId(*id), (address(*id), directory(*id))));
-    Founding { cluster_id: cluster_id.into(), founders: founders.collect() }
+fn bootstrap(cluster_id: &str, initial_voters: &[i32]) -> ClusterBootstrap {
+    let initial_voters =
+        initial_voters.iter().map(|id| (NodeId(*id), (address(*id), directory(*id))));
+    ClusterBootstrap { cluster_id: cluster_id.into(), initial_voters: initial_voters.collect() }
 }
 
-/// A member of a cluster that it has founded alone.
+/// A member of a cluster that it has bootstrapped alone.
 fn member(id: i32, cluster_id: &str) -> NodeStatus {
-    node(id, DirectoryState::Member(founding(cluster_id, &[id])))
+    node(id, DirectoryState::Member(bootstrap(cluster_id, &[id])))
 }
 
 /// Changes the address of node 1 in the list of a node.
@@ -62,12 +63,12 @@ fn answer(status: &NodeStatus) -> Answer {
     Answer::from_response(&response)
 }
 
-/// The founding that a node saves, or its first warning. `peers` run at the addresses of these ids.
+/// The bootstrap that a node saves, or its first warning. `peers` run at the addresses of these ids.
 fn outcome_with_id(
     own: NodeStatus,
     new_cluster_id: Option<&str>,
     peers: &[(i32, NodeStatus)],
-) -> Result<Founding, String> {
+) -> Result<ClusterBootstrap, String> {
     let mut now = MonoTime::ZERO;
     let mut discovery = Discovery::new(own, new_cluster_id.map(str::to_owned), now);
     loop {
@@ -76,7 +77,7 @@ fn outcome_with_id(
                 let peer = peers.iter().find(|(at, _)| address(*at) == to);
                 discovery.on_answer(now, id, peer.map_or(Answer::Silent, |(_, it)| answer(it)));
             }
-            Some(DiscoveryOutput::Save(founding)) => return Ok(founding),
+            Some(DiscoveryOutput::Save(bootstrap)) => return Ok(bootstrap),
             Some(DiscoveryOutput::Warning(text)) => return Err(text),
             None => {
                 now = discovery.deadline().expect("a next round");
@@ -86,20 +87,20 @@ fn outcome_with_id(
     }
 }
 
-fn outcome(own: NodeStatus, peers: &[NodeStatus]) -> Result<Founding, String> {
+fn outcome(own: NodeStatus, peers: &[NodeStatus]) -> Result<ClusterBootstrap, String> {
     let peers: Vec<_> = peers.iter().map(|peer| (peer.node.0, peer.clone())).collect();
     outcome_with_id(own, Some("new"), &peers)
 }
 
 #[track_caller]
-fn assert_waits(outcome: Result<Founding, String>, reason: &str) {
+fn assert_waits(outcome: Result<ClusterBootstrap, String>, reason: &str) {
     let warning = outcome.unwrap_err();
     assert!(warning.contains(reason), "{warning}");
 }
 
 #[test]
-fn the_lowest_id_founds_when_all_are_empty() {
-    assert_eq!(outcome(empty(1), &[empty(2), empty(3)]), Ok(founding("new", &[1, 2, 3])));
+fn the_lowest_id_bootstraps_when_all_are_empty() {
+    assert_eq!(outcome(empty(1), &[empty(2), empty(3)]), Ok(bootstrap("new", &[1, 2, 3])));
     assert_waits(outcome(empty(2), &[empty(1), empty(3)]), "node 1 has the lowest id");
 }
 
@@ -112,7 +113,7 @@ fn a_node_waits_for_every_initial_voter_and_names_it() {
 }
 
 #[test]
-fn a_single_node_and_a_joining_node_found_nothing() {
+fn a_single_node_and_a_joining_node_bootstrap_nothing() {
     for status in [empty(1), restored(1, "monday")] {
         let alone = NodeStatus { peers: [(NodeId(1), address(1))].into(), ..status };
         assert_waits(outcome(alone, &[]), "only when it is told to");
@@ -123,11 +124,11 @@ fn a_single_node_and_a_joining_node_found_nothing() {
 
 #[test]
 fn one_member_is_enough_to_join() {
-    assert_eq!(outcome(empty(1), &[member(3, "old")]), Ok(founding("old", &[3])));
+    assert_eq!(outcome(empty(1), &[member(3, "old")]), Ok(bootstrap("old", &[3])));
 
     // It was started alone, and the others with the whole list.
     let alone = NodeStatus { peers: [(NodeId(3), address(3))].into(), ..member(3, "old") };
-    assert_eq!(outcome(empty(1), &[empty(2), alone]), Ok(founding("old", &[3])));
+    assert_eq!(outcome(empty(1), &[empty(2), alone]), Ok(bootstrap("old", &[3])));
 }
 
 #[test]
@@ -144,13 +145,13 @@ fn answers_of_other_nodes_or_programs_do_not_count() {
 }
 
 #[test]
-fn a_node_does_not_choose_between_clusters_unless_it_is_a_founder() {
+fn a_node_does_not_choose_between_clusters_unless_it_is_an_initial_voter() {
     let both = "node 2 belongs to the cluster \"a\", but node 3 to \"b\"";
     assert_waits(outcome(empty(1), &[member(2, "a"), member(3, "b")]), both);
 
-    let ours = founding("b", &[1, 3]);
-    let founder = node(3, DirectoryState::Member(ours.clone()));
-    assert_eq!(outcome(empty(1), &[member(2, "a"), founder]), Ok(ours));
+    let ours = bootstrap("b", &[1, 3]);
+    let initial_voter = node(3, DirectoryState::Member(ours.clone()));
+    assert_eq!(outcome(empty(1), &[member(2, "a"), initial_voter]), Ok(ours));
 }
 
 #[test]
@@ -159,13 +160,13 @@ fn members_with_other_addresses_are_believed_only_as_a_majority() {
     assert_waits(outcome(empty(1), std::slice::from_ref(&stranger)), "but has the peers");
 
     let second = NodeStatus { node: NodeId(2), ..stranger.clone() };
-    assert_eq!(outcome(empty(1), &[second, stranger]), Ok(founding("other", &[3])));
+    assert_eq!(outcome(empty(1), &[second, stranger]), Ok(bootstrap("other", &[3])));
 }
 
 #[test]
-fn a_majority_that_was_restored_from_one_backup_founds_without_the_empty_nodes() {
-    let founded = outcome(restored(2, "monday"), &[empty(1), restored(3, "monday")]);
-    assert_eq!(founded, Ok(founding("new", &[2, 3])));
+fn a_majority_that_was_restored_from_one_backup_bootstraps_without_the_empty_nodes() {
+    let bootstrapped = outcome(restored(2, "monday"), &[empty(1), restored(3, "monday")]);
+    assert_eq!(bootstrapped, Ok(bootstrap("new", &[2, 3])));
     let waiting = outcome(empty(1), &[restored(2, "monday"), restored(3, "monday")]);
     assert_waits(waiting, "node 2 has the lowest id");
 
@@ -174,29 +175,29 @@ fn a_majority_that_was_restored_from_one_backup_founds_without_the_empty_nodes()
     let mixed = [restored(2, "monday"), restored(3, "friday")];
     assert_waits(outcome(restored(1, "monday"), &mixed), "the same backup");
     let with_old = [restored(2, "monday"), member(3, "old")];
-    assert_waits(outcome(restored(1, "monday"), &with_old), "founded without this directory");
+    assert_waits(outcome(restored(1, "monday"), &with_old), "bootstrapped without this directory");
 }
 
 #[test]
-fn requests_and_foundings_are_read_as_they_were_written() {
+fn requests_and_bootstraps_are_read_as_they_were_written() {
     for is_confirmation in [false, true] {
         let request = StatusRequest { is_confirmation };
         assert_eq!(StatusRequest::from_request(&request.to_request()), Some(request));
     }
     assert_eq!(StatusRequest::from_request(&ApiVersionsRequest::from_quorate()), None);
 
-    let (vfs, path, saved) = (MemVfs::default(), Path::new("/data"), founding("id", &[1, 2]));
+    let (vfs, path, saved) = (MemVfs::default(), Path::new("/data"), bootstrap("id", &[1, 2]));
     vfs.create_dir_all(path).unwrap();
     saved.save(&vfs, path, empty(3).key(), WallTime(0)).unwrap();
     assert_eq!(MetaProperties::read(&vfs, path).unwrap().cluster_id.as_deref(), Some("id"));
-    assert_eq!(Founding::read(&vfs, path, "id").unwrap(), saved);
+    assert_eq!(ClusterBootstrap::read(&vfs, path, "id").unwrap(), saved);
 }
 
 /// Something that happens later, in any order. `process` is the one that waits for it.
 enum Pending {
     Request { process: u64, id: u64, to: usize, request: StatusRequest },
     Answer { process: u64, id: u64, answer: Answer },
-    Save { process: u64, founding: Founding },
+    Save { process: u64, bootstrap: ClusterBootstrap },
 }
 
 struct Machine {
@@ -246,13 +247,13 @@ impl World {
                         let to = (1..=3).position(|id| address(id) == to).unwrap();
                         Pending::Request { process, id, to, request }
                     }
-                    DiscoveryOutput::Save(founding) => Pending::Save { process, founding },
+                    DiscoveryOutput::Save(bootstrap) => Pending::Save { process, bootstrap },
                     DiscoveryOutput::Warning(_) => continue,
                 });
             }
         }
 
-        // Mostly the newest event is next, so that others are overtaken by whole foundings.
+        // Mostly the newest event is next, so that others are overtaken by whole bootstraps.
         let count = self.pending.len();
         if count > 0 {
             let index = if self.rng.one_in(6) { self.rng.index(count) } else { count - 1 };
@@ -277,9 +278,9 @@ impl World {
                     machine.discovery.on_answer(self.now, id, answer);
                 }
             }
-            Pending::Save { process, founding } => {
+            Pending::Save { process, bootstrap } => {
                 if let Some(machine) = self.machines.iter_mut().find(|it| it.process == process) {
-                    machine.disk.state = DirectoryState::Member(founding);
+                    machine.disk.state = DirectoryState::Member(bootstrap);
                     machine.discovery.on_saved();
                 }
             }
@@ -289,7 +290,7 @@ impl World {
     /// The cluster ids on the disks, by the indexes of the machines.
     fn cluster_ids(&self) -> BTreeMap<usize, &str> {
         let disks = self.machines.iter().map(|machine| &machine.disk).enumerate();
-        disks.filter_map(|(index, disk)| Some((index, &*disk.founding()?.cluster_id))).collect()
+        disks.filter_map(|(index, disk)| Some((index, &*disk.bootstrap()?.cluster_id))).collect()
     }
 }
 
@@ -311,7 +312,7 @@ fn all_nodes_agree_although_any_of_them_crashes_or_loses_its_disk_at_any_moment(
                 continue;
             }
 
-            // Members lose their disks soon, so that foundings are cut short again and again.
+            // Members lose their disks soon, so that bootstraps are cut short again and again.
             let members: Vec<usize> = ids.into_keys().collect();
             for index in 0..3 {
                 if members.contains(&index) && world.rng.one_in(8) {

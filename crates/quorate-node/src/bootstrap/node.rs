@@ -19,7 +19,7 @@ use crate::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use crate::disk::{DiskDone, DiskJob, DiskWrite};
 use crate::events::NodeEvent;
 use crate::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
-use crate::metrics::{EventLoopMetrics, NodeMetrics};
+use crate::metrics::NodeMetrics;
 use crate::responder::Responder;
 use crate::sasl_logins::{LoginOutcome, SaslLogins};
 
@@ -32,10 +32,9 @@ const ENTRIES_MAX: usize = 100;
 /// The listener to which peers connect.
 const PEER_LISTENER_INDEX: usize = 0;
 
-/// A node that founds or finds its cluster. It does no I/O itself.
+/// A node that bootstraps or finds its cluster. It does no I/O itself.
 ///
-/// As a [`Node`] it stops when the founding is durable. A node that continues on the same connections calls
-/// [`discover`](Self::discover) in place of `drive`, and then [`hand_over`](Self::hand_over).
+/// A [`BootstrapNode`](super::BootstrapNode) runs it, and then the member on the same connections.
 pub struct DiscoveryNode {
     discovery: Discovery,
     api_versions: ApiVersionsResponse,
@@ -59,6 +58,14 @@ pub struct Handover {
     pub events: VecDeque<NodeEvent>,
     /// The outputs that have not been polled.
     pub outputs: VecDeque<NodeOutput>,
+}
+
+impl Handover {
+    /// Closes the accepted connections, for a member that cannot continue their logins. Their clients connect again.
+    pub fn close_connections(&mut self) {
+        self.connections.close_all();
+        self.connections.drain_outputs(&mut self.outputs);
+    }
 }
 
 impl DiscoveryNode {
@@ -99,7 +106,7 @@ impl DiscoveryNode {
     }
 
     /// Passes the answers of the peers to the discovery, and executes its outputs.
-    pub fn discover(&mut self, now: Now) {
+    fn discover(&mut self, now: Now) {
         if let Some((_, logins)) = &mut self.sasl {
             logins.respond_to_failed_logins(now.mono, &mut self.connections);
         }
@@ -130,7 +137,7 @@ impl DiscoveryNode {
     }
 
     /// Closes the connections to the peers, and gives up the accepted ones.
-    pub fn hand_over(&mut self, now: MonoTime) -> Handover {
+    pub(super) fn hand_over(&mut self, now: MonoTime) -> Handover {
         self.pool.close_all(now);
         self.collect_outputs();
         Handover {
@@ -142,7 +149,7 @@ impl DiscoveryNode {
     }
 
     /// Stops the node, with the reason if it has failed.
-    pub fn stop(&mut self, fault: Option<NodeFailure>) {
+    pub(super) fn stop(&mut self, fault: Option<NodeFailure>) {
         self.outputs.push_back(NodeOutput::Stopped { fault });
     }
 
@@ -217,9 +224,9 @@ impl DiscoveryNode {
                 let request = request.to_request().into();
                 self.pool.send_request(now.mono, &to, id, request, REQUEST_TIMEOUT);
             }
-            DiscoveryOutput::Save(founding) => {
+            DiscoveryOutput::Save(bootstrap) => {
                 let owner = self.status().key();
-                let op = DiskWrite::SaveFounding { founding, owner, at: now.wall };
+                let op = DiskWrite::SaveBootstrap { bootstrap, owner, at: now.wall };
                 self.outputs.push_back(NodeOutput::Disk(DiskJob::Write { seq: DiskSeq(0), op }));
             }
             DiscoveryOutput::Warning(text) => self.events.push_back(NodeEvent::Warning(text)),
@@ -268,7 +275,7 @@ impl Node for DiscoveryNode {
                 }
                 self.connections.remove_connection(conn);
             }
-            // The founding is the only write before Raft starts.
+            // The bootstrap is the only write before Raft starts.
             NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
             NodeInput::Disk(DiskDone::Failed { error, .. }) => {
                 self.stop(Some(NodeFailure::other(error)))
@@ -280,9 +287,6 @@ impl Node for DiscoveryNode {
 
     fn drive(&mut self, now: Now) {
         self.discover(now);
-        if self.status().founding().is_some() {
-            self.stop(None);
-        }
     }
 
     fn poll_event(&mut self) -> Option<NodeEvent> {
@@ -296,9 +300,5 @@ impl Node for DiscoveryNode {
     fn deadline(&self) -> Option<MonoTime> {
         let logins = self.sasl.as_ref().and_then(|(_, logins)| logins.deadline());
         [self.pool.deadline(), self.discovery.deadline(), logins].into_iter().flatten().min()
-    }
-
-    fn metrics(&self, _: Now, _: EventLoopMetrics) -> Option<NodeMetrics> {
-        Some(NodeMetrics::default())
     }
 }

@@ -6,21 +6,21 @@
 //! 3. Rejections have their own memory in the queue, also those of a request with changes, so they displace no change.
 //! 4. The levels at the end of a request decide whether it is logged, so a later change of a level erases no line.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::Context;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
-use quorate::kafka_node::audit::{AuditEntry, AuditEvent, AuditResult, RejectionLimiter};
-use quorate::protocol::messages::ApiKey;
-use quorate::runtime::Clock;
-use quorate::types::MonoTime;
-use tracing::{Level, enabled, info, warn};
+use quorate_kafka_node::audit::{AuditEntry, AuditEvent, AuditResult, RejectionLimiter};
+use quorate_protocol::messages::ApiKey;
+use quorate_runtime::Clock;
+use quorate_types::MonoTime;
+use tracing::{Level, Span, enabled, info, warn};
 
 use super::event_log::COLLECT_TIME;
-use super::loggers::{AUDIT, AUTHORIZER, CHANGES, MANAGER, REJECTIONS};
+use crate::loggers::{AUDIT, AUTHORIZER, CHANGES, MANAGER, REJECTIONS};
 
 /// The memory for changes that wait for the thread.
 const QUEUED_BYTES_FOR_CHANGES: usize = 64 << 20;
@@ -32,7 +32,7 @@ const QUEUED_BYTES_FOR_REJECTIONS: usize = 8 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The queue of the thread. The thread ends when this is dropped and all events are logged.
-pub struct AuditLog {
+pub(super) struct AuditLog {
     events: Sender<QueuedEvent>,
     counts: Arc<QueueCounts>,
 }
@@ -88,20 +88,24 @@ impl QueueCounts {
 
 impl AuditLog {
     /// Starts the thread.
-    pub fn start(clock: Clock) -> anyhow::Result<(AuditLog, JoinHandle<()>)> {
+    pub(super) fn start(span: Span, clock: Clock) -> io::Result<(AuditLog, JoinHandle<()>)> {
         let (events, queued) = crossbeam_channel::unbounded();
         let counts = Arc::new(QueueCounts::default());
         let log = AuditLog { events, counts: counts.clone() };
 
         let thread = thread::Builder::new()
             .name("audit".into())
-            .spawn(move || log_events(&queued, &counts, clock))
-            .context("cannot start a thread")?;
+            .spawn(move || span.in_scope(|| log_events(&queued, &counts, clock)))?;
         Ok((log, thread))
     }
 
     /// Queues an event. It does not wait.
-    pub fn push_event(&self, mut event: Box<AuditEvent>) {
+    pub(super) fn push_event(&self, mut event: Box<AuditEvent>) {
+        // Without a reader of the lines, the thread would decode the request in vain.
+        if !enabled!(target: CHANGES, Level::INFO) && !enabled!(target: REJECTIONS, Level::INFO) {
+            return;
+        }
+
         let is_authorizer_enabled = enabled!(target: AUTHORIZER, Level::INFO);
         let is_audit_enabled = match event.api {
             ApiKey::CallManager => enabled!(target: MANAGER, Level::INFO),

@@ -12,13 +12,11 @@ use quorate_protocol::codec::Message;
 use quorate_protocol::extensions::ServiceRequestData;
 use quorate_protocol::messages::EnvelopeRequest;
 use quorate_service::prelude::*;
-use quorate_service::{
-    DirectoryError, ReplicaOptions, StartError, backup_from_directory, found_alone, restore,
-};
+use quorate_service::{DirectoryError, StartError, backup_from_directory, restore};
 use quorate_types::ErrorCode;
 use tempfile::TempDir;
 
-use common::{Words, peers, read_words, start_replica};
+use common::{Words, bootstrap_alone, peers, read_words, start_replica};
 
 /// The warnings of all replicas in this process.
 static WARNINGS: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -84,39 +82,46 @@ async fn wait_for_voters(replica: &Service<Words>, count: usize) {
     tokio::time::timeout(Duration::from_secs(30), joined).await.unwrap();
 }
 
+async fn join(id: i32, directory: &Path, peers: &Peers) -> Result<Service<Words>, StartError> {
+    let spec = ServiceSpec::new(Words, NodeId(id), directory, peers);
+    spec.with_start_mode(StartMode::JoinOnly).start().await
+}
+
 fn directory_error<T>(result: Result<T, StartError>) -> DirectoryError {
     match result.err().expect("an error") {
-        StartError::Other(error) => *error.downcast().unwrap(),
+        StartError::Directory(error) => error,
         error => panic!("{error}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_began_alone_does_not_found_again_with_an_emptied_directory() {
+async fn a_replica_that_began_alone_does_not_bootstrap_again_with_an_emptied_directory() {
     let (directory, all) = (TempDir::new().unwrap(), peers(1..=3));
     let (alone, files) = (select(&all, &[1]), directory.path().join("1"));
-    found_alone::<Words>(&alone, &files).unwrap();
-    let first = Service::start(Words, 1, &files, &alone).await.unwrap();
+    bootstrap_alone(Words, &alone, &files).await;
+    let first = ServiceSpec::new(Words, NodeId(1), &files, &alone).start().await.unwrap();
     let mut others = Vec::new();
     for id in 2..=3 {
-        let (peer, files) = (select(&all, &[id]), directory.path().join(id.to_string()));
-        others.push(Service::join(Words, &peer, files, &alone).await.unwrap());
+        let files = directory.path().join(id.to_string());
+        others.push(join(id, &files, &select(&all, &[1, id as usize])).await.unwrap());
     }
     for replica in &others {
         wait_for_voters(replica, 3).await;
     }
     first.submit("alice".into()).await.unwrap();
     drop(first);
-    let again = directory_error(found_alone::<Words>(&alone, &files));
-    assert!(matches!(again, DirectoryError::AlreadyFounded { .. }), "{again}");
+    let bootstrapped = cluster_id(&files);
+    bootstrap_alone(Words, &alone, &files).await;
+    assert_eq!(cluster_id(&files), bootstrapped, "a member does not bootstrap again");
     fs::remove_dir_all(&files).unwrap();
 
-    let as_always = directory_error(Service::start(Words, 1, &files, &alone).await);
+    let as_always =
+        directory_error(ServiceSpec::new(Words, NodeId(1), &files, &alone).start().await);
     assert!(matches!(as_always, DirectoryError::EmptyAndAlone { .. }), "{as_always}");
     assert!(!files.exists(), "a refusal changes nothing");
 
     // The error says to add the others to the peers.
-    let first = Service::start(Words, 1, &files, &all).await.unwrap();
+    let first = ServiceSpec::new(Words, NodeId(1), &files, &all).start().await.unwrap();
     first.submit("bob".into()).await.unwrap();
     for replica in others.iter().chain([&first]) {
         assert_eq!(read_words(replica).await, ["alice", "bob"]);
@@ -124,28 +129,46 @@ async fn a_replica_that_began_alone_does_not_found_again_with_an_emptied_directo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_replica_neither_founds_alone_by_itself_nor_joins() {
+async fn a_standalone_replica_has_no_peers_and_cannot_be_joined() {
+    record_warnings();
+    let (directory, all) = (TempDir::new().unwrap(), peers(1..=2));
+    let (first_files, second_files) = (directory.path().join("1"), directory.path().join("2"));
+
+    let spec = ServiceSpec::new(Words, NodeId(1), &first_files, &all);
+    let refused = spec.with_start_mode(StartMode::Standalone).start().await;
+    assert!(matches!(refused, Err(StartError::InvalidConfig { .. })));
+    assert!(!first_files.exists(), "a refusal changes nothing");
+
+    let _first = start_replica(&directory, 1, &select(&all, &[1])).await;
+    let _second = join(2, &second_files, &all).await.unwrap();
+    wait_for_warning(&["runs standalone", &select(&all, &[1]).to_string()[2..]]).await;
+    assert_eq!(cluster_id(&second_files), "Words.empty");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_replica_neither_bootstraps_alone_by_itself_nor_joins() {
     let (old, new, all) = (TempDir::new().unwrap(), TempDir::new().unwrap(), peers(1..=2));
-    let (alone, joiner) = (select(&all, &[1]), select(&all, &[2]));
+    let alone = select(&all, &[1]);
     let backup = old.path().join("backup");
     let replica = start_replica(&old, 1, &alone).await;
     replica.submit("kept".into()).await.unwrap();
     replica.backup(&backup).await.unwrap();
     drop(replica);
     let (first_files, second_files) = (new.path().join("1"), new.path().join("2"));
-    restore::<Words>(&backup, 1, &first_files).unwrap();
-    restore::<Words>(&backup, 2, &second_files).unwrap();
+    restore::<Words>(&backup, NodeId(1), &first_files).unwrap();
+    restore::<Words>(&backup, NodeId(2), &second_files).unwrap();
 
-    let error = directory_error(Service::start(Words, 1, &first_files, &alone).await);
+    let error =
+        directory_error(ServiceSpec::new(Words, NodeId(1), &first_files, &alone).start().await);
     assert!(matches!(error, DirectoryError::RestoredAndAlone { .. }), "{error}");
-    let error = directory_error(Service::join(Words, &joiner, &second_files, &alone).await);
+    let error = directory_error(join(2, &second_files, &all).await);
     assert!(matches!(error, DirectoryError::RestoredAndJoining { .. }), "{error}");
 
-    // The errors say to found with the one, and to empty the other.
-    found_alone::<Words>(&alone, &first_files).unwrap();
-    let _first = Service::start(Words, 1, &first_files, &alone).await.unwrap();
+    // The errors say to bootstrap with the one, and to empty the other.
+    bootstrap_alone(Words, &alone, &first_files).await;
+    let _first = ServiceSpec::new(Words, NodeId(1), &first_files, &alone).start().await.unwrap();
     fs::remove_dir_all(&second_files).unwrap();
-    let second = Service::join(Words, &joiner, &second_files, &alone).await.unwrap();
+    let second = join(2, &second_files, &all).await.unwrap();
     assert_eq!(read_words(&second).await, ["kept"]);
 }
 
@@ -158,9 +181,9 @@ async fn a_second_process_that_advertises_the_address_of_a_replica_does_not_disp
     drop(replicas.pop());
 
     // It runs on another machine, and removes the entry of the replica that is down.
-    let options = ReplicaOptions::default().with_bind_address("127.0.0.1:0");
     let files = directory.path().join("second");
-    let _second = Service::start_with_options(Words, 3, files, &peers, options).await.unwrap();
+    let spec = ServiceSpec::new(Words, NodeId(3), files, &peers);
+    let _second = spec.with_bind_address("127.0.0.1:0").start().await.unwrap();
     wait_for_voters(&replicas[0], 2).await;
 
     let _third = start_replica(&directory, 3, &peers).await;
@@ -247,7 +270,7 @@ async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directori
     let (monday, friday) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     for (files, word) in [(&monday, "monday"), (&friday, "friday")] {
         for id in 1..=3 {
-            restore::<Words>(&backup, id, files.path().join(id.to_string())).unwrap();
+            restore::<Words>(&backup, NodeId(id), files.path().join(id.to_string())).unwrap();
         }
         let replicas = start_all(files, &peers).await;
         replicas[0].submit(word.into()).await.unwrap();
@@ -268,8 +291,8 @@ async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directori
     backup_from_directory::<Words>(monday.path().join("3"), &backup).unwrap();
     let copy = TempDir::new().unwrap();
     let alone = common::peers(1..=1);
-    restore::<Words>(&backup, 1, copy.path().join("1")).unwrap();
-    found_alone::<Words>(&alone, copy.path().join("1")).unwrap();
+    restore::<Words>(&backup, NodeId(1), copy.path().join("1")).unwrap();
+    bootstrap_alone(Words, &alone, &copy.path().join("1")).await;
     let copy = start_replica(&copy, 1, &alone).await;
     assert_eq!(read_words(&copy).await, ["kept", "monday"]);
 }
@@ -290,14 +313,15 @@ async fn a_directory_of_another_service_or_an_earlier_version_is_refused() {
         ("Words", "was written by an earlier version"),
     ] {
         fs::write(&path, properties.replace(&id, cluster_id)).unwrap();
-        let error = directory_error(Service::start(Words, 1, &files, &peers).await);
+        let error =
+            directory_error(ServiceSpec::new(Words, NodeId(1), &files, &peers).start().await);
         assert!(error.to_string().contains(reason), "{error}");
     }
 
     // The last error says to take a backup.
     let (new, backup) = (TempDir::new().unwrap(), directory.path().join("backup"));
     backup_from_directory::<Words>(&files, &backup).unwrap();
-    restore::<Words>(&backup, 1, new.path().join("1")).unwrap();
-    found_alone::<Words>(&peers, new.path().join("1")).unwrap();
+    restore::<Words>(&backup, NodeId(1), new.path().join("1")).unwrap();
+    bootstrap_alone(Words, &peers, &new.path().join("1")).await;
     assert_eq!(read_words(&start_replica(&new, 1, &peers).await).await, ["kept"]);
 }

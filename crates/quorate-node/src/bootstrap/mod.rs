@@ -1,12 +1,12 @@
-//! The founding of a cluster: how a node with an empty directory gets its cluster id and its first voters.
+//! Cluster bootstrap: how a node with an empty directory gets its cluster id and its first voters.
 //!
 //! An empty node cannot know whether the cluster is new or its disk was lost. If it guessed wrong, it would vote
-//! twice, or begin a second history. So it asks its peers, the initial voters, for their [`NodeStatus`]:
+//! twice, or cause a split brain. So it asks its peers, the initial voters, for their [`NodeStatus`]:
 //!
-//! - It founds a cluster only when every initial voter has answered that it is empty too.
+//! - It bootstraps a cluster only when every initial voter has answered that it is empty too.
 //! - If one holds data, it joins that cluster as an observer, with its new directory id.
 //! - Otherwise it waits, and says for whom.
-//! - A single node founds only when it is told to: its user [saves](Founding::save) a [`Founding`].
+//! - A single node bootstraps only when it is told to, with [`StartMode::Standalone`].
 //!
 //! `rule.rs` has the whole table of decisions.
 //!
@@ -14,34 +14,35 @@
 //! 1. An empty node stores a random directory id before it answers anybody.
 //! 2. It requests the status of all peers, in rounds.
 //! 3. If all are empty, the one with the lowest id repeats the round as a confirmation.
-//! 4. If the answers are the same, it saves the [`Founding`]: the cluster id, and the directory ids of the founders.
-//! 5. The others find the founding in the status of any member, and save it too.
-//! 6. Raft starts. The founders are the voters of a dynamic quorum; all other members are observers.
+//! 4. If the answers are the same, it saves the [`ClusterBootstrap`]: the cluster id, and the directory ids of the initial voters.
+//! 5. The others find the bootstrap in the status of any member, and save it too.
+//! 6. Raft starts. The initial voters are the voters of a dynamic quorum; all other members are observers.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
 //! | `Empty`, `Restored` | a round ends, and the rule says wait | the same; a new round after 100 ms |
-//! | `Empty`, `Restored` | a round ends, and the rule says found | the same; a confirmation at once |
+//! | `Empty`, `Restored` | a round ends, and the rule says bootstrap | the same; a confirmation at once |
 //! | `Empty`, `Restored` | a confirmation ends with the same answers | `Saving` |
-//! | `Empty`, `Restored` | a round ends, and the rule says adopt a founding | `Saving` |
+//! | `Empty`, `Restored` | a round ends, and the rule says adopt a bootstrap | `Saving` |
 //! | `Empty`, `Restored` | the node answers the confirmation of a peer | the same; it discards its current round |
-//! | `Saving` | the founding is durable | `Member` |
+//! | `Saving` | the bootstrap is durable | `Member` |
 //! | `Saving` | a crash | the previous state, or `Member` |
 //! | `Member` | a crash | `Member`, also without any record |
 //! | any | the disk is lost | `Empty`, with a new directory id |
 //!
 //! # Why all nodes agree
-//! A founding names directories, not nodes. So a founder that has lost its disk has no vote, whatever it had answered.
+//! A bootstrap names directories, not nodes. So an initial voter that has lost its disk has no vote, whatever it had answered.
 //!
-//! The node that founds may lose its disk too, and then tries to found again. That succeeds only if the first
-//! founding is lost everywhere. A directory that was empty in both rounds was empty between them, so at that moment
-//! no node had a founding. A response with an older founding can still be on its way to a node, but the node discards
+//! The node that bootstraps may lose its disk too, and then tries again. That succeeds only if the first
+//! bootstrap is lost everywhere. A directory that was empty in both rounds was empty between them, so at that moment
+//! no node had a bootstrap. A response with an older bootstrap can still be on its way to a node, but the node discards
 //! it when it answers the confirmation.
 //!
 //! # Limits
-//! The loss of all disks looks like a new cluster. If a majority of the founders loses its disks, the cluster has no
+//! The loss of all disks looks like a new cluster. If a majority of the initial voters loses its disks, the cluster has no
 //! leader, even if it had no records yet.
 
+mod bootstrap_node;
 mod node;
 mod other_clusters;
 mod rule;
@@ -53,11 +54,14 @@ use std::time::Duration;
 
 use quorate_types::{MonoTime, NodeId};
 
+pub use self::bootstrap_node::{BootstrapNode, MemberConfig};
 pub use self::node::{DiscoveryNode, Handover};
 pub use self::other_clusters::{OtherClusters, request_cluster_id};
 use self::rule::Decision;
-pub(crate) use self::status::FOUNDERS_FILE;
-pub use self::status::{Answer, DirectoryState, Founders, Founding, NodeStatus, StatusRequest};
+pub(crate) use self::status::INITIAL_VOTERS_FILE;
+pub use self::status::{
+    Answer, ClusterBootstrap, DirectoryState, InitialVoters, NodeStatus, StatusRequest,
+};
 use crate::io::Address;
 
 /// The pause between two rounds.
@@ -68,6 +72,22 @@ const FIRST_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// The interval between later reports.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a node does if its directory is empty. A node whose directory belongs to a cluster starts in that cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StartMode {
+    /// It asks its peers. It joins their cluster, or bootstraps one with them if all of them are empty.
+    #[default]
+    BootstrapOrJoin,
+    /// It waits until a peer has a cluster, and joins that. Use it for a node that is added to a running cluster.
+    JoinOnly,
+    /// It bootstraps a cluster whose only voter it is, for example on a laptop or in a test.
+    ///
+    /// A single node cannot tell a new cluster from a lost disk. After the loss it would bootstrap a second cluster, so
+    /// empty nodes cannot join it in this mode. To add nodes, restart it in the default mode, and keep that.
+    Standalone,
+}
 
 /// Something that the node of a [`Discovery`] has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,17 +101,17 @@ pub enum DiscoveryOutput {
         /// The request.
         request: StatusRequest,
     },
-    /// [Save](Founding::save) the founding. [`Discovery::on_saved`] follows when it is durable.
-    Save(Founding),
+    /// [Save](ClusterBootstrap::save) the bootstrap. [`Discovery::on_saved`] follows when it is durable.
+    Save(ClusterBootstrap),
     /// Tell the operator why the node waits.
     Warning(String),
 }
 
-/// A node that belongs to no cluster yet, and founds or finds one; see the [module](self).
+/// A node that belongs to no cluster yet, and bootstraps or finds one; see the [module](self).
 #[derive(Debug)]
 pub struct Discovery {
     status: NodeStatus,
-    /// The id of the cluster, if this node founds it. `None` if it only joins.
+    /// The id of the cluster, if this node bootstraps it. `None` if it only joins.
     new_cluster_id: Option<String>,
     phase: Phase,
     last_request_id: u64,
@@ -103,7 +123,7 @@ pub struct Discovery {
 enum Phase {
     Pausing { until: MonoTime },
     Requesting(Round),
-    Saving(Founding),
+    Saving(ClusterBootstrap),
     Finished,
 }
 
@@ -118,7 +138,7 @@ struct Round {
 }
 
 impl Discovery {
-    /// Starts with the status of this node. If it founds the cluster, that gets `new_cluster_id`. Without one the node
+    /// Starts with the status of this node. If it bootstraps the cluster, that gets `new_cluster_id`. Without one the node
     /// only joins.
     pub fn new(status: NodeStatus, new_cluster_id: Option<String>, now: MonoTime) -> Discovery {
         let phase = match status.state {
@@ -142,8 +162,8 @@ impl Discovery {
 
     /// Handles the request of a peer. Returns the answer.
     pub fn on_request(&mut self, now: MonoTime, request: StatusRequest) -> &NodeStatus {
-        // The peer may found a cluster because of this answer. Then this node must neither adopt an earlier founding
-        // that is still on its way, nor found one itself from what it knew before.
+        // The peer may bootstrap a cluster because of this answer. Then this node must neither adopt an earlier bootstrap
+        // that is still on its way, nor bootstrap one itself from what it knew before.
         if request.is_confirmation && matches!(self.phase, Phase::Requesting(_)) {
             self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
         }
@@ -161,11 +181,11 @@ impl Discovery {
         }
     }
 
-    /// The founding is durable. Only now may peers learn it: after a crash this node would forget a founding that they
+    /// The bootstrap is durable. Only now may peers learn it: after a crash this node would forget a bootstrap that they
     /// have adopted.
     pub fn on_saved(&mut self) {
-        if let Phase::Saving(founding) = &self.phase {
-            self.status.state = DirectoryState::Member(founding.clone());
+        if let Phase::Saving(bootstrap) = &self.phase {
+            self.status.state = DirectoryState::Member(bootstrap.clone());
             self.phase = Phase::Finished;
         }
     }
@@ -217,11 +237,11 @@ impl Discovery {
         to_confirm: Option<BTreeMap<NodeId, Answer>>,
     ) {
         match rule::decide(&self.status, self.new_cluster_id.as_deref(), &answers) {
-            Decision::Adopt(founding) => self.save(founding),
-            Decision::Found(founding) if to_confirm.as_ref() == Some(&answers) => {
-                self.save(founding)
+            Decision::Adopt(bootstrap) => self.save(bootstrap),
+            Decision::Bootstrap(bootstrap) if to_confirm.as_ref() == Some(&answers) => {
+                self.save(bootstrap)
             }
-            Decision::Found(_) => self.begin_round(Some(answers)),
+            Decision::Bootstrap(_) => self.begin_round(Some(answers)),
             Decision::Wait(reason) => {
                 self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
                 self.warn_if_due(now, &reason);
@@ -229,10 +249,10 @@ impl Discovery {
         }
     }
 
-    fn save(&mut self, founding: Founding) {
+    fn save(&mut self, bootstrap: ClusterBootstrap) {
         self.status.state = DirectoryState::Saving;
-        self.outputs.push_back(DiscoveryOutput::Save(founding.clone()));
-        self.phase = Phase::Saving(founding);
+        self.outputs.push_back(DiscoveryOutput::Save(bootstrap.clone()));
+        self.phase = Phase::Saving(bootstrap);
     }
 
     fn warn_if_due(&mut self, now: MonoTime, reason: &str) {

@@ -4,7 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use quorate_types::NodeId;
+
 use super::*;
+use crate::ControllerSpec;
+use crate::settings::{ControllerSettings, ProcessRoles, Settings, SettingsError};
 
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-runtime/tests/data/tls");
 const LOCALHOST: &str = "CN=localhost,O=quorate";
@@ -54,17 +58,17 @@ impl Fixture {
         fs::write(self.path(name), text).unwrap();
     }
 
-    fn settings(&self, stores: &str) -> anyhow::Result<Settings> {
+    fn settings(&self, stores: &str) -> Result<Settings, SettingsError> {
         let text = format!(
             "process.roles=controller\nnode.id=1\nlog.dirs=/data\ncontroller.listener.names=A\n\
              controller.quorum.bootstrap.servers=a:1\nlisteners=A://a:1\nlistener.security.protocol.map=A:SSL\n\
              ssl.client.auth=required\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{}",
             stores.replace("DIR", self.directory.path().to_str().unwrap())
         );
-        Ok(Settings::parse(Path::new("c.properties"), text.as_bytes(), &[])?)
+        Settings::parse(Path::new("c.properties"), text.as_bytes(), &[])
     }
 
-    fn send_sighup(&mut self, stores: &str) -> anyhow::Result<()> {
+    fn send_sighup(&mut self, stores: &str) -> Result<(), CertificateError> {
         let settings = self.settings(stores);
         self.watcher.as_mut().unwrap().reload_configuration(settings, YEAR_2100)
     }
@@ -72,7 +76,8 @@ impl Fixture {
     fn load(&mut self, stores: &str) {
         let settings = self.settings(stores).unwrap();
         let controller = ControllerSettings::new(&settings).unwrap();
-        self.watcher = Some(StoreWatcher::load(&settings, &controller).unwrap().1);
+        let loaded = StoreWatcher::from_settings(&settings, &controller, ProcessRoles::Controller);
+        self.watcher = Some(loaded.unwrap().1);
     }
 
     /// What these many polls report.
@@ -279,4 +284,28 @@ fn a_rejected_private_key_is_not_part_of_the_error() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn pem_files_are_reloaded_unless_the_identity_changes() {
+    let mut fixture = Fixture::new();
+    fixture.write("key.pem", &pem("server.pem"));
+    fixture.write("ca.pem", &pem("ca.pem"));
+    let spec = ControllerSpec::new(NodeId(1), "unused", "a:1,b:1").unwrap();
+    let mut spec = spec.with_tls_files(fixture.path("key.pem"), fixture.path("ca.pem")).unwrap();
+    fixture.watcher = spec.store_watcher.take();
+
+    fixture.write("ca.pem", &(pem("ca.pem") + &pem("other-ca.pem")));
+    assert_eq!(fixture.poll(3, YEAR_2100).len(), 1);
+    let listener = ("CONTROLLER".to_owned(), spec.listeners[0].security.tls.clone().unwrap());
+    let of_spec = LoadedCertificates::new(vec![listener], spec.client_security.tls);
+    assert_eq!(
+        of_spec.current().iter().filter(|it| it.store == CertificateStore::Trust).count(),
+        4
+    );
+
+    fixture.write("key.pem", &pem("elsewhere.pem"));
+    let reports = fixture.poll(3, YEAR_2100);
+    assert!(matches!(&reports[..], [error] if error.contains("another subject")), "{reports:?}");
+    assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST, LOCALHOST]);
 }

@@ -1,0 +1,230 @@
+//! The directory of a node that bootstraps or joins its cluster if it is empty. [`quorate_node::bootstrap`] has the rules.
+//!
+//! `cluster.id` in `meta.properties` says what the directory holds. `KIND` is `controller`, or the name of a service.
+//!
+//! | `cluster.id` | The directory |
+//! |---|---|
+//! | `KIND.empty` | has only its directory id |
+//! | `KIND.restored~CHECKSUM` | has the data of that backup, and belongs to no cluster yet |
+//! | anything else | belongs to the cluster with this id |
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_node::bootstrap::{
+    ClusterBootstrap, DirectoryState, Discovery, InitialVoters, NodeStatus, StartMode,
+};
+use quorate_node::io::{Address, Now};
+use quorate_storage::vfs::Vfs;
+use quorate_storage::{
+    FormatSpec, LogConfig, MetaProperties, RecoveredState, RecoveredVote, StorageError, format,
+};
+use quorate_types::{DirectoryId, NodeId};
+
+use crate::{DirectoryError, LogDirectory, StartError, os_seeded_rng};
+
+/// The `cluster.id` of a directory that has only its directory id.
+pub fn empty_cluster_id(kind: &str) -> String {
+    format!("{kind}.empty")
+}
+
+/// The `cluster.id` of a directory that is restored from the backup with this checksum.
+pub fn restored_cluster_id(kind: &str, checksum: u32) -> String {
+    format!("{}{checksum:08x}", restored_prefix(kind))
+}
+
+/// No random id contains `~`.
+fn restored_prefix(kind: &str) -> String {
+    format!("{kind}.restored~")
+}
+
+/// The `cluster.id` of a directory, or `None` if it is not formatted.
+///
+/// # Errors
+/// If `meta.properties` cannot be read.
+pub fn read_cluster_id(vfs: &dyn Vfs, path: &Path) -> Result<Option<String>, StorageError> {
+    match MetaProperties::read(vfs, path) {
+        Ok(properties) => Ok(Some(properties.cluster_id.unwrap_or_default())),
+        Err(StorageError::NotFormatted { .. } | StorageError::DirectoryNotFound { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The directory of a node, and what the node knows of its cluster before it has asked its peers.
+pub struct BootstrapDirectory<'a> {
+    /// The file system.
+    pub vfs: Arc<dyn Vfs>,
+    /// The directory. It need not exist.
+    pub path: &'a Path,
+    /// The node.
+    pub node: NodeId,
+    /// The kind of the node, which peers must share.
+    pub kind: &'a str,
+    /// The id of the cluster, if it is configured. The node then takes part in no other cluster.
+    pub cluster_id: Option<&'a str>,
+    /// The node and its peers. They are the initial voters if all are empty.
+    pub peers: BTreeMap<NodeId, Address>,
+    /// What the node does if the directory is empty.
+    pub mode: StartMode,
+    /// The levels of the features that an empty directory is formatted with.
+    pub features: Vec<(String, i16)>,
+}
+
+impl BootstrapDirectory<'_> {
+    /// Opens and locks the directory, and formats it if necessary. Returns its files, and the discovery of its cluster,
+    /// which has ended if the directory belongs to one. `new_cluster_id` names a cluster that this node bootstraps.
+    ///
+    /// # Errors
+    /// If the directory cannot be used, or its content does not fit the mode and the peers.
+    pub fn open(
+        &self,
+        log: LogConfig,
+        new_cluster_id: impl FnOnce(&NodeStatus) -> String,
+        now: Now,
+    ) -> Result<(LogDirectory, Discovery), StartError> {
+        // Opening a log repairs it, so the directory of another kind of node is refused first.
+        let stored = read_cluster_id(&*self.vfs, self.path)?;
+        let cluster_id = stored.clone().unwrap_or_else(|| empty_cluster_id(self.kind));
+        let state = self.read_state(&cluster_id)?;
+        if stored.is_none() {
+            // A refused start must not create the directory.
+            self.check_mode(&state)?;
+            self.format_empty(now)?;
+        }
+
+        let expected = match (&state, self.cluster_id) {
+            (DirectoryState::Member(_), Some(configured)) => configured,
+            _ => &cluster_id,
+        };
+        let files = LogDirectory::open(self.vfs.clone(), self.path, expected, self.node, log)?;
+
+        // Until the lock was taken, another process could change the directory.
+        let mut status = self.read_status(&files.recovered_state)?;
+        self.check_mode(&status.state)?;
+
+        let new_cluster_id = match self.cluster_id {
+            Some(configured) => configured.to_owned(),
+            None => new_cluster_id(&status),
+        };
+        if self.mode == StartMode::Standalone && status.bootstrap().is_none() {
+            self.bootstrap_alone(&mut status, new_cluster_id.clone(), now)?;
+        }
+        let new_cluster_id = (self.mode == StartMode::BootstrapOrJoin).then_some(new_cluster_id);
+        Ok((files, Discovery::new(status, new_cluster_id, now.mono)))
+    }
+
+    /// Reads the status of the node from the directory, whose log is open.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the files contradict each other.
+    pub fn read_status(&self, log: &RecoveredState) -> Result<NodeStatus, StartError> {
+        // A killed process may have replaced `meta.properties` without a sync. Peers will rely on its content.
+        let path = self.path.to_owned();
+        let sync_error = |error| StorageError::Io { operation: "sync", path, error };
+        self.vfs.sync_dir(self.path).map_err(sync_error)?;
+
+        let properties = MetaProperties::read(&*self.vfs, self.path)?;
+        let Some(directory) = properties.directory else {
+            return Err(StartError::NoDirectoryId { path: self.path.display().to_string() });
+        };
+
+        let state = self.read_state(&properties.cluster_id.unwrap_or_default())?;
+        let is_outdated = match state {
+            DirectoryState::Empty => log.vote != RecoveredVote::NeverVoted,
+            DirectoryState::Restored { .. } => !log.epochs.is_empty(),
+            DirectoryState::Saving | DirectoryState::Member(_) => false,
+        };
+        if is_outdated {
+            let directory = self.path.to_owned();
+            return Err(DirectoryError::OutdatedProperties { directory }.into());
+        }
+
+        // Answers with another name do not count, so the node takes no part in a cluster with another id.
+        let name = match self.cluster_id {
+            Some(id) => format!("{} of cluster {id}", self.kind),
+            None => self.kind.to_owned(),
+        };
+        Ok(NodeStatus { name, node: self.node, directory, peers: self.peers.clone(), state })
+    }
+
+    /// What the directory holds if it has this `cluster.id`.
+    fn read_state(&self, cluster_id: &str) -> Result<DirectoryState, DirectoryError> {
+        if cluster_id == empty_cluster_id(self.kind) {
+            return Ok(DirectoryState::Empty);
+        }
+        if let Some(backup) = cluster_id.strip_prefix(&restored_prefix(self.kind)) {
+            return Ok(DirectoryState::Restored { backup: backup.to_owned() });
+        }
+
+        match ClusterBootstrap::read(&*self.vfs, self.path, cluster_id) {
+            Ok(bootstrap) => Ok(DirectoryState::Member(bootstrap)),
+            // Kafka or `format` has written the directory, and the id shows that it is the right one.
+            Err(StorageError::Io { error, .. })
+                if error.kind() == io::ErrorKind::NotFound
+                    && self.cluster_id == Some(cluster_id) =>
+            {
+                let (cluster_id, initial_voters) = (cluster_id.to_owned(), InitialVoters::new());
+                Ok(DirectoryState::Member(ClusterBootstrap { cluster_id, initial_voters }))
+            }
+            Err(error) => Err(DirectoryError::NotBootstrapped {
+                directory: self.path.to_owned(),
+                cause: error.to_string(),
+            }),
+        }
+    }
+
+    /// Refuses a node that could only wait, and a standalone one that has peers.
+    fn check_mode(&self, state: &DirectoryState) -> Result<(), StartError> {
+        let has_others = self.peers.keys().any(|id| *id != self.node);
+        if self.mode == StartMode::Standalone {
+            if has_others {
+                return Err(StartError::invalid_config("a standalone node must be its only peer"));
+            }
+            return Ok(());
+        }
+
+        let directory = self.path.to_owned();
+        let refusal = match state {
+            DirectoryState::Restored { .. } if self.mode == StartMode::JoinOnly => {
+                DirectoryError::RestoredAndJoining { directory }
+            }
+            DirectoryState::Restored { .. } if !has_others => {
+                DirectoryError::RestoredAndAlone { directory }
+            }
+            DirectoryState::Empty if !has_others => DirectoryError::EmptyAndAlone { directory },
+            _ => return Ok(()),
+        };
+        Err(refusal.into())
+    }
+
+    fn format_empty(&self, now: Now) -> Result<(), StorageError> {
+        let spec = FormatSpec {
+            cluster_id: empty_cluster_id(self.kind),
+            node: self.node,
+            directory: DirectoryId(os_seeded_rng().uuid()),
+            features: self.features.clone(),
+            records: Vec::new(),
+            initial_voters: None,
+            at: now.wall,
+        };
+        format(&*self.vfs, self.path, &spec)?;
+        Ok(())
+    }
+
+    fn bootstrap_alone(
+        &self,
+        status: &mut NodeStatus,
+        cluster_id: String,
+        now: Now,
+    ) -> Result<(), StorageError> {
+        // The node is its only peer.
+        let voters = self.peers.iter().map(|(id, at)| (*id, (at.clone(), status.directory)));
+        let bootstrap = ClusterBootstrap { cluster_id, initial_voters: voters.collect() };
+
+        bootstrap.save(&*self.vfs, self.path, status.key(), now.wall)?;
+        status.state = DirectoryState::Member(bootstrap);
+        Ok(())
+    }
+}

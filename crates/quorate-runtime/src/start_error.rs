@@ -1,0 +1,215 @@
+//! The reasons why a node cannot be started.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_node::io::Address;
+use quorate_node::startup::VoteLost;
+use quorate_storage::StorageError;
+use quorate_types::{DirectoryId, NodeId};
+
+use crate::NodeError;
+
+/// The reason why a node cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The log directory cannot be read or written, or belongs to another node.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The content of a directory does not allow this start.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The configuration is incomplete or contradicts itself.
+    #[error("{reason}")]
+    InvalidConfig {
+        /// What is wrong, and how to correct it.
+        reason: String,
+    },
+    /// A listener cannot be opened, for example because its port is in use.
+    #[error("cannot listen on {address}: {error}")]
+    Listen {
+        /// Its address.
+        address: Address,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The controllers belong to another cluster than the configured one.
+    #[error(
+        "node {node} has the cluster id {configured:?}, but its controllers belong to {reported:?}; correct the \
+         id or their addresses"
+    )]
+    WrongCluster {
+        /// The node.
+        node: NodeId,
+        /// The id in its configuration.
+        configured: String,
+        /// The id of the controllers.
+        reported: String,
+    },
+    /// A controller does not accept the node: it rejects its certificate or its login, or denies it a permission.
+    #[error(transparent)]
+    Rejected(Box<dyn Error + Send + Sync>),
+    /// The node has stopped before its start was complete.
+    #[error(transparent)]
+    Stopped(#[from] NodeError),
+    /// The file with the node's vote is lost.
+    #[error(transparent)]
+    VoteLost(#[from] VoteLost),
+    /// The log does not fit the node's configuration.
+    #[error("{path}: {error}")]
+    Raft {
+        /// The log directory.
+        path: String,
+        /// The cause.
+        error: String,
+    },
+    /// `meta.properties` has no `directory.id`, which every node needs.
+    #[error(
+        "{path}/meta.properties has no directory.id; restore the file, or empty and format the directory \
+         and let the node join the cluster again"
+    )]
+    NoDirectoryId {
+        /// The log directory.
+        path: String,
+    },
+    /// A socket or thread cannot be used.
+    #[error("cannot start: {0}")]
+    Io(#[from] io::Error),
+    /// The node cannot start for a reason of its own.
+    #[error(transparent)]
+    Other(Box<dyn Error + Send + Sync>),
+}
+
+impl StartError {
+    /// Raft cannot start with the log in this directory.
+    pub fn from_raft_error(directory: &Path, error: impl Display) -> StartError {
+        StartError::Raft { path: directory.display().to_string(), error: error.to_string() }
+    }
+
+    /// The configuration cannot be used for this reason.
+    pub fn invalid_config(reason: impl Display) -> StartError {
+        StartError::InvalidConfig { reason: reason.to_string() }
+    }
+
+    /// An error that only this kind of node has.
+    pub fn other(error: impl Into<Box<dyn Error + Send + Sync>>) -> StartError {
+        StartError::Other(error.into())
+    }
+}
+
+/// The reason why a node does not start with the content of a directory. The directory is unchanged.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DirectoryError {
+    /// The directory is empty, and there is no other node to ask whether the cluster exists.
+    #[error(
+        "{directory} is empty, and the peers contain no other node. If the cluster has other nodes, add them \
+         to the peers, and this one joins them again. If the cluster is new, use StartMode::Standalone"
+    )]
+    EmptyAndAlone {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory was restored, and there is no other node to ask whether the cluster still runs.
+    #[error(
+        "{directory} was restored from a backup, and the peers contain no other node. If other nodes of the \
+         cluster still run, empty the directory and add them to the peers, and this one joins them again. If the \
+         backup replaces the cluster, stop them all, and use StartMode::Standalone"
+    )]
+    RestoredAndAlone {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory was restored, but a node that joins gets the state from the others.
+    #[error(
+        "{directory} was restored from a backup, so it cannot join a cluster. Restore only the initial voters, \
+         and start them without StartMode::JoinOnly; empty this directory and join again"
+    )]
+    RestoredAndJoining {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory has records or a vote, but its `meta.properties` is from before the cluster bootstrap.
+    #[error(
+        "{directory} has a log, but its meta.properties is older than that; restore the file, or empty the \
+         directory and let the node join again"
+    )]
+    OutdatedProperties {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory is formatted, but its file with the initial voters cannot be read.
+    #[error(
+        "{cause}; {directory} is not the directory of a node that has bootstrapped or joined its cluster, or was \
+         recovered. Keep it: it may be a broker's, or need the id of the cluster that it was formatted for. To join a \
+         running cluster, use another, empty directory"
+    )]
+    NotBootstrapped {
+        /// The directory.
+        directory: PathBuf,
+        /// Why the file cannot be read.
+        cause: String,
+    },
+    /// The directory could be one of a new static quorum, or a new disk for a dynamic one.
+    #[error(
+        "{directory} is formatted, but has neither a log nor initial voters, so the controller cannot tell whether \
+         its cluster exists. Empty the directory, and the controller bootstraps or joins the cluster; or format it \
+         again with --initial-controllers. A new static quorum needs a properties file"
+    )]
+    FormattedWithoutVoters {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// A broker was given the directory of a controller.
+    #[error("{directory} is the directory of a controller; give the broker a directory of its own")]
+    OfController {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The directory has a metadata log, but another one is configured for that.
+    #[error(
+        "{directory}/__cluster_metadata-0 contains a metadata log, but the metadata log directory is {configured}; \
+         set metadata.log.dir={directory}, or move the log away if it is obsolete"
+    )]
+    MisplacedLog {
+        /// The directory.
+        directory: PathBuf,
+        /// `metadata.log.dir`
+        configured: PathBuf,
+    },
+    /// Two directories have the same id.
+    #[error(
+        "{other} and {directory} have the same directory.id={id}: one is a copy of the other; restore its own \
+         meta.properties, or empty and format it"
+    )]
+    DuplicateId {
+        /// The directory.
+        directory: PathBuf,
+        /// The other directory.
+        other: PathBuf,
+        /// Their id.
+        id: DirectoryId,
+    },
+    /// The directory belongs to another state machine.
+    #[error("{directory} belongs to {found}, not to the service {expected}; use another directory")]
+    OtherService {
+        /// The directory.
+        directory: PathBuf,
+        /// The name of its service, or the id of its Kafka cluster.
+        found: String,
+        /// The name of this service.
+        expected: String,
+    },
+    /// The directory has no id of a deployment, because an earlier version has written it.
+    #[error(
+        "{directory} was written by an earlier version, in which deployments had no ids; stop all replicas, call \
+         backup_from_directory, and restore the backup into new directories"
+    )]
+    EarlierVersion {
+        /// The directory.
+        directory: PathBuf,
+    },
+}

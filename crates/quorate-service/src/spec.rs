@@ -1,0 +1,224 @@
+//! The configuration of a replica, and its start.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_client::ConnectionConfig;
+use quorate_node::bootstrap::StartMode;
+use quorate_node::disk::DiskWorker;
+use quorate_node::io::Address;
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_node::startup;
+use quorate_raft::Config;
+#[cfg(feature = "http")]
+use quorate_runtime::http::HttpServer;
+use quorate_runtime::{
+    BATCH_CACHE_BYTES, Clock, Limits, ListenerSocket, NodeHandle, RuntimeConfig, Sockets,
+    StartError, os_seeded_rng,
+};
+use quorate_storage::LogConfig;
+use quorate_storage::vfs::OsVfs;
+use quorate_types::{NodeId, ReplicaKey};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX};
+use crate::directory::{new_cluster_id, replica_directory};
+use crate::leadership::Leadership;
+use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
+use crate::replica_node::ReplicaParts;
+use crate::running_replica::NodeConfig;
+use crate::service::{CommittedState, ConnectionSecurity, Service};
+use crate::state_dropper::StateDropper;
+use crate::state_machine::StateMachine;
+use crate::{event_log, listeners};
+
+/// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth of what a busy
+/// service writes (Ongaro's thesis, 5.1.2).
+const SNAPSHOT_EXPANSION_FACTOR: u64 = 4;
+
+/// The configuration of one replica of a service. The [crate](crate) has an example.
+#[must_use]
+pub struct ServiceSpec<S> {
+    state_machine: S,
+    node: NodeId,
+    directory: PathBuf,
+    peers: Peers,
+    start_mode: StartMode,
+    bind_address: Option<String>,
+    #[cfg(feature = "http")]
+    http_address: Option<String>,
+    security: ConnectionSecurity,
+}
+
+impl<S: StateMachine> ServiceSpec<S> {
+    /// Replica `node` of `peers`, with its files in `directory`, which is created if it does not exist. The other
+    /// replicas get the same `peers`.
+    pub fn new(
+        state_machine: S,
+        node: NodeId,
+        directory: impl Into<PathBuf>,
+        peers: &Peers,
+    ) -> ServiceSpec<S> {
+        ServiceSpec {
+            state_machine,
+            node,
+            directory: directory.into(),
+            peers: peers.clone(),
+            start_mode: StartMode::default(),
+            bind_address: None,
+            #[cfg(feature = "http")]
+            http_address: None,
+            security: ConnectionSecurity::plaintext(),
+        }
+    }
+
+    /// Sets what the replica does if its directory is empty or [restored](crate::restore).
+    #[doc(alias = "add_voter", alias = "join")]
+    pub fn with_start_mode(self, start_mode: StartMode) -> ServiceSpec<S> {
+        ServiceSpec { start_mode, ..self }
+    }
+
+    /// Listens for the other replicas at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or `:7101` for all
+    /// interfaces. They still connect to the address in [`Peers`], which may be translated on its way.
+    ///
+    /// By default a replica listens on the port that it has in the peers. It uses all interfaces, unless its host
+    /// there is `localhost` or a loopback address.
+    pub fn with_bind_address(self, address: &str) -> ServiceSpec<S> {
+        ServiceSpec { bind_address: Some(address.to_owned()), ..self }
+    }
+
+    /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`, without authentication.
+    /// The listener opens before the replica reads its files, and closes with the replica. It needs the feature `http`.
+    #[cfg(feature = "http")]
+    pub fn with_http_address(self, address: &str) -> ServiceSpec<S> {
+        ServiceSpec { http_address: Some(address.to_owned()), ..self }
+    }
+
+    /// Uses TLS between the replicas and to clients. All replicas need it. It needs the feature `tls`.
+    #[cfg(feature = "tls")]
+    pub fn with_tls(self, tls: &crate::Tls) -> ServiceSpec<S> {
+        ServiceSpec { security: tls.security.clone(), ..self }
+    }
+
+    /// Starts the replica on the current tokio runtime. It returns without waiting for the other replicas.
+    ///
+    /// A new service begins when all of them are running with empty directories. Later a majority is enough. A replica
+    /// that has lost its files joins the service again. Until a replica knows which is the case, it waits and logs for
+    /// whom. A service with a single replica needs [`StartMode::Standalone`].
+    ///
+    /// # Errors
+    /// If the peers do not contain this replica, if the directory does not fit
+    /// ([`DirectoryError`](crate::DirectoryError)), or if files, sockets or threads cannot be used.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn start(self) -> Result<Service<S>, StartError> {
+        let started = tokio::task::spawn_blocking(move || self.start_threads()).await;
+        started.unwrap_or_else(|error| Err(io::Error::other(error).into()))
+    }
+
+    fn start_threads(self) -> Result<Service<S>, StartError> {
+        let (id, path, mode) = (self.node, &self.directory, self.start_mode);
+        let address = self.peers.replica(id)?;
+        let socket = listeners::bind_replica_listener(self.bind_address.as_deref(), &address)?;
+        #[cfg(feature = "http")]
+        let http = self.http_address.as_deref().map(start_http_server).transpose()?;
+        let security = self.security;
+        let client_config = ConnectionConfig {
+            socket_address: Some(listeners::local_address(&socket)?),
+            ..security.local_client_config
+        };
+
+        let (clock, mut rng) = (Clock::new(), os_seeded_rng());
+        let directory = replica_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
+        let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status);
+        let (files, discovery) = directory.open(LogConfig::default(), cluster_id, clock.now())?;
+        let state = startup::initial_raft_state(&files.recovered_state, None, true)?;
+
+        let (publisher, committed) = watch::channel(CommittedState::empty());
+        let (leader_epoch, leadership) = watch::channel(None);
+        let config = NodeConfig {
+            service: self.state_machine,
+            quorum: quorum_config(discovery.status().key(), &address, &self.peers),
+            rng,
+            committed_state: publisher,
+            leader_epoch,
+            dropper: StateDropper::in_background(),
+            on_handled: None,
+        };
+        let node = ReplicaParts { config, state, can_be_joined: mode != StartMode::Standalone }
+            .into_node(discovery, clock.now())
+            .map_err(|error| StartError::from_raft_error(path, error))?;
+
+        let runtime = RuntimeConfig { tokio: &Handle::current(), clock, limits: limits() };
+        let name = format!("{}-{id}", S::name());
+        let worker = DiskWorker::new(files.log);
+        let sockets = Sockets {
+            listeners: vec![ListenerSocket {
+                tls: security.replica_listener_tls,
+                ..ListenerSocket::plaintext(REPLICA_LISTENER_NAME, socket)
+            }],
+            outbound_tls: security.outbound_tls,
+        };
+        let on_event = Box::new(event_log::start(id, clock));
+        let node = NodeHandle::start(&name, node, worker, sockets, &runtime, on_event)?;
+
+        #[cfg(feature = "http")]
+        if let Some(http) = &http {
+            http.serve_node(node.metrics().clone(), |metrics| metrics);
+            let certificates = node.certificates().clone();
+            http.add_metrics(move || certificates.prometheus_text());
+        }
+        Ok(Service {
+            node,
+            directory: self.directory,
+            client: Client::new(&address.to_string()).with_config(client_config),
+            committed_state: committed,
+            leadership: Leadership(leadership),
+            client_listener_tls: security.client_listener_tls,
+            #[cfg(feature = "http")]
+            _http: http,
+        })
+    }
+}
+
+#[cfg(feature = "http")]
+fn start_http_server(address: &str) -> Result<HttpServer, StartError> {
+    let address = listeners::parse_address(address).map_err(StartError::invalid_config)?;
+    Ok(HttpServer::bind(&address)?)
+}
+
+/// The limits of a replica's connections.
+fn limits() -> Limits {
+    Limits {
+        // All tasks of a client share one connection.
+        max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX,
+        // A connection that exceeds the memory is closed, and the responses to its repeated requests are written to the
+        // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
+        initial_response_bytes: Some(2 * 1024 * 1024),
+        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 256 * 1024,
+        max_frame_bytes: 32 * 1024 * 1024,
+        ..Limits::default()
+    }
+}
+
+pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers) -> QuorumConfig {
+    QuorumConfig {
+        raft: Config {
+            endpoints: vec![peers::replica_endpoint(address)],
+            auto_join: true,
+            ..Config::new(local)
+        },
+        cluster_id: String::new(),
+        listener: REPLICA_LISTENER_NAME.to_owned(),
+        bootstrap_servers: peers.addresses().cloned().collect(),
+        batch_cache_bytes: BATCH_CACHE_BYTES,
+        snapshots: SnapshotConfig {
+            expansion_factor: SNAPSHOT_EXPANSION_FACTOR,
+            ..SnapshotConfig::default()
+        },
+    }
+}

@@ -1,0 +1,29 @@
+//! The targets of the lines that a controller logs with `tracing`. `docs/operations/logging.md` lists the lines.
+//!
+//! Threads of the controller write them within the span `controller`, which has its id. Lines that any client can cause
+//! have a rate limit. A subscriber at the level `info` gets the audit trail.
+
+/// Elections and the active controller.
+pub const QUORUM: &str = "quorate.quorum";
+/// Registration, fencing and removal of brokers.
+pub const BROKERS: &str = "quorate.brokers";
+/// Topics and partition leaders.
+pub const TOPICS: &str = "quorate.topics";
+/// The metadata that this node has applied.
+pub const METADATA: &str = "quorate.metadata";
+/// Connections, authentication, certificates, and invalid requests.
+pub const CONNECTIONS: &str = "quorate.connections";
+/// Administrative requests, unless they are denied.
+pub const AUDIT: &str = "quorate.audit";
+/// The same for the requests to a user's manager, which can be frequent.
+pub const MANAGER: &str = "quorate.manager";
+/// Denied requests. Kafka's logger for them has this name.
+pub const AUTHORIZER: &str = "kafka.authorizer.logger";
+
+/// The target of the audit lines of changes. Keep it enabled: [`AUDIT`] or [`MANAGER`] decides when the request ends
+/// whether it is logged, so a later change of a level erases no line.
+pub const CHANGES: &str = "quorate.audit.changes";
+
+/// The same for the lines of denials and failures; [`AUTHORIZER`] decides for denials. Any client can cause them, so do not
+/// let them displace the changes.
+pub const REJECTIONS: &str = "quorate.audit.rejections";

@@ -1,0 +1,298 @@
+//! Reloads certificates and private keys when their files change, and on request, which for the binary is SIGHUP.
+//!
+//! 1. A thread reads the stores once a second. It compares their contents, because times and notifications miss the
+//!    replacement of a symbolic link, by which Kubernetes updates a secret.
+//! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid, and lack
+//!    certificates.
+//! 3. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
+//!    load is repeated, because a certificate can become valid later.
+//! 4. While the stores are rejected, the node's health and metrics say so, because a restart would read them. If
+//!    SIGHUP has found them, that lasts until one succeeds: the thread watches only the stores of the previous settings.
+//!
+//! Open connections are not affected.
+
+mod pem_files;
+#[cfg(feature = "properties")]
+mod settings;
+
+use std::fmt::{Debug, Display};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{io, thread};
+
+use parking_lot::Mutex;
+use quorate_node::certificates::{CertificateStore, LoadedCertificate};
+use quorate_runtime::tls::{ClientTls, ServerTls};
+use quorate_runtime::{Clock, LoadedCertificates};
+use quorate_types::WallTime;
+use tracing::{info, warn};
+
+use crate::loggers::CONNECTIONS;
+
+/// How often the stores are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why key or trust stores cannot be used. It contains no secrets.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct CertificateError {
+    message: String,
+}
+
+impl CertificateError {
+    fn new(message: impl Display) -> CertificateError {
+        CertificateError { message: message.to_string() }
+    }
+}
+
+/// Where the key and trust stores of a controller come from.
+trait StoreSource: Debug + Send + Sync {
+    /// This source with the current values of all that it refers to, except the stores.
+    fn refreshed(self: Arc<Self>) -> Result<Arc<dyn StoreSource>, CertificateError>;
+
+    /// A hash of the current contents of the stores.
+    fn fingerprint(&self) -> u64;
+
+    /// Reads the stores.
+    fn load(&self) -> Result<TlsConfigs, CertificateError>;
+
+    /// Checks that a listener's certificate `new` may replace `old` without a restart.
+    fn check_change(
+        &self,
+        old: &LoadedCertificate,
+        new: &LoadedCertificate,
+    ) -> Result<(), CertificateError>;
+}
+
+/// The TLS configurations of a running controller. Their files are watched until this is dropped.
+#[derive(Clone)]
+pub(crate) struct WatchedStores {
+    #[cfg_attr(
+        not(feature = "properties"),
+        expect(dead_code, reason = "it keeps the thread running")
+    )]
+    watcher: Arc<Mutex<StoreWatcher>>,
+}
+
+#[allow(clippy::disallowed_methods)] // The thread has nothing else to wait for.
+fn watch_stores(watcher: &Weak<Mutex<StoreWatcher>>, clock: Clock) {
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let Some(watcher) = watcher.upgrade() else {
+            return;
+        };
+
+        let result = watcher.lock().poll(clock.now().wall);
+        match result {
+            Ok(None) => {}
+            Ok(Some(own)) => info!(
+                target: CONNECTIONS, event = "certificates_reloaded",
+                "the key or trust stores have changed; new connections use {own}"
+            ),
+            Err(error) => warn!(
+                target: CONNECTIONS, event = "certificates_rejected",
+                "the key or trust stores have changed, but the previous ones stay in use: {error}"
+            ),
+        }
+    }
+}
+
+/// Notices changes of the stores by their [fingerprint](StoreSource::fingerprint).
+#[derive(Debug)]
+pub(crate) struct StoreWatcher {
+    /// The source of the last load. Only SIGHUP reads the configuration file again.
+    source: Arc<dyn StoreSource>,
+    in_use: TlsConfigs,
+    loaded: u64,
+    /// The result of the previous poll.
+    seen: u64,
+    /// The stores whose error was reported.
+    rejected: Option<u64>,
+    /// Why the last SIGHUP has rejected the configuration.
+    configuration_error: Option<String>,
+}
+
+impl StoreWatcher {
+    /// `loaded` is the fingerprint from before the load of `in_use`, so that a change during the load is noticed later.
+    fn new(source: Arc<dyn StoreSource>, loaded: u64, in_use: TlsConfigs) -> StoreWatcher {
+        StoreWatcher {
+            source,
+            in_use,
+            loaded,
+            seen: loaded,
+            rejected: None,
+            configuration_error: None,
+        }
+    }
+
+    fn load(source: Arc<dyn StoreSource>) -> Result<StoreWatcher, CertificateError> {
+        let loaded = source.fingerprint();
+        let in_use = source.load()?;
+        Ok(StoreWatcher::new(source, loaded, in_use))
+    }
+
+    /// Starts the thread, if a listener uses TLS.
+    pub(super) fn start(self, clock: Clock) -> io::Result<WatchedStores> {
+        let has_tls = !self.in_use.listeners.is_empty();
+        let watcher = Arc::new(Mutex::new(self));
+        if has_tls {
+            let watcher = Arc::downgrade(&watcher);
+            let thread = thread::Builder::new().name("certificates".into());
+            thread.spawn(move || watch_stores(&watcher, clock))?;
+        }
+        Ok(WatchedStores { watcher })
+    }
+
+    /// Reloads the stores if they have changed. Then it returns a description of the node's own certificates.
+    ///
+    /// # Errors
+    /// Once for each content of the stores that cannot be used.
+    fn poll(&mut self, now: WallTime) -> Result<Option<String>, CertificateError> {
+        let source = self.source.clone().refreshed();
+        let current = source.as_ref().map_or(0, |source| source.fingerprint());
+        let is_settled = std::mem::replace(&mut self.seen, current) == current;
+        if current == self.loaded {
+            self.clear_rejection();
+        }
+        if current == self.loaded || !is_settled {
+            return Ok(None);
+        }
+
+        let new = source.and_then(|source| self.load_checked(source, now));
+        match new.and_then(|new| self.replace_with(new)) {
+            Ok(()) => Ok(Some(describe_own_certificates(&self.in_use.certificates()))),
+            Err(error) => {
+                self.in_use.loaded().set_reload_error(Some(&error.message));
+                let is_reported = self.rejected.replace(current) == Some(current);
+                if is_reported { Ok(None) } else { Err(error) }
+            }
+        }
+    }
+
+    fn clear_rejection(&mut self) {
+        self.rejected = None;
+        self.in_use.loaded().set_reload_error(self.configuration_error.as_deref());
+    }
+
+    fn load_checked(
+        &self,
+        source: Arc<dyn StoreSource>,
+        now: WallTime,
+    ) -> Result<StoreWatcher, CertificateError> {
+        let new = StoreWatcher::load(source)?;
+        let (certificates, in_use) = (new.in_use.certificates(), self.in_use.certificates());
+        check_validity(&certificates, &in_use, now)?;
+        check_names(&certificates, &in_use, &*new.source)?;
+        Ok(new)
+    }
+
+    fn replace_with(&mut self, new: StoreWatcher) -> Result<(), CertificateError> {
+        self.in_use.replace_with(&new.in_use)?;
+
+        (self.source, self.loaded) = (new.source, new.loaded);
+        self.clear_rejection();
+        Ok(())
+    }
+}
+
+/// The TLS configurations of a controller.
+#[derive(Debug)]
+struct TlsConfigs {
+    /// Those of the listeners, by name.
+    listeners: Vec<(String, ServerTls)>,
+    client: Option<ClientTls>,
+}
+
+impl TlsConfigs {
+    fn loaded(&self) -> LoadedCertificates {
+        LoadedCertificates::new(self.listeners.clone(), self.client.clone())
+    }
+
+    fn certificates(&self) -> Vec<LoadedCertificate> {
+        self.loaded().current()
+    }
+
+    fn replace_with(&self, new: &TlsConfigs) -> Result<(), CertificateError> {
+        // Every check precedes the first reload, so that an error leaves all certificates unchanged.
+        let mut replacements = Vec::new();
+        let is_new = |name: &String| !self.listeners.iter().any(|(it, _)| it == name);
+        if let Some((name, _)) = new.listeners.iter().find(|(name, _)| is_new(name)) {
+            return Err(CertificateError::new(format!(
+                "listener {name} now uses TLS, which requires a restart"
+            )));
+        }
+        for (name, tls) in &self.listeners {
+            let found = new.listeners.iter().find(|(it, _)| it == name);
+            let (_, new_tls) = found.ok_or_else(|| {
+                CertificateError::new(format!(
+                    "listener {name} no longer uses TLS, which requires a restart"
+                ))
+            })?;
+            replacements.push((tls, new_tls));
+        }
+
+        match (&self.client, &new.client) {
+            (Some(tls), Some(new_tls)) => tls.reload(new_tls),
+            (None, None) => {}
+            _ => {
+                let reason =
+                    "TLS between controllers was enabled or disabled, which requires a restart";
+                return Err(CertificateError::new(reason));
+            }
+        }
+        for (tls, new_tls) in &replacements {
+            tls.reload(new_tls);
+        }
+        Ok(())
+    }
+}
+
+/// Rejects certificates of a key store that peers would reject now. One that is in use already does not prevent the
+/// reload of the others.
+fn check_validity(
+    new: &[LoadedCertificate],
+    in_use: &[LoadedCertificate],
+    now: WallTime,
+) -> Result<(), CertificateError> {
+    for it in new.iter().filter(|it| it.store == CertificateStore::Key && !in_use.contains(it)) {
+        if now > it.expires {
+            return Err(CertificateError::new(format!(
+                "the certificate {} with serial {} has expired",
+                it.subject, it.serial
+            )));
+        }
+        if now < it.valid_from {
+            let seconds = (it.valid_from.0 - now.0) / 1000;
+            return Err(CertificateError::new(format!(
+                "the certificate {} with serial {} is not valid for another {seconds} s",
+                it.subject, it.serial
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a change of a listener's identity. Connections to other nodes use the key store of the first listener.
+fn check_names(
+    new: &[LoadedCertificate],
+    in_use: &[LoadedCertificate],
+    source: &dyn StoreSource,
+) -> Result<(), CertificateError> {
+    for old in in_use.iter().filter(|it| it.is_leaf && it.listener.is_some()) {
+        if let Some(new) = new.iter().find(|it| it.is_leaf && it.listener == old.listener) {
+            source.check_change(old, new)?;
+        }
+    }
+    Ok(())
+}
+
+fn describe_own_certificates(certificates: &[LoadedCertificate]) -> String {
+    let own = certificates.iter().filter(|it| it.store == CertificateStore::Key);
+    let mut own: Vec<_> = own.map(|it| format!("{} (serial {})", it.subject, it.serial)).collect();
+    own.sort();
+    own.dedup();
+    own.join(", ")
+}
+
+#[cfg(all(test, feature = "properties"))]
+mod tests;

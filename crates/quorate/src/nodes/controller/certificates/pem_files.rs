@@ -1,0 +1,105 @@
+//! A key and an authority in PEM files, for mutual TLS on all listeners.
+
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_node::certificates::LoadedCertificate;
+use quorate_runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, trust_from_pem,
+};
+
+use super::{CertificateError, StoreSource, StoreWatcher, TlsConfigs};
+use crate::ControllerSpec;
+
+impl ControllerSpec {
+    /// Uses mutual TLS on the listeners that the controller has now, and on its connections to the others. `key` is a
+    /// PEM file with a private key and its certificates, which must be valid for the controller's host name. `authority`
+    /// is one with the certificates that have signed those of all peers and clients. It needs the feature `tls`.
+    ///
+    /// The controller reloads the files when they change. It keeps the previous ones if the new certificate is not
+    /// valid now, has another subject, or lacks a name.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the key does not belong to the certificate.
+    pub fn with_tls_files(
+        mut self,
+        key: impl Into<PathBuf>,
+        authority: impl Into<PathBuf>,
+    ) -> Result<ControllerSpec, CertificateError> {
+        let listeners = self.listeners.iter().map(|it| it.endpoint.name.clone()).collect();
+        let files = PemFiles { key: key.into(), authority: authority.into(), listeners };
+        let watcher = StoreWatcher::load(Arc::new(files))?;
+
+        for (listener, (_, tls)) in self.listeners.iter_mut().zip(&watcher.in_use.listeners) {
+            listener.security.tls = Some(tls.clone());
+        }
+        self.client_security.tls.clone_from(&watcher.in_use.client);
+        self.store_watcher = Some(watcher);
+        Ok(self)
+    }
+}
+
+#[derive(Debug)]
+struct PemFiles {
+    key: PathBuf,
+    authority: PathBuf,
+    listeners: Vec<String>,
+}
+
+impl StoreSource for PemFiles {
+    fn refreshed(self: Arc<Self>) -> Result<Arc<dyn StoreSource>, CertificateError> {
+        Ok(self)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        // A pipe can be read only once.
+        for path in [&self.key, &self.authority].into_iter().filter(|path| path.is_file()) {
+            fs::read(path).ok().hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    fn load(&self) -> Result<TlsConfigs, CertificateError> {
+        let key = read_pem(&self.key, KeyStore::from_pem)?;
+        let trust = read_pem(&self.authority, trust_from_pem)?;
+
+        let options = TlsOptions::default();
+        let server = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &options);
+        let server = server.map_err(|error| file_error(&self.key, error))?;
+        let client = ClientTls::new(Some(&key), Some(&trust), true, &options);
+        let client = client.map_err(|error| file_error(&self.key, error))?;
+
+        let listeners = self.listeners.iter().map(|name| (name.clone(), server.clone()));
+        Ok(TlsConfigs { listeners: listeners.collect(), client: Some(client) })
+    }
+
+    /// Peers would reject another identity only at their next connection, which is often the next election (KIP-978).
+    fn check_change(
+        &self,
+        old: &LoadedCertificate,
+        new: &LoadedCertificate,
+    ) -> Result<(), CertificateError> {
+        let has_names = old.alternative_names.iter().all(|it| new.alternative_names.contains(it));
+        if new.subject != old.subject || !has_names {
+            let problem =
+                "the new certificate has another subject or lacks a name, which requires a restart";
+            return Err(file_error(&self.key, problem));
+        }
+        Ok(())
+    }
+}
+
+fn read_pem<T>(
+    path: &Path,
+    parse: impl Fn(&[u8]) -> Result<T, TlsError>,
+) -> Result<T, CertificateError> {
+    let text = fs::read(path).map_err(|error| file_error(path, error))?;
+    parse(&text).map_err(|error| file_error(path, error))
+}
+
+fn file_error(path: &Path, problem: impl std::fmt::Display) -> CertificateError {
+    CertificateError::new(format!("{}: {problem}", path.display()))
+}

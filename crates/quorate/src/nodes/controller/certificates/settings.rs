@@ -1,0 +1,133 @@
+//! Key and trust stores that Kafka's settings name.
+
+use std::sync::Arc;
+
+use quorate_node::certificates::LoadedCertificate;
+use quorate_runtime::Clock;
+use quorate_types::WallTime;
+
+use super::{CertificateError, StoreSource, StoreWatcher, TlsConfigs};
+use crate::RunningNode;
+use crate::nodes::run_blocking;
+use crate::settings::{
+    ControllerSettings, ProcessRoles, SecuritySettings, Settings, SettingsError,
+};
+
+impl RunningNode {
+    /// Reads the settings again with `load_settings`, and reloads all certificates that they name. Returns how many
+    /// listeners use TLS. It needs the features `properties` and `tls`.
+    ///
+    /// The `quorate` binary calls it after SIGHUP. New contents of the same stores need no call.
+    ///
+    /// # Errors
+    /// If the settings or a store are invalid, or the controller has no stores in files. Then none is replaced.
+    pub async fn reload_certificates(
+        &self,
+        load_settings: impl FnOnce() -> Result<Settings, SettingsError> + Send + 'static,
+    ) -> Result<usize, CertificateError> {
+        let Some(stores) = self.stores.clone() else {
+            return Err(CertificateError::new("the controller has not read its stores from files"));
+        };
+        let reload = move || {
+            let settings = load_settings();
+            let mut watcher = stores.watcher.lock();
+            watcher.reload_configuration(settings, Clock::new().now().wall)?;
+            Ok(watcher.in_use.listeners.len())
+        };
+        run_blocking(reload).await.map_err(CertificateError::new)?
+    }
+}
+
+impl From<SettingsError> for CertificateError {
+    fn from(error: SettingsError) -> CertificateError {
+        CertificateError::new(error)
+    }
+}
+
+#[derive(Debug)]
+struct SettingsSource {
+    settings: Settings,
+    roles: ProcessRoles,
+}
+
+impl StoreSource for SettingsSource {
+    fn refreshed(self: Arc<Self>) -> Result<Arc<dyn StoreSource>, CertificateError> {
+        let settings = self.settings.with_current_tls_references()?;
+        Ok(Arc::new(SettingsSource { settings, roles: self.roles }))
+    }
+
+    fn fingerprint(&self) -> u64 {
+        self.settings.tls_fingerprint()
+    }
+
+    fn load(&self) -> Result<TlsConfigs, CertificateError> {
+        let controller = match self.roles {
+            ProcessRoles::Controller => ControllerSettings::new(&self.settings)?,
+            roles => ControllerSettings::with_roles(&self.settings, roles)?,
+        };
+        Ok(TlsConfigs::new(&controller, &SecuritySettings::new(&self.settings, &controller)?))
+    }
+
+    fn check_change(
+        &self,
+        old: &LoadedCertificate,
+        new: &LoadedCertificate,
+    ) -> Result<(), CertificateError> {
+        Ok(self.settings.check_certificate_change(old, new)?)
+    }
+}
+
+impl StoreWatcher {
+    /// Reads the security settings of a controller. The watcher reloads the stores in them.
+    pub(crate) fn from_settings(
+        settings: &Settings,
+        controller: &ControllerSettings,
+        roles: ProcessRoles,
+    ) -> Result<(SecuritySettings, StoreWatcher), SettingsError> {
+        let source = Arc::new(SettingsSource { settings: settings.clone(), roles });
+        let loaded = source.fingerprint();
+        let security = SecuritySettings::new(settings, controller)?;
+
+        let watcher = StoreWatcher::new(source, loaded, TlsConfigs::new(controller, &security));
+        Ok((security, watcher))
+    }
+
+    /// Reloads the stores of settings that were read again.
+    pub(super) fn reload_configuration(
+        &mut self,
+        settings: Result<Settings, SettingsError>,
+        now: WallTime,
+    ) -> Result<(), CertificateError> {
+        // This error can quote any line of the file, so it is only logged.
+        let settings = settings.inspect_err(|_| {
+            self.reject_configuration("the configuration is invalid, see the log")
+        })?;
+        let source = Arc::new(SettingsSource { settings, roles: ProcessRoles::Controller });
+        let new = self
+            .load_checked(source, now)
+            .inspect_err(|error| self.reject_configuration(&error.message))?;
+
+        // The remaining errors ask for a restart, so the health must not advise against it.
+        self.configuration_error = None;
+        self.replace_with(new)
+    }
+
+    fn reject_configuration(&mut self, reason: &str) {
+        self.configuration_error = Some(format!("{reason}; correct that, and send SIGHUP again"));
+        self.in_use.loaded().set_reload_error(self.configuration_error.as_deref());
+    }
+}
+
+impl TlsConfigs {
+    fn new(controller: &ControllerSettings, security: &SecuritySettings) -> TlsConfigs {
+        let listeners = controller.listeners.iter().zip(&security.listeners);
+        TlsConfigs {
+            listeners: listeners
+                .filter_map(|(listener, security)| {
+                    Some((listener.endpoint.name.clone(), security.tls.clone()?))
+                })
+                .collect(),
+            client: security.outgoing.tls.clone(),
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The configuration of a controller.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_kafka::{AuthorizerConfig, ControllerConfig, Plugins};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::SecurityProtocol;
+use quorate_node::bootstrap::StartMode;
+use quorate_node::io::Address;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_raft::Config;
+#[cfg(feature = "http")]
+use quorate_runtime::http::HttpServer;
+use quorate_runtime::tls::ServerTls;
+use quorate_runtime::{ClientSecurity, Limits, StartError};
+use quorate_sasl::SaslConfig;
+use quorate_storage::LogConfig;
+use quorate_storage::vfs::{OsVfs, Vfs};
+use quorate_types::{Endpoint, NodeId, ReplicaKey, VoterSet};
+
+use crate::nodes::parse_addresses;
+use crate::nodes::running_node::EventHandler;
+
+/// The name of the listener of a controller whose configuration names none.
+const LISTENER_NAME: &str = "CONTROLLER";
+
+/// How a listener's connections are encrypted and authenticated. By default they are neither.
+#[derive(Debug, Clone, Default)]
+pub struct ListenerSecurity {
+    /// The TLS configuration, if the listener uses TLS.
+    pub tls: Option<ServerTls>,
+    /// The SASL configuration, if clients have to authenticate with SASL.
+    pub sasl: Option<SaslConfig>,
+}
+
+impl ListenerSecurity {
+    /// Kafka's name for this kind of security.
+    pub fn security_protocol(&self) -> SecurityProtocol {
+        match (&self.tls, &self.sasl) {
+            (None, None) => SecurityProtocol::PLAINTEXT,
+            (Some(_), None) => SecurityProtocol::SSL,
+            (None, Some(_)) => SecurityProtocol::SASL_PLAINTEXT,
+            (Some(_), Some(_)) => SecurityProtocol::SASL_SSL,
+        }
+    }
+}
+
+/// A listener of a controller.
+#[derive(Debug, Clone)]
+pub struct ListenerSpec {
+    /// The listener's name, and the host and port that it is reached at.
+    pub endpoint: Endpoint,
+    /// How its connections are encrypted and authenticated.
+    pub security: ListenerSecurity,
+}
+
+/// The configuration of a controller. Create it, chain its `with_` methods, and [`start`](Self::start) it. The fields
+/// hold the settings that few programs change.
+///
+/// ```no_run
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate::{ControllerSpec, NodeId};
+///
+/// let spec = ControllerSpec::new(NodeId(1), "data", "a:9093,b:9093,c:9093")?;
+/// let controller = spec.start().await?;
+/// tokio::signal::ctrl_c().await?;
+/// controller.shutdown().await?;
+/// # Ok(()) }
+/// ```
+///
+/// A controller [logs](crate::loggers) its events and its audit trail, and obeys the connection quotas that
+/// `kafka-configs` sets, as the `quorate` binary does.
+#[derive(Debug)]
+#[must_use]
+#[non_exhaustive]
+pub struct ControllerSpec {
+    /// `node.id`
+    pub node: NodeId,
+    /// The cluster's id. If it is empty, a new cluster gets a random one.
+    pub cluster_id: String,
+    /// `metadata.log.dir`
+    pub metadata_log_dir: PathBuf,
+    /// The file system of that directory.
+    pub vfs: Arc<dyn Vfs>,
+    /// The listeners; at least one. The other controllers connect to the first one, and their first ones have the same
+    /// name. Brokers and tools can use all of them.
+    pub listeners: Vec<ListenerSpec>,
+    /// How connections to the other controllers are encrypted and authenticated.
+    pub client_security: ClientSecurity,
+    /// `controller.quorum.bootstrap.servers`
+    pub bootstrap_servers: Vec<Address>,
+    /// `controller.quorum.voters`, if the quorum is static.
+    pub static_voters: Option<VoterSet>,
+    /// Timeouts of the quorum, and whether the controller joins it automatically. The replica key, the
+    /// endpoints and the number of bootstrap servers are set from the other fields.
+    pub raft: Config,
+    /// Segments and batches of the metadata log.
+    pub log: LogConfig,
+    /// When snapshots are written and deleted.
+    pub snapshots: SnapshotConfig,
+    /// Settings of the controller, and its placer and policies ([`ControllerConfig::plugins`]). The node and cluster ids
+    /// are set from the other fields.
+    pub settings: ControllerConfig,
+    /// Limits of connections. Dynamic configs of the cluster override the quotas.
+    pub limits: Limits,
+    /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts and racks, and the
+    /// cluster's id. By default it does so only without an authorizer.
+    pub status_page_names: Option<bool>,
+    /// `None` if the directory must be formatted.
+    pub(crate) start_mode: Option<StartMode>,
+    /// Whether the bootstrap servers are controllers 1, 2 and so on.
+    pub(super) is_from_addresses: bool,
+    /// The sockets of the first listeners.
+    pub(crate) sockets: Vec<TcpListener>,
+    pub(crate) event_handler: EventHandler,
+    #[cfg(feature = "http")]
+    pub(crate) http: Option<HttpServer>,
+    #[cfg(feature = "tls")]
+    pub(crate) store_watcher: Option<super::certificates::StoreWatcher>,
+}
+
+impl ControllerSpec {
+    /// One of the controllers at these addresses: `host:port`, separated by commas. The first is that of controller 1,
+    /// the second that of controller 2, and so on. All controllers need the same list. The directory needs no
+    /// formatting.
+    ///
+    /// # Errors
+    /// If an address is invalid or repeated, or none is that of `node`.
+    pub fn new(
+        node: NodeId,
+        directory: impl Into<PathBuf>,
+        controllers: &str,
+    ) -> Result<ControllerSpec, StartError> {
+        let addresses = parse_addresses(controllers)?;
+        let Some((_, own)) = (1..).zip(&addresses).find(|(id, _)| *id == node.0) else {
+            let count = addresses.len();
+            return Err(StartError::invalid_config(format!(
+                "there is no controller {node}: the addresses {controllers} are those of controllers 1 to {count}"
+            )));
+        };
+
+        let mut spec = ControllerSpec::formatted(node, "", directory, endpoint_at(own.clone()));
+        spec.bootstrap_servers = addresses;
+        spec.is_from_addresses = true;
+        // A controller that has lost its disk takes the place of its old directory among the voters.
+        spec.raft.auto_join = true;
+        Ok(spec.with_start_mode(StartMode::BootstrapOrJoin))
+    }
+
+    /// The only controller of its cluster, for a laptop or a test; see [`StartMode::Standalone`]. Its id is 1. With the
+    /// port 0 it listens on a free one, which [`RunningNode::address`](crate::RunningNode::address) returns.
+    ///
+    /// # Errors
+    /// If the address is not `host:port`.
+    pub fn standalone(
+        directory: impl Into<PathBuf>,
+        address: &str,
+    ) -> Result<ControllerSpec, StartError> {
+        let address = match address.strip_suffix(":0").filter(|host| !host.is_empty()) {
+            Some(host) => Address::new(host.trim_matches(['[', ']']), 0),
+            None => address.parse().map_err(StartError::invalid_config)?,
+        };
+        let spec = ControllerSpec::formatted(NodeId(1), "", directory, endpoint_at(address));
+        Ok(spec.with_start_mode(StartMode::Standalone))
+    }
+
+    /// A controller whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's are. It has
+    /// Kafka's defaults, and one listener.
+    pub fn formatted(
+        node: NodeId,
+        cluster_id: &str,
+        directory: impl Into<PathBuf>,
+        endpoint: Endpoint,
+    ) -> ControllerSpec {
+        ControllerSpec {
+            node,
+            cluster_id: cluster_id.to_owned(),
+            metadata_log_dir: directory.into(),
+            vfs: Arc::new(OsVfs),
+            listeners: vec![ListenerSpec { endpoint, security: ListenerSecurity::default() }],
+            client_security: ClientSecurity::default(),
+            bootstrap_servers: Vec::new(),
+            static_voters: None,
+            raft: Config::new(ReplicaKey::new(node, None)),
+            log: LogConfig::default(),
+            snapshots: SnapshotConfig::default(),
+            settings: ControllerConfig::new(node, cluster_id),
+            limits: Limits::default(),
+            status_page_names: None,
+            start_mode: None,
+            is_from_addresses: false,
+            sockets: Vec::new(),
+            event_handler: EventHandler::default(),
+            #[cfg(feature = "http")]
+            http: None,
+            #[cfg(feature = "tls")]
+            store_watcher: None,
+        }
+    }
+
+    /// Sets what the controller does if its directory is empty. The peers of a [formatted](Self::formatted) one are its
+    /// [`static_voters`](Self::static_voters); a quorum that they bootstrap is dynamic all the same.
+    pub fn with_start_mode(mut self, start_mode: StartMode) -> ControllerSpec {
+        self.start_mode = Some(start_mode);
+        self
+    }
+
+    /// Bootstraps or joins only the cluster with this id. All controllers need the same.
+    pub fn with_cluster_id(mut self, cluster_id: &str) -> ControllerSpec {
+        cluster_id.clone_into(&mut self.cluster_id);
+        self
+    }
+
+    /// Sets your manager, placer, policies and authorizer. All controllers need the same.
+    pub fn with_plugins(mut self, plugins: Plugins) -> ControllerSpec {
+        self.settings.plugins = plugins;
+        self
+    }
+
+    /// Enables authorization by ACLs, with these super users.
+    pub fn with_authorizer_config(mut self, config: AuthorizerConfig) -> ControllerSpec {
+        self.settings.authorizer = Some(config);
+        self
+    }
+
+    /// `broker.session.timeout.ms`: a broker is fenced after this time without a heartbeat.
+    pub fn with_broker_session_timeout(mut self, timeout: Duration) -> ControllerSpec {
+        self.settings.broker_session_timeout = timeout;
+        self
+    }
+
+    /// `broker.heartbeat.interval.ms`: the interval that the brokers use.
+    pub fn with_broker_heartbeat_interval(mut self, interval: Duration) -> ControllerSpec {
+        self.settings.broker_heartbeat_interval = interval;
+        self
+    }
+
+    /// Sets how connections to the other controllers are encrypted and authenticated.
+    pub fn with_client_security(mut self, security: ClientSecurity) -> ControllerSpec {
+        self.client_security = security;
+        self
+    }
+
+    /// Uses a socket that you have bound for the first listener that has none, for example one on all interfaces. By
+    /// default a listener binds the address of its endpoint.
+    pub fn with_socket(mut self, socket: TcpListener) -> ControllerSpec {
+        self.sockets.push(socket);
+        self
+    }
+
+    /// Passes each event to a function too, before it is logged. It runs on the event loop, so it must not block.
+    pub fn with_event_handler(
+        mut self,
+        handler: impl FnMut(&KafkaEvent) + Send + 'static,
+    ) -> ControllerSpec {
+        self.event_handler = EventHandler::new(handler);
+        self
+    }
+
+    /// Serves the controller's probes, metrics and status page. The server responds from the time it is opened, so also
+    /// while the controller loads its log or waits for its peers. The running node keeps it open. It needs the feature
+    /// `http`.
+    #[cfg(feature = "http")]
+    pub fn with_http_server(mut self, server: HttpServer) -> ControllerSpec {
+        self.http = Some(server);
+        self
+    }
+
+    /// The server of the probes, for example to add metrics of your own. It needs the feature `http`.
+    #[cfg(feature = "http")]
+    pub fn http_server(&self) -> Option<&HttpServer> {
+        self.http.as_ref()
+    }
+}
+
+fn endpoint_at(Address { host, port }: Address) -> Endpoint {
+    Endpoint { name: LISTENER_NAME.to_owned(), host, port }
+}

@@ -1,0 +1,432 @@
+//! Starts controllers.
+//!
+//! 1. Open the listeners, so that a port in use is reported before a file changes.
+//! 2. Open the directory. An empty one is formatted, unless the controller has no [`StartMode`].
+//! 3. Start the event loop. Without a cluster, it runs the discovery before the controller.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use quorate_engine::EngineConfig;
+use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_kafka_node::controller::{
+    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
+    SecurityConfig,
+};
+use quorate_kafka_node::startup;
+use quorate_metadata::MetadataVersion;
+use quorate_node::bootstrap::{
+    BootstrapNode, ClusterBootstrap, Discovery, DiscoveryNode, Handover, MemberConfig, NodeStatus,
+    StartMode,
+};
+use quorate_node::disk::DiskWorker;
+use quorate_node::io::{Address, Now};
+use quorate_node::quorum::{QuorumConfig, read_disk_replacement};
+use quorate_node::startup::{conflicting_directory_id, initial_raft_state};
+use quorate_protocol::messages::api_versions::ApiVersion;
+use quorate_protocol::messages::controller_registration::Listener;
+use quorate_protocol::messages::{ApiKey, ApiVersionsResponse};
+use quorate_raft::{Config, DiskReplacement, PersistentState, RecoveryError};
+use quorate_runtime::{
+    BATCH_CACHE_BYTES, BootstrapDirectory, Clock, DirectoryError, ListenerSocket,
+    LoadedCertificates, LogDirectory, RuntimeConfig, SocketOptions, Sockets, StartError,
+    bind_listener, os_random_bytes, os_seeded_rng,
+};
+use quorate_sasl::Nonces;
+use quorate_types::{ControlRecord, IncarnationId, NodeId, Offset, ReplicaKey};
+use tokio::runtime::Handle;
+
+use super::dynamic_quotas::DynamicQuotas;
+use super::event_log::start_event_log;
+use super::{ControllerSpec, ListenerSpec, NODE_KIND};
+use crate::nodes::format::default_features;
+use crate::nodes::log_directories::DirectoryLock;
+use crate::nodes::{RunningNode, run_blocking};
+
+impl ControllerSpec {
+    /// Opens the listeners and the directory, and starts the controller on the current tokio runtime. It returns without
+    /// waiting for the other controllers; the first metadata of [`RunningNode::watch`] shows that there is a cluster.
+    ///
+    /// | The directory | The other controllers | The controller |
+    /// |---|---|---|
+    /// | is empty | are all empty | bootstraps the cluster with them |
+    /// | is empty | have a cluster | joins it, and becomes a voter when it has the log |
+    /// | is empty | do not all respond | waits without a time limit, and logs for whom |
+    /// | belongs to a cluster, or was written by `quorate recover` | | continues in that cluster |
+    ///
+    /// [`with_start_mode`](Self::with_start_mode) changes the rows of an empty directory, and a
+    /// [formatted](Self::formatted) controller refuses one.
+    ///
+    /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL they need PLAIN,
+    /// and with an authorizer they must be super users: a new cluster has neither SCRAM users nor ACLs.
+    ///
+    /// # Errors
+    /// If its files, sockets or threads cannot be used, or the directory does not fit ([`DirectoryError`]).
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn start(self) -> Result<RunningNode, StartError> {
+        let tokio = Handle::current();
+        let start = move || self.start_threads(&tokio, Clock::new());
+        let (controller, _) = run_blocking(start).await??;
+        Ok(controller)
+    }
+
+    /// Starts the controller, and also returns the lock of its directory.
+    pub(crate) fn start_threads(
+        mut self,
+        tokio: &Handle,
+        clock: Clock,
+    ) -> Result<(RunningNode, DirectoryLock), StartError> {
+        let sockets = self.open_listeners()?;
+        self.start_on_sockets(sockets, tokio, clock)
+    }
+
+    /// The same with the sockets of the listeners, or without any.
+    pub(crate) fn start_on_sockets(
+        mut self,
+        sockets: Sockets,
+        tokio: &Handle,
+        clock: Clock,
+    ) -> Result<(RunningNode, DirectoryLock), StartError> {
+        let cluster_id = Arc::new(OnceLock::new());
+        let (on_event, event_writer) = start_event_log(self.node, clock)?;
+        let on_event = std::mem::take(&mut self.event_handler).before(on_event);
+        #[cfg(feature = "http")]
+        let (http, on_event) =
+            crate::nodes::http::ControllerHttp::prepare(&self, cluster_id.clone(), on_event);
+
+        let (files, discovery) = self.open_directory(clock.now())?;
+        let status = discovery.as_ref().map(Discovery::status);
+        let parts = self.member_parts(&files, status, &sockets, cluster_id.clone())?;
+        let node = match discovery {
+            Some(discovery) => {
+                BootstrapNode::new(parts, self.discovery_node(discovery), clock.now())
+            }
+            None => parts
+                .into_controller(Handover::default(), clock.now())
+                .map(BootstrapNode::from_member),
+        };
+        let path = &self.metadata_log_dir;
+        let node = node.map_err(|error| StartError::from_raft_error(path, error))?;
+
+        if node.member().is_none() {
+            let path = path.display();
+            tracing::info!(
+                "{path} is empty; asking the other controllers whether the cluster exists"
+            );
+            #[cfg(feature = "http")]
+            crate::nodes::http::report_discovery(&self);
+        }
+
+        let lock = files.log.directory_lock();
+        let (name, worker) = (format!("controller-{}", self.node), DiskWorker::new(files.log));
+        let runtime = RuntimeConfig { tokio, clock, limits: self.limits.clone() };
+        let mut running = RunningNode::start(&name, node, worker, sockets, &runtime, on_event)?;
+        running.cluster_id = cluster_id;
+        running.event_writer = Some(event_writer);
+
+        tokio.spawn(DynamicQuotas::new(&self).run(running.watch(), running.handle.quota_setter()));
+        #[cfg(feature = "tls")]
+        if let Some(watcher) = self.store_watcher {
+            running.stores = Some(watcher.start(clock)?);
+        }
+        #[cfg(feature = "http")]
+        if let Some(http) = http {
+            running.http = Some(http.serve(&running));
+        }
+        Ok((running, lock))
+    }
+
+    /// Binds the listeners that have no socket, and fills in the ports that the system has chosen.
+    fn open_listeners(&mut self) -> Result<Sockets, StartError> {
+        if self.sockets.len() > self.listeners.len() {
+            return Err(StartError::invalid_config(
+                "the controller has more sockets than listeners",
+            ));
+        }
+
+        let mut bound = std::mem::take(&mut self.sockets).into_iter();
+        let mut listeners = Vec::new();
+        for ListenerSpec { endpoint, security } in &mut self.listeners {
+            let address = Address::from(&*endpoint);
+            let socket = match bound.next() {
+                Some(socket) => socket,
+                None => bind_listener(&address, SocketOptions::default())
+                    .map_err(|error| StartError::Listen { address, error })?,
+            };
+            if endpoint.port == 0 {
+                endpoint.port = socket.local_addr()?.port();
+            }
+
+            let (name, tls) = (endpoint.name.clone(), security.tls.clone());
+            listeners.push(ListenerSocket {
+                name,
+                socket,
+                tls,
+                requires_sasl: security.sasl.is_some(),
+            });
+        }
+        Ok(Sockets { listeners, outbound_tls: self.client_security.tls.clone() })
+    }
+
+    /// Opens the directory. A controller without a start mode has no discovery.
+    fn open_directory(&self, now: Now) -> Result<(LogDirectory, Option<Discovery>), StartError> {
+        let (vfs, path, log) = (self.vfs.clone(), &self.metadata_log_dir, self.log.clone());
+        let peers = self.peers()?;
+        let Some(mode) = self.start_mode else {
+            return Ok((LogDirectory::open(vfs, path, &self.cluster_id, self.node, log)?, None));
+        };
+
+        let directory = BootstrapDirectory {
+            vfs,
+            path,
+            node: self.node,
+            kind: NODE_KIND,
+            cluster_id: Some(self.cluster_id.as_str()).filter(|id| !id.is_empty()),
+            peers,
+            mode,
+            features: default_features(),
+        };
+        let (files, discovery) =
+            directory.open(log, |_| os_seeded_rng().uuid().to_string(), now)?;
+        Ok((files, Some(discovery)))
+    }
+
+    /// The listener to which the other controllers connect.
+    fn first_listener(&self) -> Result<&ListenerSpec, StartError> {
+        let first = self.listeners.first();
+        first.ok_or_else(|| StartError::invalid_config("a controller needs a listener"))
+    }
+
+    /// The controllers that bootstrap the cluster if all are empty.
+    fn peers(&self) -> Result<BTreeMap<NodeId, Address>, StartError> {
+        let own = (self.node, Address::from(&self.first_listener()?.endpoint));
+        if self.is_from_addresses {
+            return Ok((1..).map(NodeId).zip(self.bootstrap_servers.iter().cloned()).collect());
+        }
+
+        // Bootstrap servers have no ids, so without voters this controller knows only itself.
+        let voters = self.static_voters.iter().flat_map(|voters| voters.iter());
+        let voters =
+            voters.filter_map(|(id, voter)| Some((id, Address::from(voter.endpoints.first()?))));
+        Ok([own].into_iter().chain(voters).collect())
+    }
+
+    /// A node for the discovery, with the logins of this controller.
+    fn discovery_node(&self, discovery: Discovery) -> DiscoveryNode {
+        let mut node = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
+        let mut nonces = Nonces::new(os_random_bytes());
+        if let Some(sasl) = self.listeners.first().and_then(|it| it.security.sasl.clone()) {
+            node.require_login(sasl, nonces.fork());
+        }
+        if let Some(credentials) = self.client_security.credentials.clone() {
+            node.set_credentials(credentials, nonces);
+        }
+        node
+    }
+
+    /// Reads all that the controller needs from its directory, because the event loop reads no files.
+    fn member_parts(
+        &self,
+        files: &LogDirectory,
+        status: Option<&NodeStatus>,
+        sockets: &Sockets,
+        cluster_id: Arc<OnceLock<String>>,
+    ) -> Result<ControllerParts, StartError> {
+        let path = &self.metadata_log_dir;
+        let mut settings = self.settings.clone();
+        settings.node_id = self.node;
+        match startup::bootstrap_records(&*files.vfs, path).map_err(StartError::other)? {
+            Some(records) => {
+                startup::check_bootstrap_records(path, &files.recovered_state, &records)
+                    .map_err(StartError::other)?;
+                settings.bootstrap_records = records;
+            }
+            None if files.recovered_state.end == Offset::ZERO => tracing::warn!(
+                "{}/bootstrap.checkpoint is missing: if this controller starts the cluster, it starts with the \
+                 features of {} and without the credentials given to format",
+                path.display(),
+                MetadataVersion::DEFAULT
+            ),
+            None => {}
+        }
+
+        let mut state =
+            initial_raft_state(&files.recovered_state, self.static_voters.clone(), true)?;
+        if let Some(status) = status {
+            self.choose_static_voters(status, &mut state)?;
+        }
+
+        Ok(ControllerParts {
+            quorum: QuorumConfig {
+                raft: self.raft_config(files),
+                cluster_id: self.cluster_id.clone(),
+                listener: self.first_listener()?.endpoint.name.clone(),
+                bootstrap_servers: self.bootstrap_servers.clone(),
+                batch_cache_bytes: BATCH_CACHE_BYTES,
+                snapshots: self.snapshots.clone(),
+            },
+            settings,
+            listeners: self.listeners.iter().map(registration_listener).collect(),
+            security: SecurityConfig {
+                listeners: self.listeners.iter().map(sasl_listener).collect(),
+                outbound_credentials: self.client_security.credentials.clone(),
+                nonce_key: os_random_bytes(),
+            },
+            state,
+            certificates: sockets.certificates(),
+            can_be_joined: self.can_be_joined(),
+            cluster_id,
+        })
+    }
+
+    /// Whether controllers with an empty directory are told about the cluster.
+    fn can_be_joined(&self) -> bool {
+        self.start_mode.is_some_and(|mode| mode != StartMode::Standalone)
+    }
+
+    fn raft_config(&self, files: &LogDirectory) -> Config {
+        // A stock node terminates on a fetch response that does not fit into one of its segments.
+        let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
+        let mut raft = Config {
+            local: ReplicaKey::new(self.node, Some(files.id)),
+            endpoints: self.listeners.iter().map(|it| it.endpoint.clone()).collect(),
+            max_fetch_bytes: self.raft.max_fetch_bytes.min(segment_bytes),
+            ..self.raft.clone()
+        };
+
+        // Also without auto-join, a controller with a new disk takes the place of the voter with its id.
+        if self.can_be_joined() && !raft.auto_join {
+            raft.disk_replacement = read_disk_replacement(&*self.vfs, &self.metadata_log_dir);
+        }
+
+        if let Some(known) = conflicting_directory_id(&files.recovered_state, raft.local)
+            && raft.disk_replacement == DiskReplacement::Disabled
+        {
+            tracing::warn!(
+                "the quorum knows controller {} by directory {known}, but this one is {}, which is not a \
+                 voter; remove the old directory from the voters and add this one, or restore the old one",
+                self.node,
+                files.id
+            );
+        }
+        raft
+    }
+
+    /// With a start mode the configured voters only name the peers, unless the log is that of an existing static quorum.
+    fn choose_static_voters(
+        &self,
+        status: &NodeStatus,
+        state: &mut PersistentState,
+    ) -> Result<(), DirectoryError> {
+        // A directory that bootstraps or joins belongs to a dynamic quorum, even if its log does not show that yet.
+        let path = &self.metadata_log_dir;
+        let is_formatted = status
+            .bootstrap()
+            .is_some_and(|it| ClusterBootstrap::read(&*self.vfs, path, &it.cluster_id).is_err());
+        let has_voters =
+            |(_, record): &(Offset, ControlRecord)| matches!(record, ControlRecord::Voters(_));
+        if !is_formatted || state.log.control_records.iter().any(has_voters) {
+            state.static_voters = None;
+        }
+
+        // A new static quorum and a new disk for a dynamic one are formatted alike. As static voters, two such disks
+        // would elect a second leader; as observers, a new quorum would wait for ever.
+        if state.static_voters.is_some() && state.log.end == Offset::ZERO {
+            return Err(DirectoryError::FormattedWithoutVoters { directory: path.clone() });
+        }
+        Ok(())
+    }
+}
+
+/// A controller before it knows its cluster.
+struct ControllerParts {
+    quorum: QuorumConfig,
+    settings: ControllerConfig,
+    listeners: Vec<Listener>,
+    security: SecurityConfig,
+    state: PersistentState,
+    certificates: LoadedCertificates,
+    can_be_joined: bool,
+    /// Tells other threads the cluster's id.
+    cluster_id: Arc<OnceLock<String>>,
+}
+
+impl ControllerParts {
+    fn into_controller(
+        mut self,
+        handover: Handover,
+        now: Now,
+    ) -> Result<ControllerNode, RecoveryError> {
+        self.settings.cluster_id.clone_from(&self.quorum.cluster_id);
+        self.cluster_id.get_or_init(|| self.quorum.cluster_id.clone());
+
+        let mut rng = os_seeded_rng();
+        let incarnation = IncarnationId(rng.uuid());
+        let config = ControllerNodeConfig {
+            quorum: self.quorum,
+            controller: KafkaController::new(self.settings),
+            engine: EngineConfig::default(),
+            registration: ControllerRegistrationConfig { incarnation, listeners: self.listeners },
+            security: self.security,
+        };
+        let mut node = ControllerNode::after_discovery(config, self.state, rng, handover, now)?;
+        node.set_certificates(move || self.certificates.status());
+        Ok(node)
+    }
+}
+
+impl MemberConfig for ControllerParts {
+    type Member = ControllerNode;
+
+    fn into_member(
+        mut self,
+        bootstrap: &ClusterBootstrap,
+        status: NodeStatus,
+        handover: Handover,
+        now: Now,
+    ) -> Result<ControllerNode, RecoveryError> {
+        let (listener, can_be_joined) = (self.quorum.listener.clone(), self.can_be_joined);
+        self.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
+        bootstrap.add_initial_voters(status.key(), &listener, &mut self.state);
+
+        let mut node = self.into_controller(handover, now)?;
+        if can_be_joined {
+            node.set_status(status, &listener);
+        }
+        Ok(node)
+    }
+}
+
+/// A listener for the controller's registration.
+fn registration_listener(spec: &ListenerSpec) -> Listener {
+    Listener {
+        name: spec.endpoint.name.clone(),
+        host: spec.endpoint.host.clone(),
+        port: spec.endpoint.port,
+        security_protocol: spec.security.security_protocol().0,
+        ..Default::default()
+    }
+}
+
+/// A listener for authentication.
+fn sasl_listener(spec: &ListenerSpec) -> ListenerConfig {
+    ListenerConfig { name: spec.endpoint.name.clone(), sasl: spec.security.sasl.clone() }
+}
+
+/// Lists every API that a controller may have. A client that missed its API would give up, but after a closed connection it
+/// tries again.
+fn all_api_versions() -> ApiVersionsResponse {
+    // Clients recognize a broker by this API.
+    let apis = ApiKey::ALL.iter().filter(|api| **api != ApiKey::Metadata).filter_map(|api| {
+        let range = api.versions()?;
+        Some(ApiVersion {
+            api_key: api.code(),
+            min_version: range.min,
+            max_version: range.max,
+            ..Default::default()
+        })
+    });
+    ApiVersionsResponse { api_keys: apis.collect(), ..Default::default() }
+}
