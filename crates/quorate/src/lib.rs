@@ -93,6 +93,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+pub mod health;
 pub mod loggers;
 pub mod manager;
 mod nodes;
@@ -147,6 +148,15 @@ pub use quorate_sasl as sasl;
 pub use quorate_storage as storage;
 #[doc(inline)]
 pub use quorate_types as types;
+
+/// The text of an error in a response. The binary uses it too.
+#[doc(hidden)]
+pub fn error_text(code: quorate_types::ErrorCode, message: &Option<String>) -> String {
+    match message.as_deref() {
+        Some(message) if !message.is_empty() => format!("{message} ({code})"),
+        _ => code.to_string(),
+    }
+}
 
 /// Runs the code in the README and the documentation as doctests.
 #[cfg(doctest)]

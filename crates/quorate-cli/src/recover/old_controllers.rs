@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate::backup::fetch_request;
 use quorate::client::{ClientError, Connection, ConnectionConfig, connect_tcp};
 use quorate::protocol::messages::ApiKey;
 use quorate::types::{Address, Epoch, ErrorCode, OffsetAndEpoch};
 use tokio::time::timeout;
 
 use crate::output;
-use crate::remote::backup::fetch_request;
 
 /// What was found at an address.
 enum Probe {

@@ -6,25 +6,25 @@
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
 pub mod backup;
+mod controller_args;
 pub mod health;
 pub mod quorum;
-mod quorum_info;
 pub mod rebalance;
-mod survey;
 pub mod topics;
 mod transfer_leader;
 mod voters;
 
 use std::cell::OnceCell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use clap::Args;
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig, RetryPolicy};
+use quorate::error_text;
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
-use quorate::settings;
+use quorate::settings::{self, SettingsError};
 use quorate::types::{ErrorCode, NodeId};
 
 use crate::output::escape_invisible;
@@ -163,28 +163,35 @@ impl ClientArgs {
         self.send_with_retries(&request, |_| ErrorCode::None)
     }
 
+    /// Runs a command of the library with the servers and the configuration of their connections.
+    pub fn run<T>(
+        &self,
+        command: impl AsyncFnOnce(&str, ConnectionConfig) -> T,
+    ) -> anyhow::Result<T> {
+        block_on(command(&self.servers(), self.connection_config()?))
+    }
+
+    fn servers(&self) -> String {
+        if self.uses_controllers() {
+            self.bootstrap_controller.join(",")
+        } else {
+            self.bootstrap_server.join(",")
+        }
+    }
+
+    fn connection_config(&self) -> Result<ConnectionConfig, SettingsError> {
+        connection_config(self.command_config.as_deref(), self.timeout())
+    }
+
     /// The client, which is connected by the first call.
     fn client(&self) -> Result<&Client, RemoteError> {
         if let Some(client) = self.connected.get() {
             return Ok(client);
         }
 
-        let config = match &self.command_config {
-            Some(file) => settings::load_connection_config(file)
-                .map_err(|error| RemoteError::Permanent(error.into()))?,
-            None => ConnectionConfig::default(),
-        };
-        let config = ConnectionConfig {
-            connect_timeout: self.timeout(),
-            request_timeout: self.timeout(),
-            ..config
-        };
-
-        let servers = if self.uses_controllers() {
-            self.bootstrap_controller.join(",")
-        } else {
-            self.bootstrap_server.join(",")
-        };
+        let config =
+            self.connection_config().map_err(|error| RemoteError::Permanent(error.into()))?;
+        let servers = self.servers();
         let client = Client::connect_with(&servers, config)?;
         match (self.uses_controllers(), client.uses_controllers()?) {
             (true, false) => {
@@ -204,17 +211,28 @@ impl ClientArgs {
     }
 }
 
+/// The configuration in the file of `--command-config`, if there is one, with this timeout.
+fn connection_config(
+    file: Option<&Path>,
+    timeout: Duration,
+) -> Result<ConnectionConfig, SettingsError> {
+    let config = file.map(settings::load_connection_config).transpose()?.unwrap_or_default();
+    Ok(ConnectionConfig { connect_timeout: timeout, request_timeout: timeout, ..config })
+}
+
+/// Runs a future on a runtime of its own.
+fn block_on<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the client")?;
+    let result = runtime.block_on(future);
+    // A lookup of a host name cannot be cancelled.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
 /// Reads `host:port`.
 fn parse_server(text: &str) -> Result<String, settings::AddressError> {
     settings::parse_address(text).map(|_| text.trim().to_owned())
-}
-
-/// The text of an error.
-fn error_text(code: ErrorCode, message: &Option<String>) -> String {
-    match message.as_deref() {
-        Some(message) if !message.is_empty() => format!("{message} ({code})"),
-        _ => code.to_string(),
-    }
 }
 
 /// Returns an error if the request has to be repeated.

@@ -1,13 +1,17 @@
 //! `quorate quorum`: describes and changes the quorum of controllers.
 
+use std::ops::Deref;
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use quorate::kafka_node::health::{ProblemKind, quorum_problems};
+use quorate::health::quorum_info::{
+    QuorumInfo, SILENCE_MIN, describe_quorum_request, metadata_partition,
+};
+use quorate::kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
 use quorate::protocol::messages::describe_quorum::ReplicaState;
+use quorate::types::ErrorCode;
 use serde::Serialize;
 
-use super::quorum_info::{QuorumInfo, SILENCE_MIN};
 use super::transfer_leader::TransferLeader;
 use super::voters::{AddVoter, RemoveVoter};
 use super::{ClientArgs, RETRY_INTERVAL, format_table};
@@ -51,7 +55,7 @@ impl Quorum {
             Command::TransferLeader(transfer) => return transfer.run(),
             Command::Status(query) => return show_status(query),
             Command::Replication(query) => {
-                let state = QuorumInfo::request_from_leader(&query.client)?;
+                let state = LeaderView::request_from_leader(&query.client)?;
                 if query.json {
                     output::print_json(&state.replicas_json());
                 } else {
@@ -67,12 +71,12 @@ impl Quorum {
 fn show_status(query: &QueryArgs) -> anyhow::Result<bool> {
     // Right after an election, a voter that runs may not have fetched yet.
     let deadline = Instant::now() + SILENCE_MIN;
-    let mut state = QuorumInfo::request_from_leader(&query.client)?;
+    let mut state = LeaderView::request_from_leader(&query.client)?;
     while state.partition.current_voters.iter().any(|voter| voter.last_fetch_timestamp < 0)
         && Instant::now() < deadline
     {
         std::thread::sleep(RETRY_INTERVAL);
-        state = QuorumInfo::request_from_leader(&query.client)?;
+        state = LeaderView::request_from_leader(&query.client)?;
     }
 
     let cluster = query.client.describe_cluster()?.cluster_id;
@@ -126,7 +130,34 @@ struct ReplicationJson {
     status: &'static str,
 }
 
-impl QuorumInfo {
+/// The quorum as its leader describes it.
+struct LeaderView(QuorumInfo);
+
+impl Deref for LeaderView {
+    type Target = QuorumInfo;
+
+    fn deref(&self) -> &QuorumInfo {
+        &self.0
+    }
+}
+
+impl LeaderView {
+    /// Requests the state from the leader.
+    fn request_from_leader(client: &ClientArgs) -> anyhow::Result<LeaderView> {
+        // Only the response to a health request has the directories of static voters.
+        let mut request = describe_quorum_request();
+        HealthRequest::default().add_to_request(&mut request);
+
+        let response = client.send_with_retries(&request, |response| {
+            let partition = metadata_partition(response);
+            match response.error_code {
+                ErrorCode::None => partition.map_or(ErrorCode::None, |it| it.error_code),
+                error => error,
+            }
+        })?;
+        Ok(LeaderView(QuorumInfo::new(response)?))
+    }
+
     /// The maximum lag of a voter, in records and in milliseconds.
     fn max_follower_lags(&self) -> (Option<i64>, Option<i64>) {
         let voters = || self.partition.current_voters.iter();

@@ -3,13 +3,14 @@
 use anyhow::{anyhow, bail};
 use clap::Args;
 use quorate::client::{ClientError, ConnectionConfig};
+use quorate::health::survey::{Survey, SurveyError, SurveyedController, describe};
 use quorate::kafka_node::health::HealthRequest;
 use quorate::protocol::messages::{TransferLeaderRequest, TransferLeaderResponse};
 use quorate::types::{ErrorCode, NodeId};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::survey::{Controller, ControllerArgs, Survey, SurveyError, describe};
+use super::controller_args::ControllerArgs;
 use super::{RETRY_INTERVAL, error_text};
 use crate::output;
 
@@ -86,7 +87,9 @@ impl TransferLeader {
     async fn find_leader(&self, config: &ConnectionConfig) -> anyhow::Result<(Survey, Leadership)> {
         let deadline = Instant::now() + self.controllers.timeout();
         loop {
-            let survey = self.controllers.survey(config, &HealthRequest::default()).await;
+            let survey =
+                Survey::run(self.controllers.servers().to_vec(), config, &HealthRequest::default())
+                    .await;
             if let Some(leader) = survey.leader()
                 && let Some(id) = leader.id()
             {
@@ -155,7 +158,7 @@ fn outcome_of_error(previous: Leadership, response: &TransferLeaderResponse) -> 
 
 /// Asks the former leader until it has a live leader of a later epoch.
 async fn wait_for_successor(
-    former: &Controller,
+    former: &SurveyedController,
     previous: Leadership,
 ) -> Result<Leadership, SurveyError> {
     loop {

@@ -39,7 +39,7 @@ use crate::settings_source;
 /// With a file, its directories must be formatted (`quorate format`).
 ///
 /// Without a file, the settings are the variables KAFKA_* and CLUSTER_ID, as in the image apache/kafka. The
-/// controllers in KAFKA_CONTROLLER_QUORUM_VOTERS found a dynamic quorum when all of them run and are empty. If
+/// controllers in KAFKA_CONTROLLER_QUORUM_VOTERS bootstrap a dynamic quorum when all of them run and are empty. If
 /// the cluster exists, a controller with an empty directory takes the place of the voter with its id.
 ///
 /// SIGTERM or Ctrl-C transfers the leadership and stops

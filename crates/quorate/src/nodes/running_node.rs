@@ -1,6 +1,7 @@
 //! A running controller or broker.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::{fmt, io};
@@ -11,12 +12,15 @@ use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
 use quorate_node::io::Node;
 use quorate_runtime::{
-    ConnectionQuotaConfig, MetricsReader, NodeError, NodeHandle, RuntimeConfig, Sockets,
+    ClientSecurity, ConnectionQuotaConfig, MetricsReader, NodeError, NodeHandle, RuntimeConfig,
+    Sockets,
 };
 use quorate_types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::{LatestMetadata, MetadataWatch, run_blocking};
+use super::{LatestMetadata, MetadataWatch, connection_config, run_blocking};
+use crate::backup::{TakeBackupError, TakenBackup, take_backup};
+use crate::health::HealthCheck;
 use crate::loggers::AUTHORIZER;
 
 /// Called on the node's event loop with each event; it must not block.
@@ -58,6 +62,8 @@ pub struct RunningNode {
     pub(super) published: LatestMetadata,
     stop_token: CancellationToken,
     pub(super) cluster_id: Arc<OnceLock<String>>,
+    /// The addresses of the controllers, separated by commas, and how this one connects to them.
+    pub(super) peers: (String, ClientSecurity),
     /// It ends after the event loop, when all events are logged.
     pub(super) event_writer: Option<JoinHandle<()>>,
     #[cfg(feature = "tls")]
@@ -96,6 +102,7 @@ impl RunningNode {
             published,
             stop_token,
             cluster_id: Arc::default(),
+            peers: Default::default(),
             event_writer: None,
             #[cfg(feature = "tls")]
             stores: None,
@@ -127,6 +134,21 @@ impl RunningNode {
     /// Reads the node's metrics. It has none while its directory is empty.
     pub fn metrics(&self) -> &MetricsReader<KafkaMetrics> {
         self.handle.metrics()
+    }
+
+    /// Takes a backup of the cluster's metadata with this controller's certificate and credentials; see [`take_backup`].
+    ///
+    /// # Errors
+    /// See [`TakeBackupError`].
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<TakenBackup, TakeBackupError> {
+        let (controllers, security) = &self.peers;
+        take_backup(controllers, connection_config(security), path).await
+    }
+
+    /// A check of the cluster's health with this controller's certificate and credentials.
+    pub fn health_check(&self) -> HealthCheck {
+        let (controllers, security) = &self.peers;
+        HealthCheck::new(controllers).with_connection_config(connection_config(security))
     }
 
     /// Changes the limits on the number of connections, until the cluster's dynamic configs for them change.

@@ -338,12 +338,16 @@ pub fn eventually(condition: impl Fn() -> bool) -> bool {
 
 /// A request that changes the metadata and needs no broker: it sets a default of all brokers.
 pub fn set_config_request(value: &str) -> Request {
+    set_broker_default_request("log.retention.ms", value)
+}
+
+pub fn set_broker_default_request(key: &str, value: &str) -> Request {
     Request::from(IncrementalAlterConfigsRequest {
         resources: vec![AlterConfigsResource {
             resource_type: 4,
             resource_name: String::new(),
             configs: vec![AlterableConfig {
-                name: "log.retention.ms".into(),
+                name: key.into(),
                 config_operation: 0,
                 value: Some(value.to_owned()),
                 ..Default::default()

@@ -15,5 +15,6 @@ mod leaders;
 mod lifecycle;
 mod manager;
 mod observer;
+mod operations;
 mod silent_servers;
 mod tls;

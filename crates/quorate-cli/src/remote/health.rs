@@ -1,18 +1,15 @@
 //! `quorate health`: says what is wrong with a cluster, or what would be without one of its nodes.
 
-mod cluster;
-mod without;
-
 use std::time::Duration;
 
 use clap::Args;
-use quorate::kafka_node::health::{
-    CERTIFICATE_WARNING_PERIOD, HealthReport, HealthRequest, PartitionExample, Problem, ProblemKind,
+use quorate::health::{
+    CERTIFICATE_WARNING_PERIOD, ClusterHealth, HealthCheck, PartitionExample, Problem,
 };
 use quorate::types::NodeId;
 use serde::Serialize;
 
-use super::survey::{Controller, ControllerArgs, Survey, describe};
+use super::controller_args::ControllerArgs;
 use crate::output;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -49,45 +46,30 @@ pub struct Health {
     json: bool,
 }
 
-/// The result of a check.
-#[derive(Default)]
-struct Findings {
-    problems: Vec<Problem>,
-    /// Sentences about what was checked or assumed. They do not affect the exit code.
-    notes: Vec<String>,
-}
-
 impl Health {
     /// Checks the cluster and prints the result. Returns whether there is no problem.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let request = HealthRequest {
-            certificate_warning_ms: to_millis(DAY * self.certificate_days.into()),
-            without_id: self.without.unwrap_or(-1),
-            ignores_non_redundant: self.ignore_non_redundant,
-            // The other half is for the check of the partitions.
-            max_wait_ms: to_millis(self.controllers.timeout() / 2).try_into().unwrap_or(i32::MAX),
-            ..Default::default()
-        };
-
-        self.controllers.run(async |config| {
-            let survey = self.controllers.survey(config, &request).await;
-            let mut findings = match self.without {
-                Some(id) => without::check(&survey, &request, NodeId(id)).await,
-                None => cluster::check(&survey, &request).await,
-            };
-            findings.problems.sort_by_key(|problem| !problem.kind.is_critical());
-
-            if self.json {
-                output::print_verdict_json(&self.to_json(&survey, &findings));
-            } else {
-                output::print_report(self.to_text(&findings));
+        let health = self.controllers.run(async |config| {
+            let check = HealthCheck::new(&self.controllers.servers().join(","))
+                .with_connection_config(config.clone())
+                .with_certificate_warning_period(DAY * self.certificate_days.into())
+                .with_non_redundant_ignored(self.ignore_non_redundant);
+            match self.without {
+                Some(id) => check.without_node(NodeId(id)).await,
+                None => check.cluster().await,
             }
-            findings.problems.is_empty()
-        })
+        })?;
+
+        if self.json {
+            output::print_verdict_json(&self.to_json(&health));
+        } else {
+            output::print_report(self.to_text(&health));
+        }
+        Ok(health.is_ok())
     }
 
-    fn to_text(&self, findings: &Findings) -> String {
-        let mut lines = vec![match (self.without, findings.problems.len()) {
+    fn to_text(&self, health: &ClusterHealth) -> String {
+        let mut lines = vec![match (self.without, health.problems.len()) {
             (Some(id), 0) => format!("Node {id} may be stopped."),
             (Some(id), _) => format!("Node {id} must not be stopped now:"),
             (None, 0) => "No problem was found.".to_owned(),
@@ -95,7 +77,7 @@ impl Health {
             (None, count) => format!("{count} problems:"),
         }];
 
-        for problem in &findings.problems {
+        for problem in &health.problems {
             lines.push(format!("- {problem}"));
             let examples = &problem.partitions.examples;
             lines.extend(examples.iter().map(|partition| format!("    {partition}")));
@@ -107,81 +89,22 @@ impl Health {
                 others => lines.push(format!("    and {others} more")),
             }
         }
-        lines.extend(findings.notes.iter().cloned());
+        lines.extend(health.notes.iter().cloned());
 
         let lines: Vec<_> = lines.iter().map(|line| output::escape_invisible(line)).collect();
         lines.join("\n")
     }
 
-    fn to_json<'a>(&self, survey: &'a Survey, findings: &'a Findings) -> HealthJson<'a> {
+    fn to_json<'a>(&self, health: &'a ClusterHealth) -> HealthJson<'a> {
         HealthJson {
-            cluster_id: survey.cluster_id(),
-            leader_id: survey.leader().and_then(Controller::id).map(|id| id.0),
-            notes: &findings.notes,
-            ok: findings.problems.is_empty(),
-            problems: findings.problems.iter().map(ProblemJson::from).collect(),
+            cluster_id: health.cluster_id.as_deref(),
+            leader_id: health.leader.map(|id| id.0),
+            notes: &health.notes,
+            ok: health.is_ok(),
+            problems: health.problems.iter().map(ProblemJson::from).collect(),
             without: self.without,
         }
     }
-}
-
-impl Findings {
-    fn add(
-        &mut self,
-        kind: ProblemKind,
-        node: Option<NodeId>,
-        summary: String,
-        detail: impl ToString,
-    ) {
-        let detail = Some(detail.to_string());
-        self.problems.push(Problem { detail, ..Problem::new(kind, node, summary) });
-    }
-
-    /// Lets a controller check brokers and partitions, and adds what it finds. `None` if that has failed, which is a
-    /// problem too.
-    async fn check_metadata(
-        &mut self,
-        survey: &Survey,
-        request: &HealthRequest,
-    ) -> Option<HealthReport> {
-        let request = HealthRequest { checks_metadata: true, ..request.clone() };
-        let reason = match metadata_source(survey) {
-            None if survey.controllers().all(|it| it.report.is_some()) => {
-                "no controller that responds has loaded the metadata".to_owned()
-            }
-            None => "no controller of quorate that has loaded the metadata responds, and Kafka's controllers do \
-                     not report them"
-                .to_owned(),
-            Some(source) => match describe(&source.connection, &request).await {
-                Ok((_, Some(report))) if report.metadata_end > 0 => {
-                    self.problems.extend(report.metadata.problems.iter().map(Problem::from));
-                    self.notes.extend(report.metadata.notes.iter().cloned());
-                    return Some(report);
-                }
-                Ok(_) => format!("{} has not loaded the metadata", source.connection.server()),
-                Err(error) => format!("{}: {error}", source.connection.server()),
-            },
-        };
-
-        self.add(
-            ProblemKind::Unknown,
-            None,
-            "Brokers and partitions were not checked".into(),
-            reason,
-        );
-        None
-    }
-}
-
-/// The leader, or else the controller of quorate with the newest metadata.
-fn metadata_source(survey: &Survey) -> Option<&Controller> {
-    let end = |controller: &&Controller| controller.report.as_ref().map_or(0, |it| it.metadata_end);
-    let leader = survey.leader().filter(|leader| leader.report.is_some());
-    leader.or_else(|| survey.controllers().filter(|it| end(it) > 0).max_by_key(end))
-}
-
-fn to_millis(duration: Duration) -> i64 {
-    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The output of `health --json`.

@@ -4,21 +4,17 @@
 //! a [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
-use clap::Args;
-use quorate::client::{ClientError, Connection, ConnectionConfig};
-use quorate::kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
-use quorate::node::bootstrap::{Answer, StatusRequest};
-use quorate::protocol::messages::{ApiKey, DescribeClusterRequest};
-use quorate::settings;
-use quorate::types::{Address, ErrorCode, NodeId, Uuid};
+use quorate_client::{ClientError, Connection, ConnectionConfig};
+use quorate_kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
+use quorate_node::bootstrap::{Answer, StatusRequest};
+use quorate_protocol::messages::{ApiKey, DescribeClusterRequest};
+use quorate_types::{Address, ErrorCode, NodeId, Uuid};
 use tokio::task::JoinSet;
 
 use super::quorum_info::{QuorumInfo, describe_quorum_request};
-use super::{error_text, parse_server};
+use crate::error_text;
 
 /// The time for a controller to accept the connection and respond. Dead ones must not delay the result for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,69 +22,28 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Far more than a quorum has voters. The addresses come from the network.
 const ADDRESSES_MAX: usize = 64;
 
-/// The controllers to connect to, and how.
-#[derive(Debug, Args)]
-pub struct ControllerArgs {
-    /// Controllers to connect to, as host:port separated by commas. The other voters are found through them.
-    #[arg(
-        long,
-        value_name = "HOST:PORT,…",
-        value_delimiter = ',',
-        value_parser = parse_server,
-        required = true
-    )]
-    bootstrap_controller: Vec<String>,
-    /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
-    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
-    #[arg(long, value_name = "FILE")]
-    command_config: Option<PathBuf>,
-    /// The timeout in seconds. A controller that does not respond within 3 s counts as unreachable.
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-    timeout: u32,
-}
-
-impl ControllerArgs {
-    /// The timeout of a request.
-    pub fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout.into())
-    }
-
-    /// Runs a command with the configuration of its connections.
-    pub fn run<T>(&self, command: impl AsyncFnOnce(&ConnectionConfig) -> T) -> anyhow::Result<T> {
-        let config = match &self.command_config {
-            Some(file) => settings::load_connection_config(file)?,
-            None => ConnectionConfig::default(),
-        };
-        let config = ConnectionConfig {
-            connect_timeout: self.timeout(),
-            request_timeout: self.timeout(),
-            ..config
-        };
-
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.context("cannot start the client")?;
-        let result = runtime.block_on(command(&config));
-        // A lookup of a host name cannot be cancelled.
-        runtime.shutdown_background();
-        Ok(result)
-    }
-
+impl Survey {
     /// Asks the named controllers, and all voters, bootstrap servers and registered controllers that they know.
-    pub async fn survey(&self, config: &ConnectionConfig, request: &HealthRequest) -> Survey {
-        let named = self.bootstrap_controller.clone();
+    pub async fn run(
+        named: Vec<String>,
+        config: &ConnectionConfig,
+        request: &HealthRequest,
+    ) -> Survey {
         let mut survey = Survey { named, results: BTreeMap::new() };
 
         let mut addresses: BTreeSet<String> = survey.named.iter().cloned().collect();
         while !addresses.is_empty() {
             let ask = |address: String| {
                 let (config, request) = (config.clone(), request.clone());
-                async move { (address.clone(), Controller::ask(address, &config, &request).await) }
+                async move {
+                    (address.clone(), SurveyedController::ask(address, &config, &request).await)
+                }
             };
             let tasks: JoinSet<_> = addresses.into_iter().map(ask).collect();
             survey.results.extend(tasks.join_all().await);
             survey.reject_other_clusters();
 
-            let listed = survey.controllers().flat_map(Controller::listed_addresses);
+            let listed = survey.controllers().flat_map(SurveyedController::listed_addresses);
             let new = listed.filter(|address| !survey.results.contains_key(*address));
             addresses =
                 new.take(ADDRESSES_MAX.saturating_sub(survey.results.len())).cloned().collect();
@@ -141,7 +96,7 @@ impl From<ClientError> for SurveyError {
 }
 
 /// A controller that has responded.
-pub struct Controller {
+pub struct SurveyedController {
     pub connection: Connection,
     pub quorum: QuorumInfo,
     /// `None` for one of Kafka's controllers.
@@ -151,12 +106,12 @@ pub struct Controller {
     pub voters: BTreeMap<NodeId, Option<String>>,
 }
 
-impl Controller {
+impl SurveyedController {
     async fn ask(
         address: String,
         config: &ConnectionConfig,
         request: &HealthRequest,
-    ) -> Result<Controller, SurveyError> {
+    ) -> Result<SurveyedController, SurveyError> {
         let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
         let asking = async {
             let connection = Connection::open(&address, config).await?;
@@ -170,7 +125,7 @@ impl Controller {
                 }
                 result => result?,
             };
-            let mut controller = Controller {
+            let mut controller = SurveyedController {
                 connection,
                 quorum,
                 report,
@@ -299,12 +254,12 @@ pub async fn describe(
 /// The responses of all controllers.
 pub struct Survey {
     named: Vec<String>,
-    results: BTreeMap<String, Result<Controller, SurveyError>>,
+    results: BTreeMap<String, Result<SurveyedController, SurveyError>>,
 }
 
 impl Survey {
     /// The controllers that have responded, the named ones first. One with two addresses may appear twice.
-    pub fn controllers(&self) -> impl Iterator<Item = &Controller> {
+    pub fn controllers(&self) -> impl Iterator<Item = &SurveyedController> {
         let found = self.results.keys().filter(|address| !self.named.contains(address));
         self.named
             .iter()
@@ -329,7 +284,7 @@ impl Survey {
 
     /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know that it is replaced.
     /// One that knows that no majority follows it does not count either.
-    pub fn leader(&self) -> Option<&Controller> {
+    pub fn leader(&self) -> Option<&SurveyedController> {
         let epoch = self.controllers().map(|it| it.quorum.partition.leader_epoch).max()?;
         self.controllers()
             .filter(|it| it.report.as_ref().is_none_or(|report| report.has_leader))
@@ -341,8 +296,8 @@ impl Survey {
         self.voters_source().map(|it| it.voters.clone()).unwrap_or_default()
     }
 
-    fn voters_source(&self) -> Option<&Controller> {
-        let progress = |it: &&Controller| {
+    fn voters_source(&self) -> Option<&SurveyedController> {
+        let progress = |it: &&SurveyedController| {
             let end = it.report.as_ref().map(|report| report.metadata_end);
             (!it.voters.is_empty(), end, it.quorum.partition.leader_epoch)
         };
@@ -350,7 +305,11 @@ impl Survey {
     }
 
     /// The response of a voter at its address, where its peers and the brokers connect too.
-    pub fn voter(&self, id: NodeId, address: Option<&String>) -> Result<&Controller, SurveyError> {
+    pub fn voter(
+        &self,
+        id: NodeId,
+        address: Option<&String>,
+    ) -> Result<&SurveyedController, SurveyError> {
         let controller = match address.and_then(|address| self.results.get(address)) {
             Some(result) => result.as_ref().map_err(SurveyError::clone)?,
             None => {

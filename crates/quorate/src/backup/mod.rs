@@ -1,4 +1,14 @@
-//! Backups of Kafka's metadata: which one may replace another, and whether one can be restored.
+//! Backups of Kafka's metadata: how to take one, which one may replace another, and whether one can be restored.
+//!
+//! ```no_run
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let config = quorate::client::ConnectionConfig::default();
+//! let backup = quorate::backup::take_backup("a:9093,b:9093,c:9093", config, "metadata.backup").await?;
+//! println!("the backup ends at {}", backup.end);
+//! # Ok(()) }
+//! ```
+
+mod leader_copy;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +25,9 @@ use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogSource, MetaProperties};
 use quorate_types::{DirectoryId, Endpoint, NodeId, Voter, VoterSet};
 
+#[doc(hidden)]
+pub use self::leader_copy::fetch_request;
+pub use self::leader_copy::{TakeBackupError, TakenBackup, take_backup};
 use crate::ControllerSpec;
 use crate::manager::{ApiError, Manager, Plugins, Tx};
 

@@ -3,62 +3,62 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::kafka_node::health::{
+use quorate_kafka_node::health::{
     HealthRequest, Problem, ProblemKind, UNAUTHORIZED_HINT, add_controller_problems,
     quorum_problems,
 };
-use quorate::types::NodeId;
+use quorate_types::NodeId;
 
-use super::Findings;
-use crate::remote::survey::{Controller, Survey, SurveyError};
+use super::ClusterHealth;
+use super::survey::{Survey, SurveyError, SurveyedController};
 
-pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> Findings {
-    let mut findings = Findings::default();
-    findings.check_quorum(survey);
-    findings.check_addresses(survey);
+pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> ClusterHealth {
+    let mut health = ClusterHealth::default();
+    health.check_quorum(survey);
+    health.check_addresses(survey);
     if survey.controllers().next().is_none() {
-        return findings;
+        return health;
     }
-    findings.check_controllers(survey);
-    findings.check_own_problems(survey);
+    health.check_controllers(survey);
+    health.check_own_problems(survey);
 
     // Everything else would describe only one of the quorums.
-    if findings.problems.iter().any(|it| it.kind == ProblemKind::SplitBrain) {
-        return findings;
+    if health.problems.iter().any(|it| it.kind == ProblemKind::SplitBrain) {
+        return health;
     }
     if survey.leader().is_some() {
-        findings.check_observers(survey);
+        health.check_observers(survey);
     }
 
     // A removed controller stays registered, and a bootstrap server may be a name that only the controllers resolve.
     let unchecked: Vec<&str> = survey.other_failures().map(String::as_str).collect();
     if !unchecked.is_empty() {
-        findings.notes.push(format!(
+        health.notes.push(format!(
             "These known addresses are not those of voters, and gave no report: {}. To require one, name it.",
             unchecked.join(", ")
         ));
     }
     if survey.voters().len() == 2 {
         let note = "With two voters no failure is tolerated: a majority needs both.";
-        findings.notes.push(note.into());
+        health.notes.push(note.into());
     }
 
-    let Some(report) = findings.check_metadata(survey, request).await else {
-        return findings;
+    let Some(report) = health.check_metadata(survey, request).await else {
+        return health;
     };
     let (id, metadata) = (report.node_id, &report.metadata);
     let counts =
         format!("brokers: {}, partitions: {}", metadata.broker_count, metadata.partition_count);
-    findings.notes.push(match survey.leader().and_then(Controller::id) {
+    health.notes.push(match survey.leader().and_then(SurveyedController::id) {
         Some(leader) => format!("Leader: {leader}, voters: {}, {counts}.", survey.voters().len()),
         None => format!(
             "Brokers and partitions are as controller {id} last knew them; they may have changed ({counts})."
         ),
     });
-    findings
+    health
 }
 
-impl Findings {
+impl ClusterHealth {
     /// Adds the leader's view of the quorum, or else what the other controllers see.
     pub(super) fn check_quorum(&mut self, survey: &Survey) {
         if let Some(leader) = survey.leader() {
@@ -72,7 +72,8 @@ impl Findings {
         }
 
         // This machine may be cut off from a leader that works.
-        let has_leader = |it: &&Controller| it.report.as_ref().is_some_and(|it| it.has_leader);
+        let has_leader =
+            |it: &&SurveyedController| it.report.as_ref().is_some_and(|it| it.has_leader);
         let follower =
             survey.controllers().filter(has_leader).find(|it| !it.quorum.is_from_leader());
         if let Some(leader) = follower.and_then(|it| it.quorum.leader_id())
@@ -154,7 +155,7 @@ impl Findings {
     /// Adds the problems of the controllers' storage, and their disagreements about the leader.
     pub(super) fn check_own_problems(&mut self, survey: &Survey) {
         let reports: Vec<_> =
-            survey.controllers().filter_map(Controller::leadership_report).collect();
+            survey.controllers().filter_map(SurveyedController::leadership_report).collect();
         add_controller_problems(&mut self.problems, &Vec::from_iter(&reports));
     }
 
@@ -163,7 +164,7 @@ impl Findings {
         let reports = survey.controllers().filter_map(|it| it.report.as_ref());
         let reports: BTreeMap<_, _> =
             reports.map(|it| ((NodeId(it.node_id), it.incarnation_id), it)).collect();
-        let leader = survey.leader().and_then(Controller::id);
+        let leader = survey.leader().and_then(SurveyedController::id);
 
         for (&(id, _), report) in &reports {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
@@ -217,7 +218,7 @@ impl Findings {
                 "Unless controller {id} replaces the voter with its id by itself, use `quorate quorum remove` and \
                  `quorate quorum add`."
             ),
-            false => format!("Controller {id} is only an observer; `quorate quorum add` makes it a voter."),
+            false => format!("SurveyedController {id} is only an observer; `quorate quorum add` makes it a voter."),
         }));
     }
 }

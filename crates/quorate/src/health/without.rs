@@ -7,37 +7,39 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::kafka_node::health::{HealthReport, HealthRequest, Problem, ProblemKind};
-use quorate::types::NodeId;
+use quorate_kafka_node::health::{HealthReport, HealthRequest, Problem, ProblemKind};
+use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::Findings;
-use crate::remote::RETRY_INTERVAL;
-use crate::remote::survey::{Controller, Survey, SurveyError, describe};
+use super::ClusterHealth;
+use super::survey::{Survey, SurveyError, SurveyedController, describe};
+
+/// The pause between two requests for the state of the voters.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A voter that runs fetches at least twice a second.
 const FETCH_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId) -> Findings {
-    let mut findings = Findings::default();
+pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId) -> ClusterHealth {
+    let mut health = ClusterHealth::default();
     let Some(leader) = survey.leader() else {
-        findings.check_quorum(survey);
-        findings.check_addresses(survey);
-        findings.check_own_problems(survey);
-        return findings;
+        health.check_quorum(survey);
+        health.check_addresses(survey);
+        health.check_own_problems(survey);
+        return health;
     };
 
     // One of several quorums cannot tell what the brokers of the others need.
-    findings.check_own_problems(survey);
-    findings.problems.retain(|problem| problem.kind == ProblemKind::SplitBrain);
-    if !findings.problems.is_empty() {
-        return findings;
+    health.check_own_problems(survey);
+    health.problems.retain(|problem| problem.kind == ProblemKind::SplitBrain);
+    if !health.problems.is_empty() {
+        return health;
     }
 
-    findings.check_majority(survey, leader, node).await;
-    findings.check_restart(survey, node);
-    let Some(report) = findings.check_metadata(survey, request).await else {
-        return findings;
+    health.check_majority(survey, leader, node).await;
+    health.check_restart(survey, node);
+    let Some(report) = health.check_metadata(survey, request).await else {
+        return health;
     };
 
     let metadata = &report.metadata;
@@ -45,7 +47,7 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     if !is_replica && !metadata.is_broker && !metadata.is_controller {
         let summary = format!("The cluster has no controller or broker with the id {node}");
         let problems = vec![Problem::new(ProblemKind::Unknown, Some(node), summary)];
-        return Findings { problems, notes: Vec::new() };
+        return ClusterHealth { problems, ..ClusterHealth::default() };
     }
 
     // Under a leader of Kafka's, a follower's metadata is all there is. That suffices only for a node without replicas.
@@ -62,18 +64,18 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     };
     if let Some(reason) = reason {
         let summary = "The state of the partitions may be out of date".to_owned();
-        findings.add(ProblemKind::Unknown, None, summary, reason);
+        health.add(ProblemKind::Unknown, None, summary, reason);
     }
 
-    if leader.id() == Some(node) && findings.problems.is_empty() {
-        findings
+    if leader.id() == Some(node) && health.problems.is_empty() {
+        health
             .notes
             .push("It is the leader. SIGTERM makes it hand over the leadership first.".into());
     }
-    findings
+    health
 }
 
-impl Findings {
+impl ClusterHealth {
     /// Adds a problem if `node` works only as long as it keeps the certificates that it has in memory.
     fn check_restart(&mut self, survey: &Survey, node: NodeId) {
         // A controller may have responded at several addresses.
@@ -86,7 +88,7 @@ impl Findings {
     }
 
     /// Adds a problem unless a majority of the voters is live without `node`.
-    async fn check_majority(&mut self, survey: &Survey, leader: &Controller, node: NodeId) {
+    async fn check_majority(&mut self, survey: &Survey, leader: &SurveyedController, node: NodeId) {
         let voters = &leader.voters;
         let majority = voters.len() / 2 + 1;
 
@@ -135,7 +137,7 @@ fn has_failed_storage(report: &HealthReport) -> bool {
 
 /// The candidates that have had the leader's whole log after the survey. Waits a moment for `wanted` of them.
 async fn caught_up_voters(
-    leader: &Controller,
+    leader: &SurveyedController,
     candidates: &BTreeSet<NodeId>,
     wanted: usize,
 ) -> BTreeSet<NodeId> {

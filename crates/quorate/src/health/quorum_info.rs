@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use quorate::kafka_node::health::HealthRequest;
-use quorate::node::metrics::VoterMetrics;
-use quorate::protocol::messages::describe_quorum::{
+use quorate_node::metrics::VoterMetrics;
+use quorate_protocol::messages::describe_quorum::{
     ReplicaState, RequestPartitionData, RequestTopicData, ResponsePartitionData,
 };
-use quorate::protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
-use quorate::types::{Address, Endpoint, ErrorCode, NodeId};
+use quorate_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
+use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 
-use super::{ClientArgs, error_text};
+use crate::error_text;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
@@ -30,6 +28,11 @@ pub fn describe_quorum_request() -> DescribeQuorumRequest {
     }
 }
 
+/// A response that does not describe the quorum.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct DescribeQuorumError(String);
+
 /// The state of the quorum. Only a leader lists the replicas.
 pub struct QuorumInfo {
     pub partition: ResponsePartitionData,
@@ -38,34 +41,22 @@ pub struct QuorumInfo {
 
 impl QuorumInfo {
     /// The state in the response of any controller.
-    pub fn new(response: DescribeQuorumResponse) -> anyhow::Result<QuorumInfo> {
+    pub fn new(response: DescribeQuorumResponse) -> Result<QuorumInfo, DescribeQuorumError> {
         if response.error_code != ErrorCode::None {
-            bail!(error_text(response.error_code, &response.error_message));
+            return Err(DescribeQuorumError(error_text(
+                response.error_code,
+                &response.error_message,
+            )));
         }
 
-        let partition = metadata_partition(&response)
-            .context("the response does not contain the quorum")?
-            .clone();
+        let Some(partition) = metadata_partition(&response).cloned() else {
+            return Err(DescribeQuorumError("the response does not contain the quorum".to_owned()));
+        };
         if !matches!(partition.error_code, ErrorCode::None | ErrorCode::NotLeaderOrFollower) {
-            bail!(error_text(partition.error_code, &partition.error_message));
+            let text = error_text(partition.error_code, &partition.error_message);
+            return Err(DescribeQuorumError(text));
         }
         Ok(QuorumInfo { partition, response })
-    }
-
-    /// Requests the state from the leader.
-    pub fn request_from_leader(client: &ClientArgs) -> anyhow::Result<QuorumInfo> {
-        // Only the response to a health request has the directories of static voters.
-        let mut request = describe_quorum_request();
-        HealthRequest::default().add_to_request(&mut request);
-
-        let response = client.send_with_retries(&request, |response| {
-            let partition = metadata_partition(response);
-            match response.error_code {
-                ErrorCode::None => partition.map_or(ErrorCode::None, |it| it.error_code),
-                error => error,
-            }
-        })?;
-        QuorumInfo::new(response)
     }
 
     /// Whether the controller that has responded leads.
@@ -146,6 +137,6 @@ impl QuorumInfo {
     }
 }
 
-fn metadata_partition(response: &DescribeQuorumResponse) -> Option<&ResponsePartitionData> {
+pub fn metadata_partition(response: &DescribeQuorumResponse) -> Option<&ResponsePartitionData> {
     response.topics.first()?.partitions.first()
 }

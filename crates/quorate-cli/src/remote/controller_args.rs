@@ -1,0 +1,47 @@
+//! The arguments of commands that ask all controllers.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quorate::client::ConnectionConfig;
+
+use super::{block_on, connection_config, parse_server};
+
+/// The controllers to connect to, and how.
+#[derive(Debug, Args)]
+pub struct ControllerArgs {
+    /// Controllers to connect to, as host:port separated by commas. The other voters are found through them.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        value_delimiter = ',',
+        value_parser = parse_server,
+        required = true
+    )]
+    bootstrap_controller: Vec<String>,
+    /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
+    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// The timeout in seconds. A controller that does not respond within 3 s counts as unreachable.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    timeout: u32,
+}
+
+impl ControllerArgs {
+    /// The timeout of a request.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+
+    /// Runs a command with the configuration of its connections.
+    pub fn run<T>(&self, command: impl AsyncFnOnce(&ConnectionConfig) -> T) -> anyhow::Result<T> {
+        block_on(command(&connection_config(self.command_config.as_deref(), self.timeout())?))
+    }
+
+    /// The named controllers.
+    pub fn servers(&self) -> &[String] {
+        &self.bootstrap_controller
+    }
+}

@@ -1,0 +1,187 @@
+//! What is wrong with a cluster, and whether one of its nodes may be stopped. `quorate health` prints the same.
+//!
+//! ```no_run
+//! # async fn run() {
+//! use quorate::NodeId;
+//! use quorate::health::HealthCheck;
+//!
+//! let check = HealthCheck::new("a:9093,b:9093,c:9093");
+//! for problem in check.cluster().await.problems {
+//!     println!("{problem}");
+//! }
+//! if check.without_node(NodeId(2)).await.is_ok() {
+//!     println!("node 2 may be stopped");
+//! }
+//! # }
+//! ```
+
+mod cluster;
+// The binary's other commands use these two. They are no promise.
+#[doc(hidden)]
+pub mod quorum_info;
+#[doc(hidden)]
+pub mod survey;
+mod without;
+
+use std::time::Duration;
+
+use quorate_client::ConnectionConfig;
+pub use quorate_kafka_node::health::{
+    CERTIFICATE_WARNING_PERIOD, PartitionExample, Problem, ProblemKind,
+};
+use quorate_kafka_node::health::{HealthReport, HealthRequest};
+use quorate_types::NodeId;
+
+use self::survey::{Survey, SurveyedController, describe};
+
+/// Asks every controller, so it also works without a leader. With an authorizer it needs Describe on the cluster.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct HealthCheck {
+    controllers: Vec<String>,
+    config: ConnectionConfig,
+    certificate_warning_period: Duration,
+    ignores_non_redundant: bool,
+}
+
+impl HealthCheck {
+    /// A check of the cluster of these controllers: `host:port`, separated by commas. The other voters are found through
+    /// them. An address without a response is a problem in the result.
+    pub fn new(controllers: &str) -> HealthCheck {
+        HealthCheck {
+            controllers: controllers.split(',').map(|it| it.trim().to_owned()).collect(),
+            config: ConnectionConfig::default(),
+            certificate_warning_period: CERTIFICATE_WARNING_PERIOD,
+            ignores_non_redundant: false,
+        }
+    }
+
+    /// Sets TLS, credentials and timeouts. A controller that does not respond within 3 s counts as unreachable.
+    pub fn with_connection_config(self, config: ConnectionConfig) -> HealthCheck {
+        HealthCheck { config, ..self }
+    }
+
+    /// Reports a certificate this long before it expires.
+    pub fn with_certificate_warning_period(self, period: Duration) -> HealthCheck {
+        HealthCheck { certificate_warning_period: period, ..self }
+    }
+
+    /// Whether [`without_node`](Self::without_node) ignores partitions that need all their replicas, such as those with
+    /// only one. Writes to them fail while the node is stopped.
+    pub fn with_non_redundant_ignored(self, is_ignored: bool) -> HealthCheck {
+        HealthCheck { ignores_non_redundant: is_ignored, ..self }
+    }
+
+    /// What is wrong now: with the quorum, the disks, the certificates, the brokers and the partitions.
+    pub async fn cluster(&self) -> ClusterHealth {
+        self.run(None).await
+    }
+
+    /// Why this controller or broker must not be stopped now. Without it, a majority of live voters must remain, and
+    /// every partition must keep a leader and its minimum ISR.
+    pub async fn without_node(&self, node: NodeId) -> ClusterHealth {
+        self.run(Some(node)).await
+    }
+
+    async fn run(&self, without: Option<NodeId>) -> ClusterHealth {
+        let request = HealthRequest {
+            certificate_warning_ms: to_millis(self.certificate_warning_period),
+            without_id: NodeId::to_wire(without),
+            ignores_non_redundant: self.ignores_non_redundant,
+            // The other half is for the check of the partitions.
+            max_wait_ms: to_millis(self.config.request_timeout / 2).try_into().unwrap_or(i32::MAX),
+            ..Default::default()
+        };
+
+        let survey = Survey::run(self.controllers.clone(), &self.config, &request).await;
+        let mut health = match without {
+            Some(node) => without::check(&survey, &request, node).await,
+            None => cluster::check(&survey, &request).await,
+        };
+
+        health.problems.sort_by_key(|problem| !problem.kind.is_critical());
+        health.cluster_id = survey.cluster_id().map(str::to_owned);
+        health.leader = survey.leader().and_then(SurveyedController::id);
+        health
+    }
+}
+
+/// The result of a [`HealthCheck`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// The problems, the critical ones first. A part that could not be checked is one too.
+    pub problems: Vec<Problem>,
+    /// Sentences about what was checked or assumed.
+    pub notes: Vec<String>,
+    /// The cluster of the first controller that has responded.
+    pub cluster_id: Option<String>,
+    /// The leader of the quorum, if it has responded.
+    pub leader: Option<NodeId>,
+}
+
+impl ClusterHealth {
+    /// Whether there is no problem.
+    pub fn is_ok(&self) -> bool {
+        self.problems.is_empty()
+    }
+
+    fn add(
+        &mut self,
+        kind: ProblemKind,
+        node: Option<NodeId>,
+        summary: String,
+        detail: impl ToString,
+    ) {
+        let detail = Some(detail.to_string());
+        self.problems.push(Problem { detail, ..Problem::new(kind, node, summary) });
+    }
+
+    /// Lets a controller check brokers and partitions, and adds what it finds. `None` if that has failed, which is a
+    /// problem too.
+    async fn check_metadata(
+        &mut self,
+        survey: &Survey,
+        request: &HealthRequest,
+    ) -> Option<HealthReport> {
+        let request = HealthRequest { checks_metadata: true, ..request.clone() };
+        let reason = match metadata_source(survey) {
+            None if survey.controllers().all(|it| it.report.is_some()) => {
+                "no controller that responds has loaded the metadata".to_owned()
+            }
+            None => "no controller of quorate that has loaded the metadata responds, and Kafka's controllers do \
+                     not report them"
+                .to_owned(),
+            Some(source) => match describe(&source.connection, &request).await {
+                Ok((_, Some(report))) if report.metadata_end > 0 => {
+                    self.problems.extend(report.metadata.problems.iter().map(Problem::from));
+                    self.notes.extend(report.metadata.notes.iter().cloned());
+                    return Some(report);
+                }
+                Ok(_) => format!("{} has not loaded the metadata", source.connection.server()),
+                Err(error) => format!("{}: {error}", source.connection.server()),
+            },
+        };
+
+        self.add(
+            ProblemKind::Unknown,
+            None,
+            "Brokers and partitions were not checked".into(),
+            reason,
+        );
+        None
+    }
+}
+
+/// The leader, or else the controller of quorate with the newest metadata.
+fn metadata_source(survey: &Survey) -> Option<&SurveyedController> {
+    let end = |controller: &&SurveyedController| {
+        controller.report.as_ref().map_or(0, |it| it.metadata_end)
+    };
+    let leader = survey.leader().filter(|leader| leader.report.is_some());
+    leader.or_else(|| survey.controllers().filter(|it| end(it) > 0).max_by_key(end))
+}
+
+fn to_millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
