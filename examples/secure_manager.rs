@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorate::ClientSecurity;
 use quorate::broker::replicas::EmptyStorage;
 use quorate::client::{Client, ConnectionConfig};
 use quorate::kafka::{AuthorizerConfig, Principal};
@@ -11,8 +12,7 @@ use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Tab
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
-use quorate::runtime::ClientSecurity;
-use quorate::runtime::tls::{ClientTls, KeyStore, TlsOptions, trust_from_pem};
+use quorate::tls::{ClientTls, KeyStore, TlsOptions, trust_from_pem};
 use quorate::types::NodeId;
 use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
 

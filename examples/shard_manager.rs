@@ -387,7 +387,7 @@ fn print_new_leaders(delta: &Delta) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use quorate::kafka_node::events::KafkaEvent;
+    use quorate::KafkaEvent;
     use quorate::manager::ManagerHarness;
     use quorate::metadata::Partition;
     use quorate::placement::conformance::PlacerSuite;

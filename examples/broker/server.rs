@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::StartError;
 use quorate::client::ClientError;
 use quorate::protocol::messages::{ApiKey, FetchResponse, ProduceResponse, Request, Response};
-use quorate::runtime::StartError;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::NodeId;
 use quorate::{BrokerHandle, BrokerSpec, ClientConnection, RunningBroker};

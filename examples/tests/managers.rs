@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use quorate::runtime::os_seeded_rng;
+use quorate_runtime::os_seeded_rng;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHARDS: usize = 6;

@@ -118,7 +118,7 @@ pub fn run(plugins: Plugins) -> ExitCode {
         Command::Snapshot(snapshot) => snapshot.run(),
         Command::Settings(show) => show.run(),
         Command::RandomUuid => {
-            output::print_line(quorate::runtime::os_seeded_rng().uuid());
+            output::print_line(quorate_runtime::os_seeded_rng().uuid());
             Ok(true)
         }
         Command::Completions { shell } => {

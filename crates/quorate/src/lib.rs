@@ -1,95 +1,101 @@
-//! The metadata control plane of a Kafka cluster (KRaft).
-//!
-//! This crate re-exports the other crates: each module below is one of them under a shorter name. If
-//! you need only one, such as Raft without I/O or Kafka's wire format, depend on that crate instead.
-//! `docs/architecture.md` in the repository describes the crates and their dependencies.
-//!
-//! The program `quorate` is in the crate `quorate-cli`. With the feature `tls`, nodes and clients can encrypt their
-//! connections. With the feature `properties`, the module `settings` reads Kafka's properties files. With the
-//! feature `http`, a controller can serve probes, metrics and a status page.
+//! The metadata control plane of a Kafka cluster (KRaft), for your own programs.
 //!
 //! | To … | start with |
 //! |---|---|
-//! | run a controller in a process | [`ControllerSpec`] |
-//! | build a broker with your own storage | [`BrokerSpec`], [`broker::replicas::ReplicaStorage`] |
-//! | run a node without threads and sockets | [`kafka_node::controller::ControllerNode`] |
-//! | handle requests like Kafka's controller | [`kafka::KafkaController`] |
-//! | add requests and tables of your own to the controller | [`manager::Manager`], [`manager::ManagerClient`] |
-//! | compose your own controller from its managers | [`controller::ControllerContext`] |
-//! | read metadata | [`metadata::MetadataImage`] |
-//! | follow the metadata of a running cluster | [`Observer`] |
-//! | find the leader of a partition, or send any request | [`client::Client`], [`client::blocking`] |
-//! | read the metadata in a log directory | [`metadata::directory::StoredMetadata`] |
-//! | place replicas differently | [`placement::ReplicaPlacer`], and [`kafka::Plugins`] to run it |
-//! | replicate your own state machine | [`engine::CommandHandler`] in a [`node::replica::Replica`] |
-//! | check the value of one of Kafka's configuration keys | [`config::config_key`] |
-//! | read and write Kafka's protocol and files | [`protocol`], [`storage`] |
+//! | run controllers in your process | [`ControllerSpec`] |
+//! | add requests and tables of your own to them | [`manager`] |
+//! | run a worker, or a Kafka broker with your own storage | [`BrokerSpec`] |
+//! | follow the metadata of a running cluster | [`ObserverSpec`] |
+//! | take a backup, or ask whether a node may stop | [`backup`], [`health`] |
+//! | find the leader of a partition, or send any request | [`client::Client`] |
+//! | place replicas differently, or decide about topics and permissions | [`placement`], [`kafka`] |
+//! | replicate a state machine that has no workers | the crate `quorate-service` |
 //!
-//! # Example
+//! All nodes are used alike: create a spec, chain its `with_` methods, await `start`, and at the end await `shutdown`.
+//! They run on your tokio runtime and on threads of their own, and [log](loggers) with `tracing`.
 //!
-//! A broker registers and is unfenced, and a topic is created. `engine::SingleNode` (feature `test-util`) commits
-//! every record at once; a real controller replicates the records with Raft.
+//! # A controller with a manager, and a worker
+//!
+//! A manager handles your requests on the active controller. Its tables reach every worker.
 //!
 //! ```
-//! use quorate::kafka::{
-//!     Command, ControllerConfig, ControllerResponse, KafkaController, RequestContext,
-//! };
-//! use quorate::kafka::ControllerRequest;
-//! use quorate::engine::SingleNode;
-//! use quorate::protocol::messages::{
-//!     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest,
-//!     broker_registration::{Feature, Listener}, create_topics::CreatableTopic,
-//! };
-//! use quorate::types::{NodeId, Uuid};
+//! use quorate::broker::replicas::EmptyStorage;
+//! use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+//! use quorate::{BrokerSpec, ControllerSpec, NodeId};
 //!
-//! let config = ControllerConfig::new(NodeId(1), "example");
-//! let mut kafka = SingleNode::new(KafkaController::new(config), 7);
-//! let mut execute = |request: ControllerRequest| {
-//!     let latest = request.api_key().versions().unwrap().max;
-//!     let context = RequestContext::anonymous(latest, kafka.now());
-//!     let response = kafka.execute(Command { context, request });
-//!     (response, kafka.state().clone(), kafka.end())
-//! };
+//! const ROUTES: Table<String, String> = Table::new("routes");
 //!
-//! let features = quorate::kafka::features::SUPPORTED_FEATURES;
-//! let registration = BrokerRegistrationRequest {
-//!     broker_id: 4,
-//!     cluster_id: "example".into(),
-//!     incarnation_id: Uuid::from_bytes([1; 16]),
-//!     listeners: vec![Listener {
-//!         name: "PLAINTEXT".into(), host: "localhost".into(), port: 9092, ..Default::default()
-//!     }],
-//!     features: features.iter().map(|feature| Feature {
-//!         name: feature.name.into(),
-//!         min_supported_version: feature.min,
-//!         max_supported_version: feature.max,
-//!         ..Default::default()
-//!     }).collect(),
-//!     log_dirs: vec![Uuid::from_bytes([2; 16])],
-//!     ..Default::default()
-//! };
-//! let (response, image, end) = execute(registration.into());
-//! let Ok(ControllerResponse::BrokerRegistration(registered)) = response else { unreachable!() };
-//! assert!(image.broker(NodeId(4)).unwrap().fenced);
+//! struct Router;
 //!
-//! // A heartbeat that reports the broker's registration as applied unfences the broker.
-//! let heartbeat = BrokerHeartbeatRequest {
-//!     broker_id: 4,
-//!     broker_epoch: registered.broker_epoch,
-//!     current_metadata_offset: end.0 - 1,
-//!     ..Default::default()
-//! };
-//! let (_, image, _) = execute(heartbeat.into());
-//! assert!(!image.broker(NodeId(4)).unwrap().fenced);
+//! impl Manager for Router {
+//!     type Request = (String, String);
+//!     type Response = ();
 //!
-//! let topic = CreatableTopic {
-//!     name: "orders".into(), num_partitions: 3, replication_factor: 1, ..Default::default()
-//! };
-//! let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-//! let (_, image, _) = execute(request.into());
-//! assert_eq!(image.topics().by_name("orders").unwrap().partition_count(), 3);
-//! assert_eq!(image.topics().leaders_on(NodeId(4)).count(), 3);
+//!     fn handle(&self, tx: &mut Tx<'_>, (name, address): Self::Request) -> Result<(), ApiError> {
+//!         tx.put(ROUTES, &name, &address)
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! # let data = directory.path();
+//! let spec = ControllerSpec::standalone(data.join("controller"), "127.0.0.1:0")?;
+//! let controller = spec.with_plugins(Plugins::default().with_manager(Router)).start().await?;
+//! let address = controller.address().to_string();
+//!
+//! let spec = BrokerSpec::new(NodeId(1), data.join("worker"), &address)?;
+//! let worker = spec.with_storage(EmptyStorage).start().await?;
+//!
+//! let client = ManagerClient::<Router>::new(&address)?;
+//! client.call(&("search".into(), "10.0.0.7:80".into())).await?;
+//!
+//! let mut changes = worker.watch();
+//! while let Some(metadata) = changes.next().await {
+//!     if ROUTES.get(&metadata.image, "search")?.is_some() {
+//!         break;
+//!     }
+//! }
+//!
+//! worker.shutdown().await?;
+//! controller.shutdown().await?;
+//! # Ok(()) }
 //! ```
+//!
+//! # Three controllers with TLS, and a backup
+//!
+//! Each machine runs this with its own id. Empty controllers bootstrap the cluster when all three run; later two are
+//! enough. It needs the feature `tls`.
+//!
+//! ```no_run
+//! use quorate::{ControllerSpec, NodeId};
+//!
+//! # async fn run(id: i32) -> Result<(), Box<dyn std::error::Error>> {
+//! let controller = ControllerSpec::new(NodeId(id), "data", "a:9093,b:9093,c:9093")?
+//!     .with_tls_files("controller.pem", "ca.pem")?
+//!     .start()
+//!     .await?;
+//!
+//! // The first metadata shows that the cluster exists.
+//! controller.watch().next().await;
+//! controller.backup("metadata.backup").await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # Features
+//!
+//! | Feature | adds |
+//! |---|---|
+//! | `tls` | the module `tls`, and `ControllerSpec::with_tls_files` |
+//! | `properties` | Kafka's properties files: the module `settings`, and `from_properties` of the specs |
+//! | `http` | probes, metrics and a status page: `ControllerSpec::with_http_server` |
+//! | `test-util` | helpers for your tests, such as `manager::ManagerHarness` |
+//! | `conformance` | test suites for your implementations of the traits |
+//!
+//! # The parts
+//!
+//! [`raft`], [`engine`], [`controller`], [`metadata`], [`placement`], [`broker`], [`protocol`], [`storage`], [`client`]
+//! and [`types`] are crates that you can also use alone. The `quorate` binary is in the crate `quorate-cli`.
 #![forbid(unsafe_code)]
 
 pub mod backup;
@@ -110,9 +116,19 @@ pub use nodes::{
 #[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, SessionError};
 #[doc(inline)]
+pub use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
+#[doc(inline)]
 pub use quorate_node::bootstrap::StartMode;
 #[doc(inline)]
-pub use quorate_runtime::{DirectoryError, NodeError, StartError};
+pub use quorate_node::events::NodeEvent;
+#[cfg(feature = "http")]
+#[doc(inline)]
+pub use quorate_runtime::http::HttpServer;
+#[doc(inline)]
+pub use quorate_runtime::{
+    ClientSecurity, ConnectionQuotaConfig, DirectoryError, Limits, ListenerQuotas, NodeError,
+    StartError,
+};
 #[doc(inline)]
 pub use quorate_types::NodeId;
 
@@ -121,19 +137,11 @@ pub use quorate_broker as broker;
 #[doc(inline)]
 pub use quorate_client as client;
 #[doc(inline)]
-pub use quorate_config as config;
-#[doc(inline)]
 pub use quorate_controller as controller;
 #[doc(inline)]
 pub use quorate_engine as engine;
 #[doc(inline)]
-pub use quorate_kafka as kafka;
-#[doc(inline)]
-pub use quorate_kafka_node as kafka_node;
-#[doc(inline)]
 pub use quorate_metadata as metadata;
-#[doc(inline)]
-pub use quorate_node as node;
 #[doc(inline)]
 pub use quorate_placement as placement;
 #[doc(inline)]
@@ -141,13 +149,38 @@ pub use quorate_protocol as protocol;
 #[doc(inline)]
 pub use quorate_raft as raft;
 #[doc(inline)]
-pub use quorate_runtime as runtime;
-#[doc(inline)]
-pub use quorate_sasl as sasl;
-#[doc(inline)]
 pub use quorate_storage as storage;
 #[doc(inline)]
 pub use quorate_types as types;
+
+/// What you can set in Kafka's controller: its settings, and your policies and authorizer as [`Plugins`](kafka::Plugins).
+pub mod kafka {
+    #[doc(no_inline)]
+    pub use crate::metadata::authorizer;
+    #[doc(inline)]
+    pub use quorate_kafka::{
+        AlterConfigPolicy, ApiError, AuthorizerConfig, ControllerConfig, CreateTopicPolicy,
+        DelegationTokenConfig, NewTopic, NewTopicReplicas, Plugins, Principal, ProtectedTopics,
+    };
+}
+
+/// SASL PLAIN and SCRAM: the users of a [listener](ListenerSecurity), and the credentials of a [client](ClientSecurity).
+pub mod sasl {
+    #[doc(inline)]
+    pub use quorate_sasl::{
+        Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret,
+    };
+}
+
+/// The TLS of a [listener](ListenerSecurity) and of a [client](ClientSecurity). It needs the feature `tls`.
+#[cfg(feature = "tls")]
+pub mod tls {
+    #[doc(inline)]
+    pub use quorate_runtime::tls::{
+        ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, TrustStore,
+        trust_from_pem,
+    };
+}
 
 /// The text of an error in a response. The binary uses it too.
 #[doc(hidden)]

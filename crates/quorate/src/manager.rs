@@ -2,7 +2,7 @@
 //!
 //! Implement [`Manager`], and pass it to [`Plugins::with_manager`] on every controller. Test it with
 //! `ManagerHarness` (feature `test-util`), and call it with [`ManagerClient`].
-//! [`kafka::manager`](crate::kafka::manager) has an example, the rules and the limits.
+//! [`quorate_kafka::manager`] has an example, the rules and the limits.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
-use quorate::kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
 use quorate::metadata::MetadataVersion;
-use quorate::node::bootstrap::{ClusterBootstrap, InitialVoters};
-use quorate::node::io::Address;
-use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
 use quorate::types::{DirectoryId, ReplicaKey, Rng, VoterSet};
+use quorate_kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
+use quorate_node::bootstrap::{ClusterBootstrap, InitialVoters};
+use quorate_node::io::Address;
+use quorate_runtime::{Clock, os_seeded_rng};
 
 use crate::output;
 use crate::settings_source::load_settings;

@@ -7,8 +7,8 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
 use quorate::metadata::MetadataVersion;
 use quorate::protocol::records::{UserScramCredentialRecord, VersionedRecord};
-use quorate::runtime::os_seeded_rng;
 use quorate::sasl::Mechanism;
+use quorate_runtime::os_seeded_rng;
 
 /// The default number of iterations and the allowed range.
 const DEFAULT_ITERATIONS: i32 = 4096;

@@ -20,14 +20,14 @@ use bytesize::ByteSize;
 use clap::Args;
 use quorate::backup::rehearse_recovery;
 use quorate::client::ConnectionConfig;
-use quorate::kafka_node::recovery::{find_conflicts, recovered_snapshot};
 use quorate::metadata::MetadataImage;
-use quorate::node::recovery::{RecoveryPlan, check_target, write_directory};
-use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, voter_at};
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
 use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
+use quorate_kafka_node::recovery::{find_conflicts, recovered_snapshot};
+use quorate_node::recovery::{RecoveryPlan, check_target, write_directory};
+use quorate_runtime::{Clock, os_seeded_rng};
 
 use self::sources::SurvivingLog;
 use crate::output;

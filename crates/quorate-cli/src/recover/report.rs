@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use quorate::kafka_node::recovery::RecoveryConflicts;
 use quorate::metadata::MetadataImage;
-use quorate::node::recovery::RecoveryPlan;
 use quorate::settings::ControllerSettings;
 use quorate::storage::{RepairNote, file_names};
 use quorate::types::{Address, NodeId, WallTime};
+use quorate_kafka_node::recovery::RecoveryConflicts;
+use quorate_node::recovery::RecoveryPlan;
 
 use super::sources::SurvivingLog;
 use crate::output::{escape_invisible, escape_path};

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
-use quorate::kafka_node::recovery::summarize_source;
 use quorate::metadata::directory::StoredMetadata;
-use quorate::node::recovery::SourceSummary;
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{LogFiles, LogSource, StorageError};
 use quorate::types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
+use quorate_kafka_node::recovery::summarize_source;
+use quorate_node::recovery::SourceSummary;
 
 use crate::output;
 

@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use quorate::health::quorum_info::{
     QuorumInfo, SILENCE_MIN, describe_quorum_request, metadata_partition,
 };
-use quorate::kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
 use quorate::protocol::messages::describe_quorum::ReplicaState;
 use quorate::types::ErrorCode;
+use quorate_kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
 use serde::Serialize;
 
 use super::transfer_leader::TransferLeader;

@@ -4,9 +4,9 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::health::survey::{Survey, SurveyError, SurveyedController, describe};
-use quorate::kafka_node::health::HealthRequest;
 use quorate::protocol::messages::{TransferLeaderRequest, TransferLeaderResponse};
 use quorate::types::{ErrorCode, NodeId};
+use quorate_kafka_node::health::HealthRequest;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate::kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
 use quorate::loggers::{
     AUDIT, AUTHORIZER, BROKERS, CHANGES, CONNECTIONS, MANAGER, METADATA, QUORUM, REJECTIONS, TOPICS,
 };
+use quorate_kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::reload::{Handle, Layer};

@@ -22,7 +22,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use quorate::kafka::configs::Loggers;
+use quorate_kafka::configs::Loggers;
 
 use super::log_queue::{DroppedLines, LogQueue};
 use super::loggers::{LogLevels, is_audit_target};

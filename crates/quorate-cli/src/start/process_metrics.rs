@@ -1,8 +1,8 @@
 //! Metrics of the process, with the same names as in Prometheus client libraries.
 
-use quorate::node::metrics::{MetricKind, PrometheusText};
-use quorate::runtime::Clock;
 use quorate::types::WallTime;
+use quorate_node::metrics::{MetricKind, PrometheusText};
+use quorate_runtime::Clock;
 
 /// The current process.
 #[derive(Debug, Clone, Copy)]

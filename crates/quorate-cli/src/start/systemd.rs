@@ -10,8 +10,8 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 
-use quorate::kafka_node::events::KafkaEvent;
-use quorate::node::events::NodeEvent;
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::events::NodeEvent;
 use tracing::warn;
 
 /// Sends notifications to the socket in `NOTIFY_SOCKET`, or does nothing without that variable.

@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate::node::io::Address;
-use quorate::runtime::{Clock, os_seeded_rng};
 use quorate::types::{DirectoryId, Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions, RunningNode};
+use quorate_node::io::Address;
+use quorate_runtime::{Clock, os_seeded_rng};
 use serde_json::Value;
 
 use crate::process::{run_quorate, wait_until};

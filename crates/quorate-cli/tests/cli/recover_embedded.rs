@@ -12,13 +12,13 @@ use quorate::broker::replicas::{
 };
 use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx};
 use quorate::metadata::PartitionId;
-use quorate::node::quorum::KRAFT_VERSIONS;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };
 use quorate::protocol::messages::ApiKey;
 use quorate::types::{DirectoryId, NodeId, Offset, Rng, Voter, VoterSet, WallTime};
 use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningBroker, RunningNode};
+use quorate_node::quorum::KRAFT_VERSIONS;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

@@ -10,9 +10,9 @@ use std::thread;
 use bytes::Bytes;
 use quorate::client::ConnectionConfig;
 use quorate::client::blocking::Connection;
-use quorate::kafka::features::supported_features;
 use quorate::protocol::messages::*;
 use quorate::types::{ErrorCode, Uuid};
+use quorate_kafka::features::supported_features;
 
 use crate::process::{Process, TIMEOUT, free_port, run_quorate, wait_until};
 use crate::process_cluster::{CLUSTER_ID, controller_properties};

@@ -1,4 +1,4 @@
-//! Backups of Kafka's metadata: how to take one, which one may replace another, and whether one can be restored.
+//! Backups of Kafka's metadata: how to take one, and which one may replace another.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,12 +34,11 @@ use crate::manager::{ApiError, Manager, Plugins, Tx};
 /// How long the controller of a rehearsal may take to load the metadata and to commit.
 const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Why a new backup must not replace an earlier one; `None` if it continues it. Pass this function to
-/// [`BackupOutput::finish`](quorate_runtime::BackupOutput::finish).
+/// Why a new backup must not replace an earlier one; `None` if it continues it.
 ///
 /// The cluster id is not enough. Controllers that have lost all disks bootstrap an empty cluster with the same id, and
 /// its log grows beyond the old one.
-pub fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
+fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     if earlier.cluster_id() != new.cluster_id() {
         let (before, now) = (earlier.cluster_id(), new.cluster_id());
         return Some(format!(
@@ -88,6 +87,7 @@ fn has_lost_all_topics(earlier: &LogSource, new: &LogSource) -> bool {
 ///
 /// # Errors
 /// If the recovery cannot be written, or the controller does not become active.
+#[doc(hidden)] // Its plan is that of `quorate recover`.
 pub fn rehearse_recovery(
     plan: &RecoveryPlan,
     image: &MetadataImage,

@@ -47,15 +47,20 @@ use self::config_providers::ConfigProviders;
 use self::log_directories::read_cluster_id;
 pub(crate) use self::node::ProcessRoles;
 
-pub use addresses::{AddressError, parse_address, parse_initial_controller};
 pub use authorizer::read_authorizer_config;
 pub use command_config::load_connection_config;
-pub use controller::{ControllerSettings, QuorumServers, voter_at};
 pub use environment::Environment;
-pub use listeners::ListenerSettings;
-pub use node::NodeSettings;
-pub use security::SecuritySettings;
-pub use setting_key::keys_to_markdown;
+
+// The commands of the binary use these. They are no promise.
+#[doc(hidden)]
+pub use self::{
+    addresses::{AddressError, parse_address, parse_initial_controller},
+    controller::{ControllerSettings, QuorumServers, voter_at},
+    listeners::ListenerSettings,
+    node::NodeSettings,
+    security::SecuritySettings,
+    setting_key::keys_to_markdown,
+};
 
 /// Why a configuration cannot be used: a line for each problem, with the file, the line and the key. It contains no
 /// secrets.

@@ -12,11 +12,9 @@ use std::time::{Duration, Instant};
 
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::kafka_node::events::KafkaEvent;
 use quorate::metadata::{
     AclOperation, AclPermission, ConfigKind, ConfigResource, PatternType, ResourceType,
 };
-use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
@@ -25,10 +23,12 @@ use quorate::protocol::messages::{
     ApiRequest, ApiVersionsRequest, CreateAclsRequest, IncrementalAlterConfigsRequest, Request,
     RequestHeader, Response,
 };
-use quorate::runtime::{Clock, Limits, NodeError, StartError, os_seeded_rng};
 use quorate::storage::vfs::{MemVfs, Vfs};
 use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, VersionRange, Voter, VoterSet};
 use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningNode};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::events::NodeEvent;
+use quorate_runtime::{Clock, Limits, NodeError, StartError, os_seeded_rng};
 use tokio::runtime::Runtime;
 
 pub const CLUSTER_ID: &str = "a-cluster";

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::events::{ConnectionErrorKind, NodeEvent};
-use quorate::runtime::{ConnectionQuotaConfig, Limits};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::NodeId;
+use quorate_node::events::{ConnectionErrorKind, NodeEvent};
+use quorate_runtime::{ConnectionQuotaConfig, Limits};
 
 /// The waiting time for events that must not occur.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(150);

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::events::NodeEvent;
-use quorate::node::snapshots::SnapshotConfig;
-use quorate::runtime::NodeError;
 use quorate::storage::Retention;
 use quorate::storage::vfs::{DirEntry, LockGuard, MemVfs, OpenMode, Vfs, VfsFile};
 use quorate::types::ErrorCode;
+use quorate_node::events::NodeEvent;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_runtime::NodeError;
 
 /// Waits until a node has stopped because of its disk. Returns the reason, which the node has also
 /// reported.

@@ -13,14 +13,14 @@ use quorate::placement::{
 };
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::protocol::messages::{CreateTopicsRequest, TransferLeaderRequest};
-use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
-use quorate::runtime::{ClientSecurity, os_seeded_rng};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 use quorate::types::{DirectoryId, NodeId, Rng, Voter, VoterSet, WallTime};
 use quorate::{
     BrokerSpec, ControllerSpec, FormatOptions, ListenerSecurity, RunningBroker, RunningNode,
     StartMode,
 };
+use quorate_runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
+use quorate_runtime::{ClientSecurity, os_seeded_rng};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 

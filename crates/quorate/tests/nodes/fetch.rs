@@ -1,10 +1,10 @@
 //! The leader's responses to Fetch requests.
 
-use quorate::node::events::NodeEvent;
 use quorate::protocol::batch::split_batches;
 use quorate::protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate::protocol::messages::{FetchRequest, Request, Response};
 use quorate::types::{Epoch, ErrorCode, Uuid};
+use quorate_node::events::NodeEvent;
 
 use crate::common::*;
 

@@ -5,10 +5,10 @@ use std::net::TcpStream;
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::{Request, VoteRequest, vote};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{Epoch, ErrorCode};
+use quorate_node::events::NodeEvent;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 

@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use crate::common::*;
-use quorate::runtime::Limits;
 use quorate::types::{ErrorCode, NodeId};
+use quorate_runtime::Limits;
 
 /// Whether the node closes the connection without another response.
 fn is_closed(stream: &mut TcpStream) -> bool {

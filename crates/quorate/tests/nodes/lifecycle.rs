@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::common::*;
 use quorate::RunningNode;
-use quorate::runtime::StartError;
 use quorate::types::{ErrorCode, NodeId};
+use quorate_runtime::StartError;
 
 fn has_indexes(log: &std::path::Path) -> bool {
     let files = fs::read_dir(log.join("__cluster_metadata-0")).unwrap();

@@ -6,11 +6,11 @@ use std::path::Path;
 use crate::common::*;
 use quorate::metadata::directory::StoredMetadata;
 use quorate::metadata::{ConfigKind, ConfigResource, MetadataImage};
-use quorate::runtime::StartError;
 use quorate::storage::StorageError;
 use quorate::storage::vfs::OsVfs;
 use quorate::types::{ErrorCode, NodeId};
 use quorate::{MetadataUpdate, NodeError, Observer, ObserverError, ObserverSpec};
+use quorate_runtime::StartError;
 use tokio::runtime::Runtime;
 
 /// An observer that runs on a runtime of its own, and blocks for its updates.

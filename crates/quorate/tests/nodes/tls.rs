@@ -10,13 +10,13 @@ use std::time::Duration;
 use crate::common::*;
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::node::events::NodeEvent;
-use quorate::runtime::tls::{
-    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore, trust_from_pem,
-};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 use quorate::types::{Endpoint, ErrorCode, NodeId};
 use quorate::{ControllerSpec, ListenerSecurity, ListenerSpec, RunningNode};
+use quorate_node::events::NodeEvent;
+use quorate_runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore, trust_from_pem,
+};
 
 pub const CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
 pub const SERVER: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");

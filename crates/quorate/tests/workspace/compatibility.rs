@@ -6,15 +6,6 @@ use std::sync::Arc;
 
 use quorate::broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate::engine::EngineConfig;
-use quorate::kafka::{ControllerConfig, KafkaController};
-use quorate::kafka_node::broker::{BrokerNode, BrokerNodeConfig};
-use quorate::kafka_node::controller::{
-    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
-};
-use quorate::node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
-use quorate::node::quorum::QuorumConfig;
-use quorate::node::snapshots::SnapshotConfig;
-use quorate::node::startup::initial_raft_state;
 use quorate::protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, decode_response, encode_request,
 };
@@ -25,6 +16,15 @@ use quorate::types::{
     DirectoryId, IncarnationId, MonoTime, NodeId, ReplicaKey, Rng, Uuid, VersionRange, VoterSet,
     WallTime,
 };
+use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
+use quorate_kafka_node::controller::{
+    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
+};
+use quorate_node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::quorum::QuorumConfig;
+use quorate_node::snapshots::SnapshotConfig;
+use quorate_node::startup::initial_raft_state;
 
 use crate::tree;
 

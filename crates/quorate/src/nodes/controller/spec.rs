@@ -159,9 +159,10 @@ impl ControllerSpec {
         directory: impl Into<PathBuf>,
         address: &str,
     ) -> Result<ControllerSpec, StartError> {
-        let address = match address.strip_suffix(":0").filter(|host| !host.is_empty()) {
-            Some(host) => Address::new(host.trim_matches(['[', ']']), 0),
-            None => address.parse().map_err(StartError::invalid_config)?,
+        let address = match Address::parse_listener(address) {
+            Ok(listener) if !listener.host.is_empty() => listener,
+            // Clients are told this address, so it needs a host.
+            _ => address.parse().map_err(StartError::invalid_config)?,
         };
         let spec = ControllerSpec::formatted(NodeId(1), "", directory, endpoint_at(address));
         Ok(spec.with_start_mode(StartMode::Standalone))

@@ -4,12 +4,12 @@ use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::MetadataImage;
-use quorate::node::bootstrap::{Answer, StatusRequest};
-use quorate::runtime::StartError;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret};
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
 use quorate::{ControllerSpec, DirectoryError, StartMode};
+use quorate_node::bootstrap::{Answer, StatusRequest};
+use quorate_runtime::StartError;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

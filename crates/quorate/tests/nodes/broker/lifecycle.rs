@@ -4,10 +4,10 @@ use std::net::TcpListener;
 
 use quorate::ControllerSpec;
 use quorate::broker::clean_shutdown::FILE_NAME;
-use quorate::kafka_node::events::KafkaEvent;
 use quorate::protocol::messages::Response;
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::types::{VersionRange, Voter};
+use quorate_kafka_node::events::KafkaEvent;
 
 use super::*;
 

@@ -28,10 +28,10 @@ use quorate::protocol::messages::produce::{
 use quorate::protocol::messages::{
     ApiKey, CreateTopicsRequest, MetadataRequest, ProduceRequest, ProduceResponse, Request,
 };
-use quorate::runtime::os_seeded_rng;
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, Offset, WallTime};
 use quorate::{BrokerHandle, BrokerSpec, ClientRequest, FormatOptions, RunningBroker, RunningNode};
+use quorate_runtime::os_seeded_rng;
 
 use crate::common::*;
 

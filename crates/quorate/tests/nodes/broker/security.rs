@@ -3,9 +3,7 @@
 use quorate::client::{ClientError, ConnectionConfig};
 use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
 use quorate::kafka::{AuthorizerConfig, Plugins, Principal};
-use quorate::kafka_node::events::KafkaEvent;
 use quorate::metadata::{AclOperation, MetadataImage, ResourceType};
-use quorate::node::events::NodeEvent;
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate::protocol::messages::describe_topic_partitions::TopicRequest;
@@ -14,11 +12,13 @@ use quorate::protocol::messages::{
     DescribeClientQuotasRequest, DescribeConfigsRequest, DescribeDelegationTokenRequest,
     DescribeTopicPartitionsRequest, DescribeUserScramCredentialsRequest,
 };
-use quorate::runtime::ClientSecurity;
-use quorate::runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash};
 use quorate::types::Secret;
 use quorate::{ListenerSecurity, ListenerSpec};
+use quorate_kafka_node::events::KafkaEvent;
+use quorate_node::events::NodeEvent;
+use quorate_runtime::ClientSecurity;
+use quorate_runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 
 use super::*;
 use crate::tls::{CA, SERVER, credentials, key_store, trust_store, use_tls_and_sasl};

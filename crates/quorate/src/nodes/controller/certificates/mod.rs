@@ -69,7 +69,7 @@ trait StoreSource: Debug + Send + Sync {
 pub(crate) struct WatchedStores {
     #[cfg_attr(
         not(feature = "properties"),
-        expect(dead_code, reason = "it keeps the thread running")
+        allow(dead_code, reason = "it keeps the thread running")
     )]
     watcher: Arc<Mutex<StoreWatcher>>,
 }
