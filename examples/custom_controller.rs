@@ -1,4 +1,4 @@
-//! The program `quorate` with a placer and a policy of your own.
+//! The `quorate` binary with a placer and a policy of your own.
 //!
 //! ```text
 //! cargo build --release --example custom_controller

@@ -12,7 +12,7 @@ use quorate_engine::{CommandError, CommandId, EngineOutput, Log, Priority, Repli
 use quorate_engine::{
     CommandHandler, DecodedBatch, EarlyReturn, Engine, EngineConfig, LogAppendError, Proposal,
 };
-use quorate_raft::{ClusterEvent, InMemoryCluster, Raft, RecoveryError};
+use quorate_raft::{ClusterEvent, InMemoryCluster, PersistentStateError, Raft};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
 /// The command and the record: a flag is turned on or off.
@@ -56,7 +56,7 @@ impl CommandHandler for FlagService {
         proposal: &mut Proposal<'_, Self>,
         command: &SetFlag,
     ) -> Result<Offset, EarlyReturn> {
-        // A client repeats a command whose outcome is unknown. The repetition needs no record.
+        // A client retries a command whose outcome is unknown. The retry needs no record.
         if let Some(flag) = proposal.state().get(command.name)
             && flag.is_on == command.is_on
         {
@@ -101,7 +101,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start() -> Result<Cluster, RecoveryError> {
+    fn start() -> Result<Cluster, PersistentStateError> {
         let quorum = InMemoryCluster::new([1, 2, 3], 7)?;
         let engine = || Engine::new(FlagService, Rng::new(7), EngineConfig::default());
         let engines = quorum.running_nodes().map(|id| (id, engine())).collect();
@@ -176,7 +176,7 @@ impl Cluster {
 }
 
 /// Turns a flag on, crashes the leader, and turns the flag on again and off.
-fn failover() -> Result<[Offset; 3], RecoveryError> {
+fn failover() -> Result<[Offset; 3], PersistentStateError> {
     let mut cluster = Cluster::start()?;
     let on = cluster.set_flag("dark-mode", true);
 
@@ -189,7 +189,7 @@ fn failover() -> Result<[Offset; 3], RecoveryError> {
     Ok([on, unchanged, off])
 }
 
-fn main() -> Result<(), RecoveryError> {
+fn main() -> Result<(), PersistentStateError> {
     let [on, unchanged, off] = failover()?;
     println!(
         "turned on by record {on}, unchanged after a crash ({unchanged}), turned off by record {off}"

@@ -55,7 +55,7 @@ impl Manager for Scheduler {
         match request {
             Request::Submit { name, seconds } => match tx.get(JOBS, &name)? {
                 None => tx.put(JOBS, &name, &Job { seconds, state: State::Waiting, attempt: 0 }),
-                // The client has repeated its request.
+                // The client has retried its request.
                 Some(job) if job.seconds == seconds => Ok(()),
                 Some(_) => Err(ApiError::new(ErrorCode::InvalidRequest, "the name is taken")),
             },
@@ -217,11 +217,11 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_does_not_start_a_job_again() {
+    fn a_retried_request_does_not_start_a_job_again() {
         let mut harness = ManagerHarness::new(Scheduler, 3);
-        harness.call_repeatedly(&submit()).unwrap();
+        harness.call_with_retry(&submit()).unwrap();
         harness.advance_time(SECOND);
-        harness.call_repeatedly(&finish(1)).unwrap();
+        harness.call_with_retry(&finish(1)).unwrap();
 
         harness.call(&submit()).unwrap();
         assert_eq!(job(harness.image()).state, State::Done);

@@ -1,7 +1,7 @@
-//! A lock service on three replicas: `lock_service serve 1 data/1`, and 2 and 3 in other terminals, then
+//! A lock service on three nodes: `lock_service serve 1 data/1`, and 2 and 3 in other terminals, then
 //! `lock_service acquire job alice 60000`. A lock ends when it is released or its time is over.
 //!
-//! The service is bootstrapped when all three run with empty directories. Later two are enough, and a replica whose
+//! The service is bootstrapped when all three run with empty directories. Later two are enough, and a node whose
 //! directory was emptied joins again.
 
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use quorate_service::prelude::*;
 
-/// The addresses of the replicas among themselves. Clients use the ports 7001 to 7003.
+/// The addresses of the nodes among themselves. Clients use the ports 7001 to 7003.
 const PEERS: &str = "1@localhost:7101,2@localhost:7102,3@localhost:7103";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ fn other_owner(changes: &Changes<'_, Locks>, name: &str, requester: &str) -> Opt
 
 #[derive(Parser)]
 enum Args {
-    /// Runs replica 1, 2 or 3 with its files in a directory
+    /// Runs node 1, 2 or 3 with its files in a directory
     Serve { id: i32, directory: String },
     #[command(flatten)]
     Request(Request),

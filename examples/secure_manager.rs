@@ -128,7 +128,7 @@ impl Process {
         // The controllers may still be starting.
         let client = Client::connect_lazily(&self.controllers, self.connection_config())?;
         let response = client
-            .repeat_to_controller(&request, |response| {
+            .send_with_retries(&request, |response| {
                 response.results.iter().any(|result| result.error_code == ErrorCode::NotController)
             })
             .await?;

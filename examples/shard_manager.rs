@@ -116,7 +116,7 @@ fn create(tx: &mut Tx<'_>, name: &str, shards: i32, schema: &str) -> Result<Resp
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
 
-    // A client repeats its request if it gets no response, so the collection may be its own.
+    // A client retries its request if it gets no response, so the collection may be its own.
     if let Some(existing) = tx.get(SCHEMAS, name)? {
         let target = tx.get(CREATING, name)?;
         if existing != schema || target.unwrap_or(shard_count(tx, name)) != shards {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_avoid_a_loaded_worker_and_a_request_can_be_repeated() {
+    fn shards_avoid_a_loaded_worker_and_a_request_can_be_retried() {
         let mut harness = ManagerHarness::new(Search, 4);
         harness.call(&Request::ReportLoad { worker: 2, load: 100 }).unwrap();
         for _ in 0..2 {

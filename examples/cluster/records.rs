@@ -16,7 +16,7 @@ use quorate_protocol::messages::{FetchRequest, InitProducerIdRequest, ProduceReq
 use quorate_runtime::Clock;
 use quorate_types::ErrorCode;
 
-/// How long a request is repeated. A crashed leader is replaced after about 10 s.
+/// How long a request is retried. A crashed leader is replaced after about 10 s.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client of one partition.
@@ -112,7 +112,7 @@ impl PartitionClient {
         Ok((data.records.unwrap_or_default(), data.high_watermark))
     }
 
-    /// Repeats a request until it succeeds, and looks the leader up again after each failure.
+    /// Retries a request until it succeeds, and looks the leader up again after each failure.
     fn retry<T>(&self, request: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {

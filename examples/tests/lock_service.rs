@@ -1,4 +1,4 @@
-//! The example `lock_service` keeps its locks when replicas are killed.
+//! The example `lock_service` keeps its locks when nodes are killed.
 #![allow(clippy::disallowed_methods)] // The test waits and measures time.
 
 mod common;
@@ -14,7 +14,7 @@ use common::program;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A replica, which is killed when this is dropped.
+/// A node, which is killed when this is dropped.
 struct Replica(Child);
 
 impl Drop for Replica {

@@ -23,7 +23,7 @@ def new_producer():
 
 def produce(topic, prefix, end):
     """Keeps at most one record of a partition in flight. With more, a refused batch puts the next one out of sequence.
-    librdkafka then takes a new epoch, and repeats records that the broker cannot recognize as duplicates."""
+    librdkafka then takes a new epoch, and retries records that the broker cannot recognize as duplicates."""
     idle = set(range(PARTITIONS))
 
     def delivered(error, message):

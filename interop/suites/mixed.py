@@ -9,7 +9,7 @@ from harness.procs import run, wait_for_value, wait_until
 from harness.steps import Failed, Skipped, check, one_line, step
 
 VOTER = ("Leader", "Follower")
-FETCH_TIMEOUT = 2.0  # seconds; how long stock controllers wait for a leader that failed without a hand-over
+FETCH_TIMEOUT = 2.0  # seconds; how long stock controllers wait for a leader that failed without a handover
 TRIES = 4
 LAST_TOPIC = "last-of-all"
 
@@ -43,7 +43,7 @@ class MixedSuite:
         return self.quorum.wait_for_roles(dict.fromkeys((FIRST, *STOCK), VOTER), through=through)
 
     def make_first_lead(self):
-        """Stops stock leaders with SIGTERM, one at a time, until the first controller leads; returns the hand-overs."""
+        """Stops stock leaders with SIGTERM, one at a time, until the first controller leads; returns the handovers."""
         hand_overs = []
         for _ in range(TRIES + 1):
             leader = leader_of(self.all_voters())

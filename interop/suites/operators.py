@@ -197,7 +197,7 @@ class OperatorsSuite(FullClusterSuite):
         roll = self.restart_all_by_script if self.cluster.kind == "quorate" else self.restart_brokers_in_sync
 
         written, took = self.cluster.during("produces", "steady", roll)
-        # The producer repeats refused writes, so only the brokers know of them.
+        # The producer retries refused writes, so only the brokers know of them.
         for n, broker in self.cluster.brokers.items():
             check("NotEnoughReplicas" not in broker.server.log.read_text(), f"broker {n} has refused a write for lack of replicas")
         check(not written["errors"] and written["acknowledged"] > 100, written)

@@ -137,7 +137,7 @@ class SecuritySuite(FullClusterSuite):
         self.cluster.wait_for_roles(roles)
         other_authority = Authority(self.context.directory("certificates"), "other")
         plain = write_properties(self.context.directory("users") / "plain.properties", SHORT)
-        # Tools of Kafka 4.0 repeat a request for the controllers until a timeout, because it is denied, too.
+        # Tools of Kafka 4.0 retry a request for the controllers until a timeout, because it is denied, too.
         denied = "ClusterAuthorizationException" if self.kafka.release > (4, 0) else "TimeoutException"
         attempts = {
             "admin": (self.controllers_config("admin"), "LeaderId"),

@@ -13,7 +13,7 @@ JOINING = 7
 
 
 class StaticSuite(FullClusterSuite):
-    """Static voters of an older release: a hand-over, a crash, upgrades, and a controller that joins automatically."""
+    """Static voters of an older release: a handover, a crash, upgrades, and a controller that joins automatically."""
 
     NAME = "static"
 

@@ -47,7 +47,7 @@ ATTEMPTS_MAX = 3
 
 
 def get_with_retries(address, path, errors):
-    """Like `http_get`, but it repeats a request whose connection fails, and adds the path to `errors`."""
+    """Like `http_get`, but it retries a request whose connection fails, and adds the path to `errors`."""
     for _ in range(ATTEMPTS_MAX - 1):
         try:
             return http_get(address, path)

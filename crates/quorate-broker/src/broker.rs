@@ -297,7 +297,7 @@ impl Broker {
         // A process that has not registered has not touched the records of the previous one.
         let epoch = self.lifecycle.epoch().or(self.lifecycle.config().previous_broker_epoch);
 
-        // As in Kafka, a stop before the recovery does not make up for a crash: its damage is still there.
+        // As in Kafka, a stop before the log recovery does not make up for a crash: its damage is still there.
         let is_intact = self.replicas.is_repaired() || self.dataless_replicas.is_some();
         epoch.filter(|_| is_intact && self.is_storage_closed())
     }

@@ -1,4 +1,4 @@
-//! The program `quorate`: a Kafka controller and the tools to operate it.
+//! The `quorate` binary: a Kafka controller and the tools to operate it.
 //!
 //! [`run`] is the whole program. Call it in a `main` of your own to run controllers with your own placer and
 //! policies. Everything else, from the properties file to the metrics, stays the same:
@@ -93,7 +93,7 @@ fn disable_huge_pages() {
     let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
-/// Runs the program with the arguments of this process. Only the subcommand `start` uses the plugins.
+/// Runs the binary with the arguments of this process. Only the subcommand `start` uses the plugins.
 ///
 /// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
 ///

@@ -1,4 +1,4 @@
-//! The program `quorate`, with Kafka's placer and without policies.
+//! The `quorate` binary, with Kafka's placer and without policies.
 
 use std::process::ExitCode;
 

@@ -18,7 +18,7 @@ use crate::manager_state::ManagerState;
 /// |---|---|---|
 /// | `bootstrap` | finalizes `metadata.version` in an empty log | brokers do not know the versions of the records |
 /// | `apply` | applies Kafka's records to the image, with [`MetadataStateMachine`](quorate_metadata::MetadataStateMachine) | the managers do not see their own decisions |
-/// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a fail-over is never fenced |
+/// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a failover is never fenced |
 /// | `on_record_appended` | calls [`ManagerState::on_record_appended`] | a broker stays excluded from elections after it has registered |
 /// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still take it for a leader |
 /// | `on_command_expired` | calls [`ManagerState::on_heartbeat_expired`] | an overloaded controller fences live brokers |

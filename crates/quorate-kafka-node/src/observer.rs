@@ -16,7 +16,7 @@ use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, CodecError, decode_batches};
 use quorate_node::storage_monitor::StorageMonitor;
-use quorate_raft::{PersistentState, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
 
@@ -71,7 +71,7 @@ impl ObserverNode {
         recovered: PersistentState,
         rng: Rng,
         now: Now,
-    ) -> Result<ObserverNode, RecoveryError> {
+    ) -> Result<ObserverNode, PersistentStateError> {
         let conn_ids = ConnIdAllocator::default();
         let node = ObserverNode::with_conn_ids(config, recovered, rng, now, conn_ids)?;
         Ok(ObserverNode { first_image: FirstImage::WaitingForLeader, ..node })
@@ -84,7 +84,7 @@ impl ObserverNode {
         rng: Rng,
         now: Now,
         conn_ids: ConnIdAllocator,
-    ) -> Result<ObserverNode, RecoveryError> {
+    ) -> Result<ObserverNode, PersistentStateError> {
         config.raft.leader_search_interval.get_or_insert(LEADER_SEARCH_INTERVAL);
         Ok(ObserverNode {
             quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,

@@ -192,9 +192,9 @@ pub enum NodeOutput {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeFailure {
-    /// The log of the leader and that of this node are two different histories. A restart does not help.
+    /// The log of the leader and that of this node have diverged. A restart does not help.
     #[error(
-        "the log of the leader at {leader} (epoch {leader_epoch}) is another history than the log \
+        "the log of the leader at {leader} (epoch {leader_epoch}) has diverged from the log \
          of this node: {conflict}; a majority of the voters was formatted again, emptied or started \
          from old copies, or this directory is from before that; this node stops and has not \
          changed its log; copy its directory to a safe place, because it may have the only copy \

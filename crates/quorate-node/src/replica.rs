@@ -22,7 +22,7 @@ use quorate_protocol::batch::BatchView;
 use quorate_protocol::codec::Sink;
 use quorate_protocol::messages::Response;
 use quorate_protocol::snapshot::SnapshotHeader;
-use quorate_raft::{PersistentState, ReadId, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError, ReadId};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
 use crate::append_backlog::AppendBacklog;
@@ -207,7 +207,7 @@ impl<C: Codec> Replica<C> {
         conn_ids: ConnIdAllocator,
         rng: &mut Rng,
         now: Now,
-    ) -> Result<Replica<C>, RecoveryError> {
+    ) -> Result<Replica<C>, PersistentStateError> {
         Ok(Replica {
             quorum: Quorum::new(quorum, recovered, rng.fork(), now, conn_ids)?,
             engine: Engine::new(controller, rng.fork(), engine),

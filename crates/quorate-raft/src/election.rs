@@ -126,7 +126,7 @@ impl<P> Raft<P> {
             return self.check_candidate_log(vote.last);
         }
 
-        // The logs are compared for a repeated request too. Otherwise a forged request with a long
+        // The logs are compared for a retried request too. Otherwise a forged request with a long
         // log could reserve the vote for a candidate whose real log is behind.
         self.check_vote_is_free(vote.candidate)?;
         self.check_candidate_log(vote.last)?;
@@ -211,7 +211,7 @@ impl<P> Raft<P> {
             "a second vote in epoch {epoch}: for {candidate} after {voted:?}"
         );
 
-        // If repeated requests restarted the timer, they could keep this node from campaigning.
+        // If retried requests restarted the timer, they could keep this node from campaigning.
         if voted == Some(candidate) {
             return;
         }
@@ -294,7 +294,7 @@ impl<P> Raft<P> {
         }
 
         // The voter may still follow the leader that is known here to be gone. It will notice soon.
-        // Counting its denial could lose the campaign, so the request is repeated instead.
+        // Counting its denial could lose the campaign, so the request is retried instead.
         let still_follows = !response.granted && response.leadership.leader.is_some();
         if kind == RequestKind::PreVote && still_follows && self.is_leader_gone() {
             explain!(self, "{peer} has denied the pre-vote; asking again, as the leader is gone");

@@ -11,8 +11,9 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 
 use crate::rpc::{self, PeerResponse, Response};
 use crate::{
-    Config, Destination, DiskOp, ElectionState, LogSummary, OutboundId, PersistentState, Raft,
-    RaftAppendError, RaftBatch, RaftInput, RaftOutput, RecoveryError, RequestId, Role, RpcError,
+    Config, Destination, DiskOp, ElectionState, LogSummary, OutboundId, PersistentState,
+    PersistentStateError, Raft, RaftAppendError, RaftBatch, RaftInput, RaftOutput, RequestId, Role,
+    RpcError,
 };
 
 /// The events of a node of an [`InMemoryCluster`] for its state machine.
@@ -95,7 +96,7 @@ impl<R: Clone> InMemoryCluster<R> {
     pub fn new(
         ids: impl IntoIterator<Item = i32>,
         seed: u64,
-    ) -> Result<InMemoryCluster<R>, RecoveryError> {
+    ) -> Result<InMemoryCluster<R>, PersistentStateError> {
         let ids: Vec<i32> = ids.into_iter().collect();
         let mut quorum = InMemoryCluster {
             now: MonoTime::ZERO,
@@ -206,7 +207,7 @@ impl<R: Clone> InMemoryCluster<R> {
     ///
     /// # Errors
     /// None with the disks of this quorum.
-    pub fn restart(&mut self, id: NodeId) -> Result<(), RecoveryError> {
+    pub fn restart(&mut self, id: NodeId) -> Result<(), PersistentStateError> {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_none()) else {
             return Ok(());
         };

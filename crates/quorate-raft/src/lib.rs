@@ -200,9 +200,9 @@ mod linearizable_reads;
 mod log;
 mod membership;
 mod pending_fetches;
+mod persistent_state;
 mod quorum_epoch;
 mod raft;
-mod recovery;
 mod request_manager;
 mod responses;
 mod role;
@@ -222,8 +222,8 @@ pub use io::{
     RaftOutput, ReadId, RequestId, RpcError,
 };
 pub use membership::UpgradeError;
+pub use persistent_state::{ElectionState, LogSummary, PersistentState, PersistentStateError};
 pub use raft::Raft;
-pub use recovery::{ElectionState, LogSummary, PersistentState, RecoveryError};
 pub use role::Role;
 
 /// Runs the code in the README and the documentation as doctests.

@@ -38,7 +38,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// The log after recovery.
+    /// The log after log recovery.
     pub(crate) fn from_summary(summary: &LogSummary) -> Log {
         // The checkpoint `0-0` comes from formatting. It stands for no records and is never served.
         let mut snapshots = summary.snapshots.clone();

@@ -479,8 +479,8 @@ impl<P> Raft<P> {
         };
 
         // The log of the next leader determines whether an appended change survives. Kafka responds
-        // with NOT_LEADER_OR_FOLLOWER also then. Brokers and clients repeat the request after that
-        // error, and would report a refusal of the repetition as the outcome.
+        // with NOT_LEADER_OR_FOLLOWER also then. Brokers and clients retry the request after that
+        // error, and would report a refusal of the retry as the outcome.
         let response = match change.stage {
             VoterChangeStage::Appended { .. } => outcome_unknown_error(),
             _ => VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower),

@@ -24,7 +24,7 @@ use crate::rpc::{LeaderAndEpoch, Request, Response};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
     Config, Destination, DiskOp, DiskReplacement, DiskSeq, ElectionState, FatalError, OutboundId,
-    PersistentState, RaftInput, RaftOutput, RecoveryError, RequestId,
+    PersistentState, PersistentStateError, RaftInput, RaftOutput, RequestId,
 };
 
 /// The Raft state machine of a node. The [crate](crate) documentation describes how it is driven.
@@ -89,7 +89,7 @@ impl<P> Raft<P> {
         state: PersistentState,
         rng: Rng,
         now: MonoTime,
-    ) -> Result<Raft<P>, RecoveryError> {
+    ) -> Result<Raft<P>, PersistentStateError> {
         state.log.check_consistency()?;
 
         let fallback = state.static_voters.unwrap_or_default();

@@ -109,7 +109,7 @@ impl<P> Raft<P> {
             (RequestKind::UpdateVoter, PeerResponse::UpdateVoter(response)) => {
                 self.on_update_voter_response(response.error == ErrorCode::None);
             }
-            // The log shows whether this node has joined. Until then it repeats the request.
+            // The log shows whether this node has joined. Until then it retries the request.
             (RequestKind::AddVoter, PeerResponse::AddVoter(response))
             | (RequestKind::RemoveVoter, PeerResponse::RemoveVoter(response)) => {
                 if response.error != ErrorCode::None {

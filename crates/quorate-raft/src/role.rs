@@ -57,7 +57,7 @@ use crate::explain::{explain, format_voters};
 use crate::leader_state::LeaderState;
 use crate::responses::is_valid_epoch;
 use crate::votes::Votes;
-use crate::{DiskOp, DiskSeq, ElectionState, Raft, RaftBatch, RecoveryError};
+use crate::{DiskOp, DiskSeq, ElectionState, PersistentStateError, Raft, RaftBatch};
 
 /// The roles of a node in the quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -151,18 +151,18 @@ impl<P> Raft<P> {
     pub(crate) fn enter_initial_role(
         &mut self,
         saved: Option<ElectionState>,
-    ) -> Result<(), RecoveryError> {
+    ) -> Result<(), PersistentStateError> {
         // A controller with records has been in the quorum, and may have voted. If it started
         // without that vote, it could vote again in the same epoch (Ongaro's thesis, 3.8).
         let log_epoch = self.log.last_epoch();
         if saved.is_none() && self.config.is_controller && log_epoch > Epoch(0) {
-            return Err(RecoveryError::VoteLost { log_epoch });
+            return Err(PersistentStateError::VoteLost { log_epoch });
         }
         self.election = saved.unwrap_or_default();
 
         let epoch = self.election.epoch.max(log_epoch);
         if !is_valid_epoch(epoch) {
-            return Err(RecoveryError::ImpossibleEpoch { epoch });
+            return Err(PersistentStateError::ImpossibleEpoch { epoch });
         }
 
         let (role, reason) = self.restore_role(log_epoch);

@@ -2,7 +2,7 @@
 //!
 //! A backup has the format of those of controllers ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
 //! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log continues, so offsets
-//! never repeat. It contains no voters. The replicas that are restored from it bootstrap a
+//! never repeat. It contains no voters. The nodes that are restored from it bootstrap a
 //! new deployment, so no directory of an earlier one can mix with them, not even one that was restored from the same file.
 
 use std::io;
@@ -60,7 +60,7 @@ pub enum BackupError {
     },
 }
 
-/// Writes the state of the running replica that uses `directory`.
+/// Writes the state of the running node that uses `directory`.
 pub(crate) fn backup_running_replica<S: StateMachine>(
     full: FullState<S>,
     end: OffsetAndEpoch,
@@ -100,7 +100,7 @@ fn write_backup<S: StateMachine>(
     Ok(())
 }
 
-/// Replicas that have lost all disks begin another deployment, without any state. Replicas that are started from old
+/// Nodes that have lost all disks begin another deployment, without any state. Nodes that are started from old
 /// copies keep the id, but their log diverges. Neither backup may replace the earlier one.
 fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     let (before, now) = (earlier.cluster_id(), new.cluster_id());
@@ -115,11 +115,11 @@ fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     (!is_restored).then(|| format!("it belongs to {before}, and {now} was not restored from it"))
 }
 
-/// Writes a backup from the directory of a replica that is not running, for example of the only one that is left. It
+/// Writes a backup from the directory of a node that is not running, for example of the only one that is left. It
 /// does not change the directory.
 ///
-/// The backup contains all records in the directory. The replica may miss the last requests that were acknowledged,
-/// unless it led the service, and may have records of requests that were not acknowledged. If several replicas are
+/// The backup contains all records in the directory. The node may miss the last requests that were acknowledged,
+/// unless it led the service, and may have records of requests that were not acknowledged. If several nodes are
 /// left, use the backup with the largest returned position. `path` is treated as by
 /// [`Service::backup`](crate::Service::backup).
 ///
@@ -198,14 +198,14 @@ fn apply_records<S: StateMachine>(
     Ok(())
 }
 
-/// Creates the directory of replica `id` from a backup. Do that for the replicas in the peers, with the same backup,
+/// Creates the directory of node `id` from a backup. Do that for the nodes in the peers, with the same backup,
 /// and then start them as always. Requests that were completed before the
 /// backup are remembered. An interrupted call can be repeated.
 ///
-/// Restore no others: replicas that [only join](crate::StartMode::JoinOnly) start with empty directories. If the
-/// peers are a single replica, start it [standalone](crate::StartMode::Standalone).
+/// Restore no others: nodes that [only join](crate::StartMode::JoinOnly) start with empty directories. If the
+/// peers are a single node, start it [standalone](crate::StartMode::Standalone).
 ///
-/// When all of them are running, they bootstrap a deployment with a new id. Stop the replicas of the service that the backup
+/// When all of them are running, they bootstrap a deployment with a new id. Stop the nodes of the service that the backup
 /// was taken from: they are rejected, but a majority of them would still serve clients.
 ///
 /// # Errors
@@ -230,7 +230,7 @@ pub fn restore<S: StateMachine>(
         return Err(not_a_backup());
     }
 
-    // A replica would stop at a record that this version cannot read.
+    // A node would stop at a record that this version cannot read.
     load_state::<S>(&source)?;
 
     let snapshot = LogFiles::list(source.vfs(), source.dir())?.open_snapshot(source.end())?;
@@ -251,7 +251,7 @@ pub fn restore<S: StateMachine>(
     })
 }
 
-/// The snapshot in a backup. It is copied and not encoded again, so all replicas get the same bytes.
+/// The snapshot in a backup. It is copied and not encoded again, so all nodes get the same bytes.
 #[derive(Debug)]
 struct StoredSnapshot(BatchReader);
 

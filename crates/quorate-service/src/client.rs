@@ -1,8 +1,8 @@
 //! The client of a service.
 //!
-//! A request starts at the replica that has responded last. If that refuses it, or is silent for a share of the
+//! A request starts at the node that has responded last. If that refuses it, or is silent for a share of the
 //! timeout, the request is also sent to the next one, and so on. Earlier attempts stay open, so a short timeout does
-//! not cut off replicas that are only slow.
+//! not cut off nodes that are only slow.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;
@@ -23,14 +23,14 @@ use crate::client_request::{
 use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::{EncodingError, StateMachine};
 
-/// How long a request is repeated by default, and at most.
+/// How long a request is retried by default, and at most.
 pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// After this time without a response the client tries another replica, and earlier if its timeout is short.
+/// After this time without a response the client tries another node, and earlier if its timeout is short.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The requests that a client sends at a time. Further ones wait in the client: in a socket their attempts would time out,
-/// and the repetitions would add to the load.
+/// and the retries would add to the load.
 pub(crate) const IN_FLIGHT_REQUESTS_MAX: usize = 512;
 
 /// The pause between two attempts.
@@ -43,7 +43,7 @@ pub enum RequestError {
     /// No leader was found in time. The request had no effect.
     #[error("no leader of the service was found at {addresses} in time; the request had no effect")]
     Unavailable {
-        /// The replicas that were tried.
+        /// The nodes that were tried.
         addresses: String,
     },
     /// The request was sent, but there was no response in time. It may have taken effect, or may still do so.
@@ -60,7 +60,7 @@ pub enum RequestError {
     ///
     /// A request may have 8 MiB, or [`StateMachine::REQUEST_BYTES_MAX`].
     /// It may lead to 10,000 records, which may have 8 MiB together with the response,
-    /// because the log stores that for repetitions. The response to a request without records may have 30 MiB.
+    /// because the log stores that for retries. The response to a request without records may have 30 MiB.
     #[error(
         "the request had no effect because it exceeds a limit: 8 MiB for the request unless the service sets less, \
          10,000 records, 8 MiB for the records together with the response, 30 MiB for a response without records"
@@ -76,7 +76,7 @@ pub enum RequestError {
     /// The service panicked on this request. The leader's log has the reason. The request had no effect.
     #[error("the service failed on this request; the log of the leader has the reason")]
     Failed,
-    /// This replica did not receive the latest changes in time. Read from another one.
+    /// This node did not receive the latest changes in time. Read from another one.
     #[error("this replica did not receive the latest changes in time")]
     ReplicaBehind,
     /// The leader has rejected the change of the voters. The request had no effect.
@@ -87,7 +87,7 @@ pub enum RequestError {
     Incompatible(String),
 }
 
-/// A client of a service. It finds the leader, and repeats requests whose outcome it does not know, which
+/// A client of a service. It finds the leader, and retries requests whose outcome it does not know, which
 /// take effect only once. Clones share the connections.
 pub struct Client<S> {
     connections: Arc<ClientConnections>,
@@ -115,7 +115,7 @@ impl<S> Clone for Client<S> {
 }
 
 impl<S: StateMachine> Client<S> {
-    /// A client of the replicas at these addresses, separated by commas. It connects when it is first used.
+    /// A client of the nodes at these addresses, separated by commas. It connects when it is first used.
     pub fn new(addresses: &str) -> Client<S> {
         let addresses = addresses.split(',').map(|it| it.trim().to_owned());
         Client {
@@ -125,14 +125,14 @@ impl<S: StateMachine> Client<S> {
         }
     }
 
-    /// A client of the same replicas that connects with this configuration.
+    /// A client of the same nodes that connects with this configuration.
     pub(crate) fn with_config(self, config: ConnectionConfig) -> Client<S> {
         let connections = ClientConnections::new(self.connections.addresses.clone(), config);
         Client { connections: Arc::new(connections), ..self }
     }
 
-    /// Repeats requests for this long: 30 s by default, and at most, because the service remembers a request
-    /// for a minute. A request tries every replica within this time, also if some do not respond.
+    /// Retries requests for this long: 30 s by default, and at most, because the service remembers a request
+    /// for a minute. A request tries every node within this time, also if some do not respond.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Client<S> {
         let timeout = timeout.min(REQUEST_TIMEOUT_MAX);
@@ -165,11 +165,11 @@ impl<S: StateMachine> Client<S> {
         &self,
         id: ServiceRequestId,
         request: Result<Vec<u8>, EncodingError>,
-        is_repeated: bool,
+        is_retry: bool,
     ) -> Result<S::Response, RequestError> {
         let request = ClientRequest::Submit {
             id,
-            is_repeated,
+            is_retry,
             request: request.map_err(incompatible_versions)?.into(),
         };
         S::decode(&self.send(request).await?).map_err(incompatible_versions)
@@ -191,11 +191,11 @@ impl<S: StateMachine> Client<S> {
             });
         }
 
-        self.send(ClientRequest::RemoveVoter { id, is_repeated: false }).await?;
+        self.send(ClientRequest::RemoveVoter { id, is_retry: false }).await?;
         Ok(())
     }
 
-    /// Repeats a request until there is a response or the time is over.
+    /// Retries a request until there is a response or the time is over.
     async fn send(&self, request: ClientRequest) -> Result<Bytes, RequestError> {
         let attempts = Mutex::new(RequestAttempts::new(request)?);
         let deadline = Instant::now() + self.timeout;
@@ -217,7 +217,7 @@ impl<S: StateMachine> Client<S> {
         })
     }
 
-    /// Sends the request to one replica after the other, with at most one open attempt for each. `None` if there is no
+    /// Sends the request to one node after the other, with at most one open attempt for each. `None` if there is no
     /// response at the deadline.
     async fn send_until_response(
         &self,
@@ -225,7 +225,7 @@ impl<S: StateMachine> Client<S> {
         deadline: Instant,
     ) -> Option<Result<Bytes, RequestError>> {
         let replica_count = self.connections.addresses.len();
-        // The wait for a permit may have used a part of the timeout. The last replica gets two shares of the rest.
+        // The wait for a permit may have used a part of the timeout. The last node gets two shares of the rest.
         let mut now = Instant::now();
         let time_left = deadline.saturating_duration_since(now);
         let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
@@ -262,7 +262,7 @@ impl<S: StateMachine> Client<S> {
                 return None;
             }
 
-            // The time of an attempt is over in this client, or in the replica that has forwarded it.
+            // The time of an attempt is over in this client, or in the node that has forwarded it.
             let expired = open_attempts.extract_if(.., |attempt| attempt.expires_at() <= now);
             for attempt in expired.chain(failed) {
                 if now - attempt.began >= forward_timeout(attempt.time_limit) {
@@ -272,7 +272,7 @@ impl<S: StateMachine> Client<S> {
         }
     }
 
-    /// Sends the request to one replica. An attempt that fails ends after the backoff.
+    /// Sends the request to one node. An attempt that fails ends after the backoff.
     async fn send_attempt(
         &self,
         replica: usize,

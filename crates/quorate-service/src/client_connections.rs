@@ -1,11 +1,11 @@
-//! The connections of a client to the replicas, and the replica at which its next request starts.
+//! The connections of a client to the nodes, and the node at which its next request starts.
 //!
-//! A replica that does not respond cannot be told from a slow one. So the client goes by evidence only: it keeps a
-//! connection and a replica while they respond. A request can be dropped at any time, by its timeout or by the
+//! A node that does not respond cannot be told from a slow one. So the client goes by evidence only: it keeps a
+//! connection and a node while they respond. A request can be dropped at any time, by its timeout or by the
 //! caller, so the guards here do their work when they are dropped.
 //!
-//! Any replica forwards requests to the leader, but that costs a round trip and the time of that replica. So a busy client
-//! looks for the leader. It does so beside its requests, which must not wait for a replica that hangs.
+//! Any node forwards requests to the leader, but that costs a round trip and the time of that node. So a busy client
+//! looks for the leader. It does so beside its requests, which must not wait for a node that hangs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ pub(crate) struct ClientConnections {
     pub(crate) addresses: Vec<String>,
     /// One for each address.
     connections: Vec<Mutex<SharedConnection>>,
-    /// The index of the replica at which the next request starts.
+    /// The index of the node at which the next request starts.
     first_replica: AtomicUsize,
     forwarded_request_count: AtomicUsize,
     /// One for each request in flight. It is never closed.
@@ -50,13 +50,13 @@ impl ClientConnections {
         }
     }
 
-    /// The replica at which a request starts.
+    /// The node at which a request starts.
     pub(crate) fn first_replica(&self) -> FirstReplica<'_> {
         let index = self.first_replica.load(Ordering::Relaxed);
         FirstReplica { connections: self, index, next_index: (index + 1) % self.addresses.len() }
     }
 
-    /// The connection to a replica, for one attempt.
+    /// The connection to a node, for one attempt.
     pub(crate) fn connection(&self, replica: usize) -> ConnectionInUse<'_> {
         let mut current = self.connections[replica].lock();
         if current.get().is_some_and(|connection| !connection.is_usable()) {
@@ -66,7 +66,7 @@ impl ClientConnections {
         ConnectionInUse { connections: self, replica, connection, is_kept: false }
     }
 
-    /// Counts a request that this replica has forwarded, and from time to time asks the others whether they lead.
+    /// Counts a request that this node has forwarded, and from time to time asks the others whether they lead.
     pub(crate) fn on_request_forwarded(self: &Arc<Self>, follower: usize) {
         let count = self.forwarded_request_count.fetch_add(1, Ordering::Relaxed) + 1;
         if !count.is_multiple_of(FORWARDED_REQUESTS_PER_SEARCH) {
@@ -77,7 +77,7 @@ impl ClientConnections {
         }
     }
 
-    /// Lets requests start at this replica if it confirms a read itself.
+    /// Lets requests start at this node if it confirms a read itself.
     async fn switch_if_leader(self: Arc<Self>, replica: usize) -> Option<()> {
         let connection = self.connection(replica);
         let read = request_envelope(ClientRequest::Read.encode());
@@ -91,7 +91,7 @@ impl ClientConnections {
     }
 }
 
-/// The replica at which a request has started. Later requests start at the one that has responded, or at the next one
+/// The node at which a request has started. Later requests start at the one that has responded, or at the next one
 /// if none has.
 pub(crate) struct FirstReplica<'a> {
     connections: &'a ClientConnections,
@@ -119,7 +119,7 @@ impl Drop for FirstReplica<'_> {
 }
 
 /// The connection of an attempt. Unless it is kept, later attempts open a new one: the peer may be gone without
-/// having closed it, and a load balancer may lead to another replica. Other attempts that use it continue.
+/// having closed it, and a load balancer may lead to another node. Other attempts that use it continue.
 pub(crate) struct ConnectionInUse<'a> {
     connections: &'a ClientConnections,
     replica: usize,
@@ -128,7 +128,7 @@ pub(crate) struct ConnectionInUse<'a> {
 }
 
 impl ConnectionInUse<'_> {
-    /// Connects if necessary. `None` if the replica cannot be reached.
+    /// Connects if necessary. `None` if the node cannot be reached.
     pub(crate) async fn open(&self) -> Option<&Connection> {
         let ClientConnections { addresses, config, .. } = self.connections;
 

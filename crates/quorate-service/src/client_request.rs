@@ -1,4 +1,4 @@
-//! The requests of clients to replicas. Kafka's Envelope requests contain them.
+//! The requests of clients to nodes. Kafka's Envelope requests contain them.
 //!
 //! Their bytes are defined in [`quorate_protocol::extensions`]. The service encodes its own requests and responses.
 
@@ -24,20 +24,20 @@ const SUBMIT_OVERHEAD_BYTES: usize = 27;
 /// The unknown tagged fields that a request may have. Each costs time on the event loop.
 const UNKNOWN_TAGS_MAX: usize = 100;
 
-/// The largest response. A replica that forwards it accepts frames of 32 MiB.
+/// The largest response. A node that forwards it accepts frames of 32 MiB.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
 
 /// The error code of [`RequestError::ResponseLost`].
 pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
 
-/// A request to the leader. Other replicas forward it.
+/// A request to the leader. Other nodes forward it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientRequest {
     /// Handle a request of the service.
     Submit {
         id: ServiceRequestId,
         /// Whether there was an attempt before, which may still arrive.
-        is_repeated: bool,
+        is_retry: bool,
         /// The encoded request.
         request: Bytes,
     },
@@ -47,26 +47,26 @@ pub(crate) enum ClientRequest {
     RemoveVoter {
         id: i32,
         /// Whether an attempt before may have removed it.
-        is_repeated: bool,
+        is_retry: bool,
     },
 }
 
 impl ClientRequest {
     pub(crate) fn encode(&self) -> Bytes {
         let data = match self {
-            ClientRequest::Submit { id, is_repeated, request } => ServiceRequestData {
+            ClientRequest::Submit { id, is_retry, request } => ServiceRequestData {
                 kind: ServiceRequestData::SUBMIT,
                 request_id: Uuid::from_bytes(id.0.to_be_bytes()),
-                is_retry: *is_repeated,
+                is_retry: *is_retry,
                 payload: request.clone(),
                 ..Default::default()
             },
             ClientRequest::Read => {
                 ServiceRequestData { kind: ServiceRequestData::READ, ..Default::default() }
             }
-            ClientRequest::RemoveVoter { id, is_repeated } => ServiceRequestData {
+            ClientRequest::RemoveVoter { id, is_retry } => ServiceRequestData {
                 kind: ServiceRequestData::REMOVE_VOTER,
-                is_retry: *is_repeated,
+                is_retry: *is_retry,
                 voter_id: *id,
                 ..Default::default()
             },
@@ -83,12 +83,12 @@ impl ClientRequest {
         match data.kind {
             ServiceRequestData::SUBMIT => Some(ClientRequest::Submit {
                 id: ServiceRequestId(u128::from_be_bytes(*data.request_id.as_bytes())),
-                is_repeated: data.is_retry,
+                is_retry: data.is_retry,
                 request: data.payload,
             }),
             ServiceRequestData::READ => Some(ClientRequest::Read),
             ServiceRequestData::REMOVE_VOTER => {
-                Some(ClientRequest::RemoveVoter { id: data.voter_id, is_repeated: data.is_retry })
+                Some(ClientRequest::RemoveVoter { id: data.voter_id, is_retry: data.is_retry })
             }
             _ => None,
         }
@@ -155,11 +155,11 @@ impl RequestAttempts {
     pub(crate) fn next_attempt(&mut self) -> (Attempt, EnvelopeRequest) {
         let has_other_attempts = self.may_take_effect();
         let mut attempt = Attempt { claims_to_be_alone: false };
-        if let ClientRequest::Submit { is_repeated, .. }
-        | ClientRequest::RemoveVoter { is_repeated, .. } = &mut self.request
+        if let ClientRequest::Submit { is_retry, .. }
+        | ClientRequest::RemoveVoter { is_retry, .. } = &mut self.request
         {
-            *is_repeated |= has_other_attempts;
-            attempt.claims_to_be_alone = !*is_repeated;
+            *is_retry |= has_other_attempts;
+            attempt.claims_to_be_alone = !*is_retry;
         }
         self.possibly_effective_count += 1;
 
@@ -223,14 +223,14 @@ impl RequestAttempts {
 pub(crate) enum RequestOrigin {
     /// A client.
     Client,
-    /// The process of a replica.
+    /// The process of a node.
     Replica,
-    /// A replica that forwards the request of a client or of its own process.
+    /// A node that forwards the request of a client or of its own process.
     Forwarded { is_from_replica: bool },
 }
 
 impl RequestOrigin {
-    /// The origin, from the principal of the Envelope. `None` if a client pretends to be a replica.
+    /// The origin, from the principal of the Envelope. `None` if a client pretends to be a node.
     pub(crate) fn from_envelope(
         envelope: &EnvelopeRequest,
         is_peer_listener: bool,
@@ -285,14 +285,14 @@ pub(crate) fn attempt_timeout(envelope: &EnvelopeRequest) -> Duration {
     millis.map_or(ATTEMPT_TIMEOUT, Duration::from_millis)
 }
 
-/// How long a replica waits for the leader's response to an attempt with this time limit. The rest is for the way to
+/// How long a node waits for the leader's response to an attempt with this time limit. The rest is for the way to
 /// the client. Requests of all clients share the connection to the leader, and a timeout closes it, so no client may
 /// choose a very short or long one.
 pub(crate) fn forward_timeout(attempt_timeout: Duration) -> Duration {
     attempt_timeout.clamp(ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX) * 2 / 3
 }
 
-/// The deployment of the replica that has forwarded a request.
+/// The deployment of the node that has forwarded a request.
 pub(crate) fn forwarding_cluster_id(envelope: &EnvelopeRequest) -> Option<&str> {
     let (_, cluster_id) = split_principal(envelope.request_principal.as_deref()?)?;
     Some(cluster_id)
@@ -334,11 +334,11 @@ mod tests {
     fn requests_are_decoded_as_they_were_encoded() {
         let submit = ClientRequest::Submit {
             id: ServiceRequestId(7),
-            is_repeated: true,
+            is_retry: true,
             request: Bytes::from_static(b"add 1"),
         };
         for request in
-            [submit, ClientRequest::Read, ClientRequest::RemoveVoter { id: 2, is_repeated: true }]
+            [submit, ClientRequest::Read, ClientRequest::RemoveVoter { id: 2, is_retry: true }]
         {
             assert_eq!(ClientRequest::decode(request.encode()), Some(request));
         }
@@ -350,7 +350,7 @@ mod tests {
     fn the_largest_request_fits_and_one_more_byte_does_not() {
         for (length, expected) in [(REQUEST_BYTES_MAX, false), (REQUEST_BYTES_MAX + 1, true)] {
             let (id, request) = (ServiceRequestId(7), vec![0; length].into());
-            let submit = ClientRequest::Submit { id, is_repeated: false, request };
+            let submit = ClientRequest::Submit { id, is_retry: false, request };
             assert_eq!(is_too_large(&request_envelope(submit.encode())), expected);
         }
     }
@@ -372,7 +372,7 @@ mod tests {
             (ErrorCode::NotController, RequestError::Rejected("no".into())),
             (ErrorCode::NetworkException, RequestError::OutcomeUnknown),
         ] {
-            let request = ClientRequest::RemoveVoter { id: 2, is_repeated: false };
+            let request = ClientRequest::RemoveVoter { id: 2, is_retry: false };
             let mut attempts = RequestAttempts::new(request).unwrap();
             let (first, _) = attempts.next_attempt();
             assert_eq!(attempts.on_response(first, response_envelope(Err(first_error))), Ok(None));
@@ -387,7 +387,7 @@ mod tests {
     fn the_response_to_the_first_attempt_does_not_count_while_another_may_take_effect() {
         let submit = ClientRequest::Submit {
             id: ServiceRequestId(7),
-            is_repeated: false,
+            is_retry: false,
             request: Bytes::new(),
         };
         let done = || response_envelope(Ok(Bytes::new()));

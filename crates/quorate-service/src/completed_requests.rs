@@ -1,6 +1,6 @@
 //! The requests that have changed the state, with their responses.
 //!
-//! A client that does not know the outcome of a request repeats it with the same id. If the first attempt was
+//! A client that does not know the outcome of a request retries it with the same id. If the first attempt was
 //! committed, the client gets its response, and the state does not change again. The responses are part of
 //! the replicated state, so this also holds after a change of the leader.
 //!
@@ -10,7 +10,7 @@
 //!
 //! The state is cloned in every round, so a map by id would copy several nodes for each request. Instead the
 //! [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Their index is not copied: all clones
-//! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every replica keeps the
+//! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every node keeps the
 //! index, so that a new leader need not build it.
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 /// At least this many requests are remembered, and all of the last [`RETENTION_MS`].
 const REQUESTS_MIN: u64 = 100_000;
 
-/// Longer than clients repeat a request.
+/// Longer than clients retry a request.
 const RETENTION_MS: i64 = 60_000;
 
 /// Older responses are dropped if all of them have more bytes.
@@ -110,7 +110,7 @@ pub(crate) struct CompletedRequests {
     response_bytes: usize,
     /// The largest time of a request.
     latest_ms: i64,
-    /// The index of the full chunks, oldest first. One large table would stop the replica for long when it grows.
+    /// The index of the full chunks, oldest first. One large table would stop the node for long when it grows.
     tables: Arc<Vec<Arc<IndexTable>>>,
 }
 

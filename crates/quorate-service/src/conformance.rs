@@ -1,6 +1,6 @@
 //! A conformance suite for the records of a service.
 //!
-//! All replicas must come to the same state, whether they apply the records at once, in pieces, or after a snapshot.
+//! All nodes must come to the same state, whether they apply the records at once, in pieces, or after a snapshot.
 //! [`suite`] checks that with random records, and names the first violated [`StateProperty`]. The requests are tested by
 //! the simulator (feature `simulation`).
 //!
@@ -70,7 +70,7 @@ pub fn suite<S: StateMachine>(
     StateSuite::new(new_records).with_snapshots(|state| Ok(reload_snapshot::<S>(state)))
 }
 
-/// The state that a replica loads from a snapshot of `state`.
+/// The state that a node loads from a snapshot of `state`.
 ///
 /// # Panics
 /// If a record cannot be encoded and decoded.

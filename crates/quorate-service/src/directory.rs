@@ -1,4 +1,4 @@
-//! The directory of a replica: which service and which deployment it belongs to.
+//! The directory of a node: which service and which deployment it belongs to.
 //!
 //! `cluster.id` in `meta.properties` says both:
 //!
@@ -21,7 +21,7 @@ use quorate_types::{NodeId, Rng};
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
 
-/// The directory of replica `id`, which is one of `peers`.
+/// The directory of node `id`, which is one of `peers`.
 ///
 /// # Errors
 /// If it belongs to another service. Opening a log repairs it, so that log must not be opened.
@@ -47,7 +47,7 @@ pub(crate) fn replica_directory<'a, S: StateMachine>(
     })
 }
 
-/// A random id for a deployment that the replica with this status begins.
+/// A random id for a deployment that the node with this status begins.
 pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng, status: &NodeStatus) -> String {
     match &status.state {
         DirectoryState::Restored { backup } => format!("{}.{}~{backup}", S::name(), rng.uuid()),

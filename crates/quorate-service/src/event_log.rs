@@ -1,4 +1,4 @@
-//! Logs the events of a replica. Those that any client can cause are limited, as on a controller.
+//! Logs the events of a node. Those that any client can cause are limited, as on a controller.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -26,7 +26,7 @@ struct QueuedRequest {
     timeout: Duration,
 }
 
-/// The requests that a replica forwards.
+/// The requests that a node forwards.
 pub(crate) struct RequestForwarder {
     /// The connection to the leader.
     pub(crate) pool: ConnectionPool,

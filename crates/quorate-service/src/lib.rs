@@ -1,4 +1,4 @@
-//! Replicate your own state machine: durable on three machines, with fail-over, snapshots, linearizable reads
+//! Replicate your own state machine: durable on three machines, with failover, snapshots, linearizable reads
 //! and a client that finds the leader.
 //!
 //! Implement [`StateMachine`], start a [`ServiceSpec`] on each machine, and use it from any of them or through a
@@ -57,15 +57,15 @@
 //! ```
 //!
 //! # Guarantees
-//! - A response follows when a majority of the replicas has the records of the request on disk.
-//! - A request takes effect once, even if the client repeats it because it does not know the outcome.
+//! - A response follows when a majority of the nodes has the records of the request on disk.
+//! - A request takes effect once, even if the client retries it because it does not know the outcome.
 //! - [`Service::read`] returns every change that was acknowledged before, also after a change of the leader.
-//! - Replicas that are killed continue with their files. One that has lost them joins again.
-//! - Each deployment has a random id, and rejects the replicas of other deployments.
+//! - Nodes that are killed continue with their files. One that has lost them joins again.
+//! - Each deployment has a random id, and rejects the nodes of other deployments.
 //!
 //! # Limits
 //! Without the feature `tls` connections are not encrypted or authenticated. Everybody who can connect to the
-//! port of a replica in [`Peers`] can then read and change its log, so let only the replicas do that. Clients have
+//! port of a node in [`Peers`] can then read and change its log, so let only the nodes do that. Clients have
 //! an address of their own ([`Service::listen`]), which accepts nothing but requests to the service.
 #![forbid(unsafe_code)]
 

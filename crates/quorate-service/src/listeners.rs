@@ -1,4 +1,4 @@
-//! The addresses that a replica listens on.
+//! The addresses that a node listens on.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use quorate_node::io::Address;
 use quorate_runtime::{SocketOptions, StartError, bind_listener};
 
-/// Opens the listener of the replica that has the address `advertised` in the peers.
+/// Opens the listener of the node that has the address `advertised` in the peers.
 pub(crate) fn bind_replica_listener(
     configured: Option<&str>,
     advertised: &Address,

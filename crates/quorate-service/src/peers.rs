@@ -1,4 +1,4 @@
-//! The replicas of a service and their addresses.
+//! The nodes of a service and their addresses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +8,10 @@ use quorate_node::io::Address;
 use quorate_runtime::StartError;
 use quorate_types::{Endpoint, NodeId};
 
-/// The name of the listener for the other replicas.
+/// The name of the listener for the other nodes.
 pub(crate) const REPLICA_LISTENER_NAME: &str = "REPLICAS";
 
-/// The replicas that start a service, written as `1@host:7101,2@host:7102,3@host:7103`.
+/// The nodes that start a service, written as `1@host:7101,2@host:7102,3@host:7103`.
 ///
 /// ```
 /// use quorate_service::Peers;
@@ -24,13 +24,13 @@ pub(crate) const REPLICA_LISTENER_NAME: &str = "REPLICAS";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peers(BTreeMap<NodeId, Address>);
 
-/// The list of replicas is malformed.
+/// The list of nodes is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a replica; write ID@HOST:PORT, separated by commas")]
 pub struct InvalidPeers(String);
 
 impl Peers {
-    /// The address of the replica with this id, or an error if it is not in the list.
+    /// The address of the node with this id, or an error if it is not in the list.
     pub(crate) fn replica(&self, id: NodeId) -> Result<Address, StartError> {
         let missing =
             || StartError::invalid_config(format!("{self} does not contain replica {id}"));
@@ -46,7 +46,7 @@ impl Peers {
     }
 }
 
-/// The address as an endpoint of the listener for replicas.
+/// The address as an endpoint of the listener for nodes.
 pub(crate) fn replica_endpoint(address: &Address) -> Endpoint {
     Endpoint {
         name: REPLICA_LISTENER_NAME.to_owned(),

@@ -1,23 +1,23 @@
-//! The node of a replica: it bootstraps or finds its deployment if it has none, and then runs Raft.
+//! A node of a service. It bootstraps or finds its deployment if it has none, and then runs Raft.
 
 use quorate_node::bootstrap::{
     BootstrapNode, ClusterBootstrap, Discovery, DiscoveryNode, Handover, MemberConfig, NodeStatus,
 };
 use quorate_node::io::Now;
 use quorate_node::metrics::NodeMetrics;
-use quorate_raft::{PersistentState, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError};
 
 use crate::running_replica::{NodeConfig, RunningReplica, api_versions_response};
 use crate::state_machine::StateMachine;
 
-/// A replica that runs, or that does not know its deployment yet.
+/// A node that runs, or that does not know its deployment yet.
 pub(crate) type ReplicaNode<S> = BootstrapNode<ReplicaParts<S>>;
 
-/// A replica before it knows its deployment.
+/// A node before it knows its deployment.
 pub(crate) struct ReplicaParts<S: StateMachine> {
     pub(crate) config: NodeConfig<S>,
     pub(crate) state: PersistentState,
-    /// Whether empty replicas are told about the deployment, so that they join it.
+    /// Whether empty nodes are told about the deployment, so that they join it.
     pub(crate) can_be_joined: bool,
 }
 
@@ -26,7 +26,7 @@ impl<S: StateMachine> ReplicaParts<S> {
         self,
         discovery: Discovery,
         now: Now,
-    ) -> Result<ReplicaNode<S>, RecoveryError> {
+    ) -> Result<ReplicaNode<S>, PersistentStateError> {
         let backoff = self.config.quorum.raft.retry_backoff;
         let discovery = DiscoveryNode::new(discovery, api_versions_response(None), backoff);
         BootstrapNode::new(self, discovery, now)
@@ -42,7 +42,7 @@ impl<S: StateMachine> MemberConfig for ReplicaParts<S> {
         status: NodeStatus,
         handover: Handover,
         now: Now,
-    ) -> Result<RunningReplica<S>, RecoveryError> {
+    ) -> Result<RunningReplica<S>, PersistentStateError> {
         let ReplicaParts { mut config, mut state, can_be_joined } = self;
         config.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
         bootstrap.add_initial_voters(status.key(), &config.quorum.listener, &mut state);

@@ -1,4 +1,4 @@
-//! One replica of a service as a node without I/O: it handles the requests of clients and of its peers.
+//! A running node of a service, without I/O: it handles the requests of clients and of its peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use quorate_protocol::messages::{
     Request, RequestHeader, Response,
 };
 use quorate_raft::rpc::VoterChangeResponse;
-use quorate_raft::{PersistentState, ReadId, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError, ReadId};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid};
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ use crate::service::CommittedState;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{Command, FullVersion, OnHandled, ServiceController, StateMachine};
 
-/// The APIs of a replica. All but the last two are only for its peers and for tools.
+/// The APIs of a node. All but the last two are only for its peers and for tools.
 const APIS: [ApiKey; 11] = [
     ApiKey::Fetch,
     ApiKey::Vote,
@@ -47,13 +47,13 @@ const APIS: [ApiKey; 11] = [
     ApiKey::Envelope,
 ];
 
-/// The index of the listener for the other replicas.
+/// The index of the listener for the other nodes.
 const REPLICA_LISTENER_INDEX: usize = 0;
 
 /// How long forwarded requests still wait after a change of the leader. The earlier one may respond, or be frozen.
 const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time limit of the leader transfer when a replica stops.
+/// The time limit of the leader transfer when a node stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The requests in one round of the engine. A round costs no copy of the state, so it can be short: the followers then
@@ -63,32 +63,32 @@ const ROUND_REQUESTS_MAX: usize = 32;
 /// The tagged fields and the elements of arrays in a frame. A request of Raft has a few for each voter.
 const REQUEST_ENTRIES_MAX: usize = 1000;
 
-/// A replica of a service.
+/// A node of a service.
 pub(crate) struct RunningReplica<S: StateMachine> {
     replica: Replica<ServiceController<S>>,
     connections: AcceptedConnections,
     forwarder: RequestForwarder,
     /// The requests that wait for the quorum, the engine or the leader.
     pending_requests: BTreeMap<u64, Responder>,
-    /// The reads that wait until a majority has confirmed that this replica still leads.
+    /// The reads that wait until a majority has confirmed that this node still leads.
     pending_reads: BTreeMap<ReadId, Responder>,
     last_request_id: u64,
-    /// The answer to replicas that belong to no deployment yet. A standalone replica has none.
+    /// The answer to nodes that belong to no deployment yet. A standalone node has none.
     pub(crate) status: Option<NodeStatus>,
     other_clusters: OtherClusters,
     committed_state: watch::Sender<CommittedState<S>>,
-    /// The epoch in which this replica handles requests.
+    /// The epoch in which this node handles requests.
     leader_epoch: watch::Sender<Option<Epoch>>,
-    /// What a leader had committed when this replica first heard of it, or led itself.
+    /// What a leader had committed when this node first heard of it, or led itself.
     first_leader_high_watermark: Option<Offset>,
     pub(crate) events: VecDeque<NodeEvent>,
     pub(crate) outputs: VecDeque<NodeOutput>,
 }
 
-/// What a replica is made of.
+/// What a node is made of.
 pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) service: S,
-    /// Its cluster id is set when the replica knows its deployment.
+    /// Its cluster id is set when the node knows its deployment.
     pub(crate) quorum: QuorumConfig,
     pub(crate) rng: Rng,
     pub(crate) committed_state: watch::Sender<CommittedState<S>>,
@@ -106,7 +106,7 @@ impl<S: StateMachine> RunningReplica<S> {
         connections: AcceptedConnections,
         conn_ids: ConnIdAllocator,
         now: Now,
-    ) -> Result<RunningReplica<S>, RecoveryError> {
+    ) -> Result<RunningReplica<S>, PersistentStateError> {
         let NodeConfig { service, quorum, mut rng, dropper, on_handled, .. } = config;
         let controller = ServiceController { service, dropper, on_handled };
         let engine =
@@ -172,7 +172,7 @@ impl<S: StateMachine> RunningReplica<S> {
         let api = ApiKey::from_code(header.api_key);
         let is_for_clients = matches!(api, ApiKey::ApiVersions | ApiKey::Envelope);
         let is_peer = self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
-        // Only the replicas' listener takes requests of Raft, so that a client cannot vote or fetch
+        // Only the nodes' listener takes requests of Raft, so that a client cannot vote or fetch
         // the log.
         if !APIS.contains(&api) || !(is_for_clients || is_peer) {
             return self.connections.close_connection(conn);
@@ -202,7 +202,7 @@ impl<S: StateMachine> RunningReplica<S> {
             return self.connections.close_connection(to.conn());
         };
 
-        // This replica may have the address that the leader of another deployment had.
+        // This node may have the address that the leader of another deployment had.
         if self.report_if_other_cluster(now, client_request::forwarding_cluster_id(&envelope)) {
             return self.respond_to_client(&to, Err(ErrorCode::NotController));
         }
@@ -249,9 +249,9 @@ impl<S: StateMachine> RunningReplica<S> {
         }
 
         match ClientRequest::decode(envelope.request_data) {
-            Some(ClientRequest::Submit { id, is_repeated, request }) => {
+            Some(ClientRequest::Submit { id, is_retry, request }) => {
                 let command = CommandId(self.add_pending_request(to));
-                let request = Command { id, request, is_repeated };
+                let request = Command { id, request, is_retry };
                 // A retry that waits for longer than its client could find its first attempt forgotten.
                 let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
                 self.replica.submit(command, Priority::Admin, request, Some(expires_at));
@@ -260,22 +260,22 @@ impl<S: StateMachine> RunningReplica<S> {
                 Some(id) => drop(self.pending_reads.insert(id, to)),
                 None => self.respond_to_client(&to, Err(ErrorCode::NotController)),
             },
-            Some(ClientRequest::RemoveVoter { id, is_repeated }) if origin.can_change_voters() => {
-                self.remove_voter(now, to, NodeId(id), is_repeated);
+            Some(ClientRequest::RemoveVoter { id, is_retry }) if origin.can_change_voters() => {
+                self.remove_voter(now, to, NodeId(id), is_retry);
             }
             _ => self.respond_to_client(&to, Err(ErrorCode::InvalidRequest)),
         }
     }
 
     /// Passes a removal to Raft, which needs the directory of the voter.
-    fn remove_voter(&mut self, now: Now, to: Responder, id: NodeId, is_repeated: bool) {
+    fn remove_voter(&mut self, now: Now, to: Responder, id: NodeId, is_retry: bool) {
         // A voter is not gone before its removal is committed.
         let raft = self.replica.quorum.raft();
         let (_, committed) =
             raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
         let Some(voter) = raft.voters().get(id).or(committed.get(id)) else {
             let reason =
-                if is_repeated { String::new() } else { format!("replica {id} is not a voter") };
+                if is_retry { String::new() } else { format!("replica {id} is not a voter") };
             return self.respond_to_client(&to, Ok(reason.into()));
         };
 
@@ -408,17 +408,17 @@ impl<S: StateMachine> RunningReplica<S> {
         }
     }
 
-    /// Stops the replica, because its state would be wrong from now on.
+    /// Stops the node, because its state would be wrong from now on.
     fn stop_on_apply_error(&mut self, fault: NodeFailure) {
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(fault) });
     }
 
-    /// Whether a state that ends at `end` has everything that was committed when this replica started.
+    /// Whether a state that ends at `end` has everything that was committed when this node started.
     fn has_caught_up(&self, end: Offset) -> bool {
         self.first_leader_high_watermark.is_some_and(|committed| end >= committed)
     }
 
-    /// Notes how far this replica has to catch up. Its own high watermark does not tell: that follows its log.
+    /// Notes how far this node has to catch up. Its own high watermark does not tell: that follows its log.
     fn record_first_leader_high_watermark(&mut self) {
         if self.first_leader_high_watermark.is_some() {
             return;
@@ -434,7 +434,7 @@ impl<S: StateMachine> RunningReplica<S> {
 
     /// Follows the publication of the state, which a task that learns of the leadership may read at once.
     fn publish_leader_epoch(&self) {
-        // The engine does not know if the replica has lost its state.
+        // The engine does not know if the node has lost its state.
         let has_state = self.committed_state.borrow().has_caught_up;
         let epoch = self.replica.engine.active_epoch().filter(|_| has_state);
         self.leader_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
@@ -494,7 +494,7 @@ fn voter_removal_response(response: RemoveRaftVoterResponse) -> Result<Bytes, Er
     }
 }
 
-/// The APIs and the supported features, and the status of the replica if a peer has requested it.
+/// The APIs and the supported features, and the status of the node if a peer has requested it.
 pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsResponse {
     let apis = APIS.iter().filter_map(|api| {
         let range = api.versions()?;
@@ -541,7 +541,7 @@ impl<S: StateMachine> Node for RunningReplica<S> {
             input if self.forwarder.pool.accepts_input(&input) => {
                 self.forwarder.pool.handle(now.mono, input)
             }
-            // A replica looks up no host names.
+            // A node looks up no host names.
             input => self.replica.handle(now, input),
         }
     }

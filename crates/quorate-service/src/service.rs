@@ -1,4 +1,4 @@
-//! One running replica of a service.
+//! One running node of a service.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,16 +20,16 @@ use crate::leadership::Leadership;
 use crate::listeners;
 use crate::state_machine::{FullVersion, StateMachine};
 
-/// How long a read waits until this replica has the records that it must contain.
+/// How long a read waits until this node has the records that it must contain.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The committed state of a replica.
+/// The committed state of a node.
 pub(crate) struct CommittedState<S: StateMachine> {
     pub(crate) version: FullVersion<S>,
-    /// The offset after the last record, and the epoch of the replica.
+    /// The offset after the last record, and the epoch of the node.
     pub(crate) end: OffsetAndEpoch,
-    /// Whether it has everything that was committed when the replica started. Before that it is empty, or a state of
-    /// the past that the replica passes while it loads the log.
+    /// Whether it has everything that was committed when the node started. Before that it is empty, or a state of
+    /// the past that the node passes while it loads the log.
     pub(crate) has_caught_up: bool,
 }
 
@@ -52,7 +52,7 @@ impl<S: StateMachine> CommittedState<S> {
     }
 }
 
-/// One running replica of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping it stops the replica as a crash would, and blocks until its
+/// One running node of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping it stops the node as a crash would, and blocks until its
 /// threads have ended; [`shutdown`](Service::shutdown) does not.
 pub struct Service<S: StateMachine> {
     pub(crate) node: NodeHandle,
@@ -69,13 +69,13 @@ pub struct Service<S: StateMachine> {
 /// How connections are secured. Without the feature `tls` they are not.
 #[derive(Clone)]
 pub(crate) struct ConnectionSecurity {
-    /// For accepted connections of other replicas.
+    /// For accepted connections of other nodes.
     pub(crate) replica_listener_tls: Option<ServerTls>,
-    /// For connections to other replicas.
+    /// For connections to other nodes.
     pub(crate) outbound_tls: Option<ClientTls>,
     /// For accepted connections of clients.
     pub(crate) client_listener_tls: Option<ServerTls>,
-    /// For the connection of the process to its own replica.
+    /// For the connection of the process to its own node.
     pub(crate) local_client_config: ConnectionConfig,
 }
 
@@ -91,7 +91,7 @@ impl ConnectionSecurity {
 }
 
 impl<S: StateMachine> Service<S> {
-    /// Submits a request and waits until its records are committed. Any replica accepts it and forwards it to
+    /// Submits a request and waits until its records are committed. Any node accepts it and forwards it to
     /// the leader.
     ///
     /// # Errors
@@ -113,7 +113,7 @@ impl<S: StateMachine> Service<S> {
     }
 
     /// Reads the state with every change that was acknowledged before (a linearizable read), and its offset.
-    /// This takes a round trip from the leader to a majority of the replicas, which concurrent reads share.
+    /// This takes a round trip from the leader to a majority of the nodes, which concurrent reads share.
     ///
     /// # Errors
     /// See [`RequestError`]. A read never changes the state.
@@ -156,28 +156,28 @@ impl<S: StateMachine> Service<S> {
         written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }
 
-    /// The committed state that this replica knows, and its offset. It may be older than what others have
-    /// read, and does not change while the replica is cut off from the leader.
+    /// The committed state that this node knows, and its offset. It may be older than what others have
+    /// read, and does not change while the node is cut off from the leader.
     ///
-    /// `None` after a start, until the replica has heard from a leader and has applied what that had committed. So it
-    /// stays `None` while no majority of the replicas runs. It is `Some` once [`read`](Self::read) has succeeded.
+    /// `None` after a start, until the node has heard from a leader and has applied what that had committed. So it
+    /// stays `None` while no majority of the nodes runs. It is `Some` once [`read`](Self::read) has succeeded.
     pub fn local_state(&self) -> Option<(S::State, i64)> {
         self.committed_state.borrow().state_if_caught_up()
     }
 
-    /// Follows the committed state of this replica, from the first one that [`local_state`](Self::local_state)
+    /// Follows the committed state of this node, from the first one that [`local_state`](Self::local_state)
     /// returns.
     pub fn watch(&self) -> Watch<S> {
         Watch(self.committed_state.clone())
     }
 
-    /// Tells in which epoch this replica leads, and waits for that to change. The answer can be stale; see
-    /// [`Leadership`]. It does not keep the replica running.
+    /// Tells in which epoch this node leads, and waits for that to change. The answer can be stale; see
+    /// [`Leadership`]. It does not keep the node running.
     pub fn leadership(&self) -> Leadership {
         self.leadership.clone()
     }
 
-    /// Accepts [clients](Client) at this address, which accepts no requests of replicas. Without a host, as in
+    /// Accepts [clients](Client) at this address, which accepts no requests of nodes. Without a host, as in
     /// `:7001`, it listens on all interfaces, with IPv4 and IPv6.
     ///
     /// # Errors
@@ -191,10 +191,10 @@ impl<S: StateMachine> Service<S> {
     }
 
     /// Accepts clients at this address until the process is interrupted or terminated. Then stops the
-    /// replica cleanly.
+    /// node cleanly.
     ///
     /// # Errors
-    /// If the address cannot be used, or the replica fails.
+    /// If the address cannot be used, or the node fails.
     pub async fn serve(self, address: &str) -> io::Result<()> {
         self.listen(address)?;
         #[cfg(unix)]
@@ -210,17 +210,17 @@ impl<S: StateMachine> Service<S> {
         self.shutdown().await.map_err(io::Error::other)
     }
 
-    /// Removes a replica that will not return. Stop it first, or it joins again.
+    /// Removes a node that will not return. Stop it first, or it joins again.
     ///
     /// # Errors
-    /// [`RequestError::Rejected`] if the replica is not a voter, or if no majority of the remaining voters
+    /// [`RequestError::Rejected`] if the node is not a voter, or if no majority of the remaining voters
     /// runs. Nothing has changed then, nor after [`RequestError::Unavailable`]. After
-    /// [`RequestError::OutcomeUnknown`] the replica may be removed, now or later.
+    /// [`RequestError::OutcomeUnknown`] the node may be removed, now or later.
     pub async fn remove_voter(&self, id: NodeId) -> Result<(), RequestError> {
         self.client.remove_voter(id.0).await
     }
 
-    /// The metrics of this replica in Prometheus' text format, or `None` if it has stopped.
+    /// The metrics of this node in Prometheus' text format, or `None` if it has stopped.
     pub async fn metrics(&self) -> Option<String> {
         let metrics = self.node.metrics().read().await?;
         let mut text = PrometheusText::default();
@@ -228,7 +228,7 @@ impl<S: StateMachine> Service<S> {
         Some(String::from(text) + &self.node.certificates().prometheus_text())
     }
 
-    /// Completes when the replica has stopped by itself, for example because its disk is full.
+    /// Completes when the node has stopped by itself, for example because its disk is full.
     /// [`shutdown`](Self::shutdown) then returns the reason.
     pub async fn stopped(&self) {
         // The node owns the sender.
@@ -236,22 +236,22 @@ impl<S: StateMachine> Service<S> {
         while leadership.changed().await.is_ok() {}
     }
 
-    /// Stops the replica cleanly. A leader hands its leadership over first.
+    /// Stops the node cleanly. A leader hands its leadership over first.
     ///
     /// # Errors
-    /// If the replica had failed before, or its files could not be closed in time.
+    /// If the node had failed before, or its files could not be closed in time.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         let stopped = tokio::task::spawn_blocking(move || self.node.shutdown()).await;
         stopped.unwrap_or(Err(NodeError::Panicked))
     }
 }
 
-/// Follows the committed state of a replica.
+/// Follows the committed state of a node.
 pub struct Watch<S: StateMachine>(watch::Receiver<CommittedState<S>>);
 
 impl<S: StateMachine> Watch<S> {
     /// Waits for the next state and returns it with its offset. Skips states if the caller is slow. `None`
-    /// when the replica has stopped.
+    /// when the node has stopped.
     pub async fn next(&mut self) -> Option<(S::State, i64)> {
         loop {
             self.0.changed().await.ok()?;
@@ -262,7 +262,7 @@ impl<S: StateMachine> Watch<S> {
     }
 }
 
-/// The text of an event. That of the event itself calls replicas controllers, as Kafka does.
+/// The text of an event. That of the event itself calls nodes controllers, as Kafka does.
 pub(crate) fn event_text(event: &NodeEvent) -> String {
     match event {
         NodeEvent::QuorumLeader { epoch, leader: Some(leader) } => {

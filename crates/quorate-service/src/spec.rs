@@ -1,4 +1,4 @@
-//! The configuration of a replica, and its start.
+//! The configuration of a node, and its start.
 
 use std::io;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ use crate::{event_log, listeners};
 /// service writes (Ongaro's thesis, 5.1.2).
 const SNAPSHOT_EXPANSION_FACTOR: u64 = 4;
 
-/// The configuration of one replica of a service. The [crate](crate) has an example.
+/// The configuration of one node of a service. The [crate](crate) has an example.
 #[must_use]
 pub struct ServiceSpec<S> {
     state_machine: S,
@@ -54,8 +54,8 @@ pub struct ServiceSpec<S> {
 }
 
 impl<S: StateMachine> ServiceSpec<S> {
-    /// Replica `node` of `peers`, with its files in `directory`, which is created if it does not exist. The other
-    /// replicas get the same `peers`.
+    /// The member `node` of `peers`, with its files in `directory`, which is created if it does not exist. The other
+    /// nodes get the same `peers`.
     pub fn new(
         state_machine: S,
         node: NodeId,
@@ -75,42 +75,42 @@ impl<S: StateMachine> ServiceSpec<S> {
         }
     }
 
-    /// Sets what the replica does if its directory is empty or [restored](crate::restore).
+    /// Sets what the node does if its directory is empty or [restored](crate::restore).
     #[doc(alias = "add_voter", alias = "join")]
     pub fn with_start_mode(self, start_mode: StartMode) -> ServiceSpec<S> {
         ServiceSpec { start_mode, ..self }
     }
 
-    /// Listens for the other replicas at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or `:7101` for all
+    /// Listens for the other nodes at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or `:7101` for all
     /// interfaces. They still connect to the address in [`Peers`], which may be translated on its way.
     ///
-    /// By default a replica listens on the port that it has in the peers. It uses all interfaces, unless its host
+    /// By default a node listens on the port that it has in the peers. It uses all interfaces, unless its host
     /// there is `localhost` or a loopback address.
     pub fn with_bind_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { bind_address: Some(address.to_owned()), ..self }
     }
 
     /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`, without authentication.
-    /// The listener opens before the replica reads its files, and closes with the replica. It needs the feature `http`.
+    /// The listener opens before the node reads its files, and closes with the node. It needs the feature `http`.
     #[cfg(feature = "http")]
     pub fn with_http_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { http_address: Some(address.to_owned()), ..self }
     }
 
-    /// Uses TLS between the replicas and to clients. All replicas need it. It needs the feature `tls`.
+    /// Uses TLS between the nodes and to clients. All nodes need it. It needs the feature `tls`.
     #[cfg(feature = "tls")]
     pub fn with_tls(self, tls: &crate::Tls) -> ServiceSpec<S> {
         ServiceSpec { security: tls.security.clone(), ..self }
     }
 
-    /// Starts the replica on the current tokio runtime. It returns without waiting for the other replicas.
+    /// Starts the node on the current tokio runtime. It returns without waiting for the other nodes.
     ///
-    /// A new service begins when all of them are running with empty directories. Later a majority is enough. A replica
-    /// that has lost its files joins the service again. Until a replica knows which is the case, it waits and logs for
-    /// whom. A service with a single replica needs [`StartMode::Standalone`].
+    /// A new service begins when all of them are running with empty directories. Later a majority is enough. A node
+    /// that has lost its files joins the service again. Until a node knows which is the case, it waits and logs for
+    /// whom. A service with a single node needs [`StartMode::Standalone`].
     ///
     /// # Errors
-    /// If the peers do not contain this replica, if the directory does not fit
+    /// If the peers do not contain this node, if the directory does not fit
     /// ([`DirectoryError`](crate::DirectoryError)), or if files, sockets or threads cannot be used.
     ///
     /// # Panics
@@ -191,12 +191,12 @@ fn start_http_server(address: &str) -> Result<HttpServer, StartError> {
     Ok(HttpServer::bind(&address)?)
 }
 
-/// The limits of a replica's connections.
+/// The limits of a node's connections.
 fn limits() -> Limits {
     Limits {
         // All tasks of a client share one connection.
         max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX,
-        // A connection that exceeds the memory is closed, and the responses to its repeated requests are written to the
+        // A connection that exceeds the memory is closed, and the responses to its retried requests are written to the
         // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
         initial_response_bytes: Some(2 * 1024 * 1024),
         max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 256 * 1024,

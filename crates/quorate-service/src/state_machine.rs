@@ -16,7 +16,7 @@ use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
-/// A larger response to a request without records is not written to the log. A repetition computes it again.
+/// A larger response to a request without records is not written to the log. A retry computes it again.
 const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// About the memory that a waiting response takes besides its bytes.
@@ -27,7 +27,7 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A replicated service: its state, the records that change it, and the requests that lead to records.
 ///
-/// Only the leader handles requests. Every replica applies the records in the same order. The value itself
+/// Only the leader handles requests. Every node applies the records in the same order. The value itself
 /// holds configuration only; it is not replicated.
 pub trait StateMachine: Sized + Send + 'static {
     /// The replicated state. It is cloned for every read and for every snapshot, so clones must
@@ -50,7 +50,7 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Applies a record. The result may depend on nothing but the state and the record.
     ///
-    /// It must have no other effect. It runs several times for a record: on every replica, on several copies of the state,
+    /// It must have no other effect. It runs several times for a record: on every node, on several copies of the state,
     /// and again after a restart. It also runs for records that are never committed.
     fn apply(state: &mut Self::State, record: &Self::Record);
 
@@ -58,7 +58,7 @@ pub trait StateMachine: Sized + Send + 'static {
     fn snapshot(state: Self::State) -> impl Iterator<Item = Self::Record> + Send + 'static;
 
     /// Handles a request: pushes records, which are applied at once, and returns the response. It is sent when
-    /// a majority of the replicas has the records on disk. All records of a request are committed together.
+    /// a majority of the nodes has the records on disk. All records of a request are committed together.
     ///
     /// A panic fails this request only, and its records are dropped.
     ///
@@ -87,7 +87,7 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Encodes requests, responses and records; as JSON by default.
     ///
-    /// Clients and replicas need the same encoding. The log contains records in the encoding of earlier versions, so
+    /// Clients and nodes need the same encoding. The log contains records in the encoding of earlier versions, so
     /// do not change it for them ([`encode_record`](Self::encode_record)).
     ///
     /// ```
@@ -159,12 +159,12 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Decodes a record that this version or an earlier one has encoded.
     ///
     /// # Errors
-    /// If the record cannot be decoded. The replica stops.
+    /// If the record cannot be decoded. The node stops.
     fn decode_record(bytes: &[u8]) -> Result<Self::Record, EncodingError> {
         Self::decode(bytes)
     }
 
-    /// The name of the service, which is written to its files. Replicas of another service are rejected. By
+    /// The name of the service, which is written to its files. Nodes of another service are rejected. By
     /// default it is the name of the type, so return the old name if you rename the type.
     fn name() -> &'static str {
         let full_name = std::any::type_name::<Self>();
@@ -225,7 +225,7 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
     }
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
-        // The other replicas apply what they read from the log, so the leader does the same.
+        // The other nodes apply what they read from the log, so the leader does the same.
         let (encoded, record) = reload_record::<S>(record);
         let encoded = self.soft_state_mut().speculative.store(encoded);
         Proposal::push(self, LogRecord::Change(encoded))?;
@@ -326,12 +326,12 @@ impl<S: StateMachine> Default for FullVersion<S> {
     }
 }
 
-/// A request with the id that recognizes its repetitions.
+/// A request with the id that recognizes its retries.
 pub(crate) struct Command {
     pub(crate) id: ServiceRequestId,
     /// The encoded request. It is decoded only when it is handled, so that a queue takes little memory.
     pub(crate) request: Bytes,
-    pub(crate) is_repeated: bool,
+    pub(crate) is_retry: bool,
 }
 
 /// What only the leader has.
@@ -460,7 +460,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
 
         // A request without an effect need not be remembered, unless another attempt may still arrive: that
         // must not take effect after this response.
-        if has_effect || (command.is_repeated && !is_completed) {
+        if has_effect || (command.is_retry && !is_completed) {
             let is_stored = has_effect || response.len() <= STORED_READ_RESPONSE_BYTES_MAX;
             let completion = if is_stored {
                 Completion::Response(response.clone())

@@ -2,10 +2,10 @@
 //!
 //! The engine keeps a version of the state for each round, to publish it or to return to it. If those were clones, the
 //! next change would copy a path of nodes of the user's map with all their keys and values, which takes longer than
-//! everything else that a replica does for a request. So the user's state is changed in place, and a [`StateVersion`] is
+//! everything else that a node does for a request. So the user's state is changed in place, and a [`StateVersion`] is
 //! only a position in the list of records that follow the committed state:
 //!
-//! - Every replica has the committed state. [`StateVersion::commit`] applies records to it.
+//! - Every node has the committed state. [`StateVersion::commit`] applies records to it.
 //! - The leader also has a [`SpeculativeState`], to which it applies records when they are pushed. It begins as a clone of the
 //!   committed state, and shares less with it the more is changed.
 //! - Only readers and snapshots clone the committed state, and so does the leader to undo a failed request.

@@ -1,4 +1,4 @@
-//! TLS between replicas and to clients, and authentication by certificates.
+//! TLS between nodes and to clients, and authentication by certificates.
 
 use quorate_client::ConnectionConfig;
 pub use quorate_runtime::tls::TlsError;
@@ -10,9 +10,9 @@ use crate::client::{Client, connection_config};
 use crate::service::ConnectionSecurity;
 use crate::state_machine::StateMachine;
 
-/// The TLS configuration of a replica, for [`ServiceSpec::with_tls`](crate::ServiceSpec::with_tls).
+/// The TLS configuration of a node, for [`ServiceSpec::with_tls`](crate::ServiceSpec::with_tls).
 ///
-/// A replica accepts connections of others only if they present a certificate of the authority for replicas.
+/// A node accepts connections of others only if they present a certificate of the authority for nodes.
 /// Everybody with such a certificate can read and change the log, so clients must not have one.
 pub struct Tls {
     key: KeyStore,
@@ -20,8 +20,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// The replica presents the certificate in `key` to others and to clients. It must be valid for the replica's
-    /// host name. `replica_authority` has signed the certificates of all replicas. Both are PEM texts; `key` contains
+    /// The node presents the certificate in `key` to others and to clients. It must be valid for the node's
+    /// host name. `replica_authority` has signed the certificates of all nodes. Both are PEM texts; `key` contains
     /// a private key and its certificates.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Tls {
 }
 
 impl<S: StateMachine> Client<S> {
-    /// Connects with TLS to replicas whose certificates `authority` has signed. `key` is presented to them, if they
+    /// Connects with TLS to nodes whose certificates `authority` has signed. `key` is presented to them, if they
     /// require a certificate of clients. Both are PEM texts.
     ///
     /// # Errors

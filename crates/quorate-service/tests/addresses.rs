@@ -1,4 +1,4 @@
-//! IPv6, replicas that listen on another address than their peers connect to, and the HTTP listener.
+//! IPv6, nodes that listen on another address than their peers connect to, and the HTTP listener.
 
 mod common;
 
@@ -60,7 +60,7 @@ async fn a_replica_listens_on_its_bind_address_and_needs_no_route_to_its_own_nam
     Client::<Words>::new(&address).submit("from outside".into()).await.unwrap();
 }
 
-/// Repeats a request until the response has this status code and contains this text.
+/// Retries a request until the response has this status code and contains this text.
 async fn wait_for_response(port: u16, path: &str, code: u16, text: &str) {
     let mut response = String::new();
     let repeat = async {

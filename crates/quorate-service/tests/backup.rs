@@ -42,7 +42,7 @@ async fn a_service_is_restored_from_the_only_replica_that_is_left() {
     let first = replicas[0].submit_with_id(id, "first".into()).await;
     replicas[1].submit("second".into()).await.unwrap();
     let (_, offset) = replicas[2].read().await.unwrap();
-    // The third replica has everything, because it could read it.
+    // The third node has everything, because it could read it.
     drop(replicas);
     fs::remove_dir_all(old.path().join("1")).unwrap();
     fs::remove_dir_all(old.path().join("2")).unwrap();
@@ -60,13 +60,13 @@ async fn a_service_is_restored_from_the_only_replica_that_is_left() {
     let addresses = peers(1..=3);
     let replicas = start_all(&new, &addresses).await;
     assert_eq!(read_words(&replicas[0]).await, ["first", "second"]);
-    // A repeated request changes nothing, and offsets continue.
+    // A retried request changes nothing, and offsets continue.
     assert_eq!(replicas[1].submit_with_id(id, "first".into()).await, first);
     let third = replicas[2].submit("third".into()).await;
     assert_eq!(third, Ok(Response::Added { count: 3 }));
     assert!(replicas[0].read().await.unwrap().1 > end.offset.0);
 
-    // Its replicas restart, and can be replaced.
+    // Its nodes restart, and can be replaced.
     drop(replicas);
     let mut replicas = start_all(&new, &addresses).await;
     assert_eq!(read_words(&replicas[2]).await, ["first", "second", "third"]);

@@ -1,4 +1,4 @@
-//! Two histories are never mixed: emptied directories, other deployments, old directories.
+//! Diverged logs are never mixed: emptied directories, other deployments, old directories.
 
 mod common;
 
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use common::{Words, bootstrap_alone, peers, read_words, start_replica};
 
-/// The warnings of all replicas in this process.
+/// The warnings of all nodes in this process.
 static WARNINGS: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
 struct WarningWriter;
@@ -180,7 +180,7 @@ async fn a_second_process_that_advertises_the_address_of_a_replica_does_not_disp
     replicas[2].read().await.unwrap();
     drop(replicas.pop());
 
-    // It runs on another machine, and removes the entry of the replica that is down.
+    // It runs on another machine, and removes the entry of the node that is down.
     let files = directory.path().join("second");
     let spec = ServiceSpec::new(Words, NodeId(3), files, &peers);
     let _second = spec.with_bind_address("127.0.0.1:0").start().await.unwrap();

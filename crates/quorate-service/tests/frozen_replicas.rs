@@ -1,4 +1,4 @@
-//! A client leaves a replica that accepts connections but does not respond, and stays with one that is only slow. It
+//! A client leaves a node that accepts connections but does not respond, and stays with one that is only slow. It
 //! limits its requests while they wait, and finds the leader if it has many.
 
 mod common;
@@ -24,11 +24,11 @@ enum Mode {
     /// Keeps them, like the sockets of a stopped process.
     Frozen,
     Delay(Duration),
-    /// Delays only the requests that a replica forwards.
+    /// Delays only the requests that a node forwards.
     DelayForwarded(Duration),
 }
 
-/// Stands between the clients and one replica.
+/// Stands between the clients and one node.
 struct Proxy {
     address: String,
     mode: watch::Sender<Mode>,
@@ -98,7 +98,7 @@ async fn forward(
     Ok(())
 }
 
-/// Three running replicas, each behind a proxy.
+/// Three running nodes, each behind a proxy.
 struct ProxiedService {
     replicas: Vec<Service<Words>>,
     proxies: Vec<Proxy>,
@@ -161,7 +161,7 @@ async fn a_request_leaves_a_replica_that_freezes_at_any_position_and_takes_effec
         proxy.take_was_used();
         add_word().await;
         assert!(!proxy.take_was_used(), "the next request has started at the frozen replica");
-        // The replica now gets the attempt that the client has given up.
+        // The node now gets the attempt that the client has given up.
         proxy.set_mode(Mode::Forward);
     }
     add_word().await;
@@ -187,7 +187,7 @@ async fn the_request_after_a_cancelled_one_starts_at_another_replica() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_succeeds_if_every_replica_needs_much_of_the_timeout() {
     let service = ProxiedService::start().await;
-    // Connecting takes one delay, and the request another. The client turns to the next replica after a second.
+    // Connecting takes one delay, and the request another. The client turns to the next node after a second.
     let delay = Mode::Delay(Duration::from_millis(600));
     service.proxies.iter().for_each(|proxy| proxy.set_mode(delay));
     let client = service.client().with_timeout(Duration::from_secs(4));
@@ -195,7 +195,7 @@ async fn a_request_succeeds_if_every_replica_needs_much_of_the_timeout() {
     assert_eq!(read_words(&service.replicas[0]).await, ["slow"]);
 }
 
-/// Three running replicas that reach each other through proxies.
+/// Three running nodes that reach each other through proxies.
 async fn start_with_proxied_peers(directory: &TempDir) -> (Vec<Service<Words>>, Vec<Proxy>) {
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let (mut replicas, mut proxies, mut peers) = (Vec::new(), Vec::new(), Vec::new());

@@ -102,7 +102,7 @@ async fn text_length(replica: &Service<Text>) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_without_records_gets_a_large_response_also_when_it_is_repeated() {
+async fn a_request_without_records_gets_a_large_response_also_when_it_is_retry() {
     let directory = TempDir::new().unwrap();
     let replicas = start_all(directory.path(), &peers(1..=3)).await;
     let id = ServiceRequestId::random();
@@ -150,7 +150,7 @@ async fn many_large_responses_do_not_close_the_connection() {
         .unwrap();
     replica.read().await.unwrap();
 
-    // A `Client` would hide a closed connection by repeating its requests.
+    // A `Client` would hide a closed connection by retrying its requests.
     let address = peers.to_string().split_once('@').unwrap().1.to_owned();
     let config = ConnectionConfig::with_timeout(Duration::from_secs(120));
     let connection = Arc::new(Connection::open(&address, &config).await.unwrap());
@@ -185,7 +185,7 @@ fn has_large_snapshot(directory: &Path) -> bool {
 async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transfer() {
     let (old, addresses) = (TempDir::new().unwrap(), peers(1..=3));
     let replicas = start_all(old.path(), &addresses).await;
-    // A replica writes a snapshot after 20 MiB of records.
+    // A node writes a snapshot after 20 MiB of records.
     for _ in 0..11 {
         replicas[0].submit(Request::Append(2 * MIB)).await.unwrap();
     }
@@ -206,7 +206,7 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
     drop(replicas);
     backup_from_directory::<Text>(old.path().join("1"), &backup).unwrap();
 
-    // The log of a restored service begins with the snapshot, so an empty replica has to fetch it.
+    // The log of a restored service begins with the snapshot, so an empty node has to fetch it.
     let new = TempDir::new().unwrap();
     for id in 1..=3 {
         restore::<Text>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();

@@ -1,6 +1,6 @@
-//! The memory of replicas under floods of large requests, on connections that close before the response.
+//! The memory of nodes under floods of large requests, on connections that close before the response.
 //!
-//! Each replica is a process of its own. The floods of a minute each run with
+//! Each node is a process of its own. The floods of a minute each run with
 //! `cargo test --release -p quorate-service --test load -- --ignored --nocapture for_a_minute`.
 #![cfg(target_os = "linux")]
 #![allow(clippy::disallowed_methods, reason = "the test runs in real time")]
@@ -28,10 +28,10 @@ const MEMORY_MIB_MAX: usize = 384;
 /// A decoded row and its allocation. The request, its record and the copies of the state have about eight of each.
 const ROW_BYTES: usize = 8 * 56;
 
-/// The variable with the arguments of a replica.
+/// The variable with the arguments of a node.
 const REPLICA_VARIABLE: &str = "QUORATE_TEST_REPLICA";
 
-/// If it is set, the replicas log why a leader was lost.
+/// If it is set, the nodes log why a leader was lost.
 const LOG_VARIABLE: &str = "QUORATE_TEST_LOG";
 
 /// Stores the last table that it was given.
@@ -151,7 +151,7 @@ impl Flood {
         MEMORY_MIB_MAX + row_count * ROW_BYTES / (1024 * 1024)
     }
 
-    /// Floods the replicas in turn, until the time is over or one has too much memory.
+    /// Floods the nodes in turn, until the time is over or one has too much memory.
     fn run(&self, replicas: &[ReplicaProcess], time: Duration) {
         let payload = Table::encode(&self.work).unwrap().into();
         let request = ServiceRequestData { payload, ..Default::default() }.to_bytes(0).unwrap();
@@ -168,7 +168,7 @@ impl Flood {
             let mut stream = TcpStream::connect(&replica.address).unwrap();
             stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
 
-            // A replica may stop reading, or close the connection.
+            // A node may stop reading, or close the connection.
             let _ = stream.write_all(&bytes);
             open.push_back(stream);
             if open.len() > self.open_connections * replicas.len() {

@@ -1,4 +1,4 @@
-//! Replicas and clients with TLS, and those without a trusted certificate.
+//! Nodes and clients with TLS, and those without a trusted certificate.
 
 mod common;
 
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use common::{Response, Words, peers, read_words};
 
-/// The authority of the replicas and a certificate of it.
+/// The authority of the nodes and a certificate of it.
 const REPLICA_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/ca.pem");
 const REPLICA_CERTIFICATE: &[u8] =
     include_bytes!("../../quorate-runtime/tests/data/tls/server.pem");

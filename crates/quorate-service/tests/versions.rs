@@ -1,4 +1,4 @@
-//! Replicas with different versions of a service work together, as docs/service.md describes.
+//! Nodes with different versions of a service work together, as docs/service.md describes.
 //!
 //! 1. `first` counts votes.
 //! 2. `second` can withdraw a vote, which needs a new record, and remembers how many were withdrawn. Its first release
@@ -62,7 +62,7 @@ mod second {
     use super::*;
 
     pub struct Votes {
-        /// Whether all replicas can apply `Withdrawn`.
+        /// Whether all nodes can apply `Withdrawn`.
         pub can_withdraw: bool,
     }
 
@@ -147,7 +147,7 @@ mod second {
     }
 }
 
-/// A replica of either version.
+/// A node of either version.
 enum Replica {
     First(Service<first::Votes>),
     Second(Service<second::Votes>),
@@ -200,7 +200,7 @@ async fn a_service_is_updated_replica_by_replica() {
     }
     let mut expected = 0;
     for version in 1..=2 {
-        // Each replica leads for a while: the leader stops first or hands over, and the others go on.
+        // Each node leads for a while: the leader stops first or hands over, and the others go on.
         for id in 1..=3 {
             replicas.remove(0).stop().await;
             replicas.push(Replica::start(version, id, directory.path(), &peers).await);
@@ -219,7 +219,7 @@ async fn a_service_is_updated_replica_by_replica() {
     let withdraw = second::Request::Withdraw { name: "alice".into() };
     assert_eq!(replica.submit(withdraw).await, Ok(expected - 1));
 
-    // A replica of the first version cannot read the record. It stops, and continues with the new version.
+    // A node of the first version cannot read the record. It stops, and continues with the new version.
     replicas.remove(0).stop().await;
     let Replica::First(old) = Replica::start(0, 1, directory.path(), &peers).await else {
         panic!("the first version");

@@ -25,6 +25,6 @@ pub struct EventCounts {
     pub fetched_snapshots: u64,
     /// Jumps of the wall clock.
     pub clock_jumps: u64,
-    /// Nodes that stopped because their leader's log was another history.
+    /// Nodes that stopped because their leader's log had diverged.
     pub history_conflicts: u64,
 }

@@ -11,7 +11,7 @@
 //! - [`invariants`] has a module for each invariant. `docs/testing.md` lists them.
 //! - [`history`] is the trace and its hash.
 //! - [`model_checker`] runs Raft alone, with every order of events within a small scope.
-//! - `kafka`, with the feature of that name, has Kafka's nodes, clients and invariants. It is also the program
+//! - `kafka`, with the feature of that name, has Kafka's nodes, clients and invariants. It is also the binary
 //!   `quorate-sim`, whose `run --seed N --trace` repeats a failure. `kafka::test_cluster` lets a test control such a
 //!   cluster step by step.
 //!

@@ -32,7 +32,7 @@ pub(crate) enum LogFileKind {
     Temporary,
 }
 
-/// The kind of a file, or `None` if it is irrelevant for recovery.
+/// The kind of a file, or `None` if it is irrelevant for log recovery.
 pub(crate) fn parse_file_name(name: &str) -> Option<LogFileKind> {
     if name.ends_with(".part") || name.ends_with(".tmp") {
         return Some(LogFileKind::Temporary);

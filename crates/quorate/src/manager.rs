@@ -49,7 +49,7 @@ impl<M: Manager> ManagerClient<M> {
         ManagerClient::with_config(servers, ConnectionConfig::default())
     }
 
-    /// The same with TLS, credentials or timeouts. `request_timeout` limits each call with all its repetitions.
+    /// The same with TLS, credentials or timeouts. `request_timeout` limits each call with all its retries.
     ///
     /// # Errors
     /// If an address is invalid.
@@ -64,7 +64,7 @@ impl<M: Manager> ManagerClient<M> {
 
     /// Sends a request to the active controller, and returns the response once the changes are committed.
     ///
-    /// The request is repeated while controllers are down or elect a leader, for 30 s by default. So the manager
+    /// The request is retried while controllers are down or elect a leader, for 30 s by default. So the manager
     /// can get it more than once.
     ///
     /// # Errors
@@ -80,7 +80,7 @@ impl<M: Manager> ManagerClient<M> {
 
     async fn send(&self, message: &CallManagerRequest) -> Result<M::Response, ManagerCallError> {
         let sending =
-            self.client.repeat_to_controller(message, |response| is_transient(response.error_code));
+            self.client.send_with_retries(message, |response| is_transient(response.error_code));
         let response = sending.await?;
 
         let code = response.error_code;
@@ -121,7 +121,7 @@ pub enum ManagerCallError {
          response was {error}"
     )]
     Unavailable {
-        /// How long the request was repeated.
+        /// How long the request was retried.
         timeout: Duration,
         /// The last response.
         error: ApiError,

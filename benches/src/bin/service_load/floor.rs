@@ -2,7 +2,7 @@
 //!
 //! The leader sends all bytes that have arrived to both followers, and all three append and sync them. When the leader
 //! and the first follower are done, each complete put gets one byte as its response. Nothing is decoded, checked, kept in
-//! memory or written to a snapshot, and the client has no timeouts and repeats nothing.
+//! memory or written to a snapshot, and the client has no timeouts and retries nothing.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -68,7 +68,7 @@ pub enum LifecycleInput {
     /// the same.
     RegisterAgain,
     /// The log shows that the cluster has a manager. From now on the registration lists the feature for
-    /// users' tables; an earlier one is repeated. Further inputs of this kind have no effect.
+    /// users' tables; an earlier one is retried. Further inputs of this kind have no effect.
     ManagerFound,
     /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats until
     /// [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.

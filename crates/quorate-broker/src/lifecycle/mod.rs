@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! - One request is pending at a time. If another one is urgent, it is sent as soon as the pending
-//!   one succeeds. After a failure the broker waits for the heartbeat interval before it repeats it.
+//!   one succeeds. After a failure the broker waits for the heartbeat interval before it retries it.
 //!   After a timeout it does not wait if the interval is shorter than [`REQUEST_TIMEOUT`].
 //! - Lost, repeated and late responses only delay the broker. It repeats its registration with the
 //!   same incarnation id, so it gets the same epoch.
@@ -41,7 +41,7 @@
 //! In a cluster without a manager, the registration has the same bytes as a stock broker's. So it lists
 //! the feature for tables only after [`LifecycleInput::ManagerFound`]. A broker usually registers before it
 //! has read the log. If that registration is accepted or rejected without the feature, the broker
-//! repeats it with the feature at once.
+//! retries it with the feature at once.
 //!
 //! Kafka: `BrokerLifecycleManager`; KIP-631, KIP-841, KIP-858, KIP-966.
 
@@ -281,7 +281,7 @@ impl BrokerLifecycleManager {
             return;
         }
 
-        // A pending registration is repeated when its response arrives.
+        // A pending registration is retried when its response arrives.
         if self.is_registered {
             self.register_again(now);
         } else if !self.in_flight.is_pending() {

@@ -59,7 +59,7 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// | pending | pending | any other error: the controller may have accepted an earlier copy |
 /// | pending | none | the metadata has a newer partition epoch |
 ///
-/// As in Kafka, a rejected member ends the proposal although its request may have been repeated. If an
+/// As in Kafka, a rejected member ends the proposal although its request may have been retried. If an
 /// earlier copy reaches the controller after that rejection, and the member is eligible again by then, it
 /// is in the ISR without being counted until the metadata arrives.
 ///
@@ -461,7 +461,7 @@ impl PartitionIsr {
                     self.proposal = None;
                 }
             }
-            // The error may be the response to a repeated request whose first copy was accepted. The
+            // The error may be the response to a retried request whose first copy was accepted. The
             // proposal counts until the metadata tells (rule 2).
             Err(_) => {}
         }

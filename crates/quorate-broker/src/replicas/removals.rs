@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | is not in the metadata | deleted | unknown |
 //! | has other replicas | moved | moved |
-//! | either, and a recovery of the quorum may be the cause | unknown | unknown |
+//! | either, and a disaster recovery may be the cause | unknown | unknown |
 //!
-//! A recovery can undo the creation of a topic and a reassignment. The replica may then be the only one with the records.
+//! A disaster recovery can undo the creation of a topic and a reassignment. The replica may then be the only one with the records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use super::RemovalReason;
 /// What the broker knows about the change that removes a replica.
 #[derive(Debug, Default)]
 pub(super) struct RemovalContext {
-    /// The first offset after the last recovery of the metadata log.
+    /// The first offset after the last disaster recovery of the metadata log.
     last_recovery: Option<Offset>,
     /// Whether the image has followed from the previous one without a recovery.
     is_continued: bool,

@@ -1,6 +1,6 @@
 //! `quorate recover`: writes a quorum of one controller that continues the history of a lost one.
 //!
-//! 1. Read and verify the sources. They must be of one cluster and one history (`sources.rs`).
+//! 1. Read and verify the sources. They must be of one cluster, and must not have diverged (`sources.rs`).
 //! 2. Let [`RecoveryPlan`] choose among them, and print what that means (`report.rs`).
 //! 3. Check that the directories of the configuration are empty, and that no old controller runs (`old_controllers.rs`).
 //! 4. With `--execute`, write the directories. `meta.properties` of the metadata log comes last, so nothing starts from
@@ -130,7 +130,7 @@ impl Recover {
         let sources = sources::read_sources(&self.from)?;
         let now = Clock::new().now().wall;
         output::print_report(report::sources_text(&sources, now));
-        sources::check_one_history(&sources)?;
+        sources::check_not_diverged(&sources)?;
         self.check_clock(&sources, now)?;
         let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
         let plan = RecoveryPlan::new(&summaries, now)?;

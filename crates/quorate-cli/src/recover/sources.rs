@@ -1,4 +1,4 @@
-//! Reads the sources of a recovery, and checks that they are of one cluster and one history.
+//! Reads the sources of a recovery, and checks that they are of one cluster and have not diverged.
 
 use std::path::{Path, PathBuf};
 
@@ -115,7 +115,7 @@ pub fn load_metadata(log: &LogSource) -> anyhow::Result<StoredMetadata> {
 }
 
 /// Fails if two sources are of different clusters, or contradict each other.
-pub fn check_one_history(sources: &[SurvivingLog]) -> anyhow::Result<()> {
+pub fn check_not_diverged(sources: &[SurvivingLog]) -> anyhow::Result<()> {
     let pairs = || sources.iter().flat_map(|one| sources.iter().map(move |other| (one, other)));
     for (one, other) in pairs() {
         if one.log.cluster_id() != other.log.cluster_id() {
@@ -133,7 +133,7 @@ pub fn check_one_history(sources: &[SurvivingLog]) -> anyhow::Result<()> {
     for (one, other) in pairs() {
         if let Some(offset) = one.log.find_conflict(&other.log) {
             bail!(
-                "{} and {} are two histories of the cluster: they differ at offset {offset}. Nothing was \
+                "{} and {} have diverged logs: they differ at offset {offset}. Nothing was \
                  written. Compare them with `quorate snapshot show`, and use only the sources of the right one",
                 one.path.display(),
                 other.path.display()

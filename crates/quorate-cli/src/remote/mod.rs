@@ -1,7 +1,7 @@
 //! Commands that send requests to a running cluster.
 //!
 //! A request can be sent to any broker, or to the active controller, which every controller knows. If there
-//! is none or it changes, the request is repeated until the timeout. Permanent errors, such as the address of
+//! is none or it changes, the request is retried until the timeout. Permanent errors, such as the address of
 //! a controller instead of a broker, are reported at once.
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
@@ -114,7 +114,7 @@ impl ClientArgs {
         request: &R,
         error: impl Fn(&R::Response) -> ErrorCode,
     ) -> anyhow::Result<R::Response> {
-        self.repeat_until_success(|client| {
+        self.retry_until_success(|client| {
             // A broker forwards the requests that only the active controller can handle.
             let response = client.send_to_controller(request)?;
             reject_retriable_error(error(&response))?;
@@ -128,11 +128,11 @@ impl ClientArgs {
         id: i32,
         request: &R,
     ) -> anyhow::Result<R::Response> {
-        self.repeat_until_success(|client| Ok(client.send_to(NodeId(id), request)?))
+        self.retry_until_success(|client| Ok(client.send_to(NodeId(id), request)?))
     }
 
-    /// Repeats an attempt until it succeeds, fails permanently, or the timeout is over.
-    pub fn repeat_until_success<T>(
+    /// Retries an attempt until it succeeds, fails permanently, or the timeout is over.
+    pub fn retry_until_success<T>(
         &self,
         attempt: impl Fn(&Client) -> Result<T, RemoteError>,
     ) -> anyhow::Result<T> {
@@ -235,7 +235,7 @@ fn parse_server(text: &str) -> Result<String, settings::AddressError> {
     settings::parse_address(text).map(|_| text.trim().to_owned())
 }
 
-/// Returns an error if the request has to be repeated.
+/// Returns an error if the request has to be retried.
 fn reject_retriable_error(code: ErrorCode) -> Result<(), RemoteError> {
     if is_retriable(code) {
         return Err(RemoteError::Retriable(anyhow!("the server returned {code}")));
@@ -243,7 +243,7 @@ fn reject_retriable_error(code: ErrorCode) -> Result<(), RemoteError> {
     Ok(())
 }
 
-/// Whether the request has to be repeated, possibly at another controller.
+/// Whether the request has to be retried, possibly at another controller.
 fn is_retriable(code: ErrorCode) -> bool {
     matches!(
         code,

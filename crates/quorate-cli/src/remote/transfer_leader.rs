@@ -114,7 +114,7 @@ impl TransferLeader {
             return Outcome::Unchanged;
         };
 
-        // The request is sent once. Repeated at the next leader, it could move the leadership again.
+        // The request is sent once. Retried at the next leader, it could move the leadership again.
         let request =
             TransferLeaderRequest { target_id: self.to.unwrap_or(-1), ..Default::default() };
         match leader.connection.send(&request).await {

@@ -123,7 +123,7 @@ fn send_voter_change<R: ApiRequest>(
 ) -> anyhow::Result<Outcome> {
     // A refusal of the last attempt says nothing about the attempts before it.
     let may_take_effect = Cell::new(false);
-    let result = client.repeat_until_success(|client| {
+    let result = client.retry_until_success(|client| {
         let response = client.send_to_controller(request).inspect_err(|error| {
             may_take_effect.set(may_take_effect.get() || may_have_been_handled(error));
         })?;

@@ -30,7 +30,7 @@ impl Containers {
         self.directory.join(format!("data-{id}"))
     }
 
-    /// The program with the variables of a controller, and no others.
+    /// The binary with the variables of a controller, and no others.
     pub fn command(&self, id: usize, arguments: &[&str]) -> Command {
         let voters: Vec<String> =
             (1..).zip(&self.ports).map(|(id, port)| format!("{id}@localhost:{port}")).collect();

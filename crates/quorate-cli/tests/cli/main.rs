@@ -1,4 +1,4 @@
-//! Runs the program `quorate` as operators do.
+//! Runs the `quorate` binary as operators do.
 
 mod audit;
 mod backup;

@@ -94,7 +94,7 @@ fn the_listener_is_read_only_and_closes_with_the_controller() {
     assert!(connect(port).is_err(), "the listener is closed");
 }
 
-/// Repeats a request until its response fits.
+/// Retries a request until its response fits.
 #[track_caller]
 fn wait_for_response(port: u16, path: &str, fits: impl Fn(&str) -> bool) -> String {
     let until = Instant::now() + Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Runs the program until it exits, or starts a controller as a process.
+//! Runs the binary until it exits, or starts a controller as a process.
 #![allow(clippy::disallowed_methods)] // It waits for processes.
 
 use std::fs::{self, File};
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 /// The maximum time for every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the program in a directory until it exits.
+/// Runs the binary in a directory until it exits.
 pub fn run_quorate(directory: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_quorate"))
         .current_dir(directory)
         .args(arguments)
         .output()
-        .expect("the program starts")
+        .expect("the binary starts")
 }
 
 /// Waits until the condition holds; false after [`TIMEOUT`].
@@ -57,7 +57,7 @@ impl Process {
         Process::spawn(program, directory, config, arguments)
     }
 
-    /// Starts the controller by a command that runs the program.
+    /// Starts the controller by a command that runs the binary.
     pub fn spawn(
         mut program: Command,
         directory: &Path,

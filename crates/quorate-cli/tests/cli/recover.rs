@@ -230,8 +230,8 @@ fn sources_that_do_not_fit_are_refused() {
     site.write_log("future", CLUSTER_ID, &[(1, 1 << 50, 1)], 1);
 
     site.assert_refused(&["good", "foreign"], "but foreign to cluster another");
-    site.assert_refused(&["good", "formatted-again"], "are two histories");
-    site.assert_refused(&["good", "old-copy-elected"], "are two histories");
+    site.assert_refused(&["good", "formatted-again"], "have diverged logs");
+    site.assert_refused(&["good", "old-copy-elected"], "have diverged logs");
     site.assert_refused(&["only-elected"], "has no metadata.version");
     site.assert_refused(&["future"], "ahead of the clock");
     site.assert_refused(&["good", "empty"], "contains no metadata log");

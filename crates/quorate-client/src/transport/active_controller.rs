@@ -43,7 +43,7 @@ impl ClientInner {
         request: &R,
     ) -> Result<R::Response, ClientError> {
         // A leader that resigns during a voter change responds like one that never led, although the change may take
-        // effect. So it is never repeated, and its receiver is always looked up. Both need the same permission.
+        // effect. So it is never retried, and its receiver is always looked up. Both need the same permission.
         let is_voter_change =
             matches!(request.api(), ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter);
         let remembered = self.controllers.lock().active.clone();

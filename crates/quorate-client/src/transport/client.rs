@@ -41,7 +41,7 @@ pub struct PartitionLeader {
 /// A client of a Kafka cluster.
 ///
 /// It connects to servers when they are needed, and again after a connection broke or its login expired. A request is
-/// sent only once, since the client cannot know whether it is safe to repeat. Clones share connections and metadata.
+/// sent only once, since the client cannot know whether it is safe to retry. Clones share connections and metadata.
 ///
 /// A server that does not accept a connection delays the next one by at most 250 ms. A server that leaves a request
 /// unanswered is tried last afterwards, also if the caller has dropped that request.
@@ -228,8 +228,8 @@ impl Client {
     ///
     /// A controller that becomes silent during the request is left when a probe has had no response for two seconds. The request is sent to another one only
     /// if it has not been sent yet, or if the response says that the receiver is not the active controller. If all say
-    /// so, that response is returned. A slow request to a live controller is never repeated. CreateDelegationToken and
-    /// changes of the voters are not repeated after any response, because a leader that resigns may have begun them.
+    /// so, that response is returned. A slow request to a live controller is never retried. CreateDelegationToken and
+    /// changes of the voters are not retried after any response, because a leader that resigns may have begun them.
     ///
     /// # Errors
     /// If there is no active controller, or no valid response in time.
@@ -270,14 +270,14 @@ impl Client {
         self.shared.confirm_leader(cluster_id, wait_for_others).await
     }
 
-    /// Like [`send_to_controller`](Self::send_to_controller), for a request that is safe to repeat. It is repeated
+    /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is retried
     /// while there is no response, or one that `is_transient`, for at most `request_timeout` in all. If the last
     /// attempt has a transient response, that is returned.
     ///
     /// # Errors
     /// At once if the login fails or the server does not support the request. Otherwise
     /// [`ClientError::ControllerTimedOut`].
-    pub async fn repeat_to_controller<R: ApiRequest>(
+    pub async fn send_with_retries<R: ApiRequest>(
         &self,
         request: &R,
         is_transient: impl Fn(&R::Response) -> bool,
@@ -343,7 +343,7 @@ impl ClientInner {
         Ok(PartitionLeader { id: node.id, address: node.address, epoch: current.epoch })
     }
 
-    /// Updates the metadata if it is outdated. Repeats the request until a broker responds, or until the deadline.
+    /// Updates the metadata if it is outdated. Retries the request until a broker responds, or until the deadline.
     async fn update_metadata_until(&self, deadline: MonoTime) -> Result<(), ClientError> {
         let version = self.metadata().version();
         let _turn = self.update_lock.lock().await;

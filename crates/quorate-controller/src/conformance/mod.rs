@@ -66,7 +66,7 @@ pub enum ContextProperty {
     AppendedRecords,
     /// A broker without heartbeats is fenced soon after its session timeout. Other brokers are not.
     SessionsExpire,
-    /// After a fail-over, every unfenced broker has one full session.
+    /// After a failover, every unfenced broker has one full session.
     SessionsAfterFailOver,
     /// A heartbeat that expires in the queue extends the session.
     ExpiredHeartbeats,

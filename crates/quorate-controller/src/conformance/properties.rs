@@ -161,7 +161,7 @@ fn sessions_after_fail_over<C: ControllerContext>(driver: &mut Driver<C>) -> Res
     advance_quarters(driver, 2, &BROKERS[1..])?;
     require(
         driver.is_fenced(BROKERS[0]),
-        "a broker that has sent no heartbeat since a fail-over is not fenced; `new_soft_state` must \
+        "a broker that has sent no heartbeat since a failover is not fenced; `new_soft_state` must \
          pass the image to `ManagerState::new`",
     )
 }

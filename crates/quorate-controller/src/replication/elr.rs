@@ -31,7 +31,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Err(ErrorCode::UnknownTopicOrPartition.into());
         }
 
-        // A repeated request must not clear the ELRs: they may hold the only safe leaders.
+        // A retried request must not clear the ELRs: they may hold the only safe leaders.
         if proposal.image().configs().topic_config(topic, key) == value {
             return Ok(());
         }

@@ -29,7 +29,7 @@ pub enum Record {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseError {
-    #[error("founded twice")]
+    #[error("bootstrapped twice")]
     BootstrappedTwice,
     #[error("granted while held")]
     Held,

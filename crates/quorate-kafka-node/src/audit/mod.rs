@@ -10,7 +10,7 @@
 //! whole is not decoded at all: it has one entry, for the cluster.
 //!
 //! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
-//! rejects because it is not the active one. The client repeats that at the active controller.
+//! rejects because it is not the active one. The client retries that at the active controller.
 //!
 //! A broker reports one event for each permission that it denies itself. It applies a [`RejectionLimiter`] first, and
 //! reports the number of the others as [`SuppressedLines`]. A controller leaves the limit to the receiver of its events.

@@ -13,7 +13,7 @@ use super::{AuditResult, is_administrative};
 /// How many denials of a principal and an API are logged in an interval, and how many failures.
 const LINES_MAX: u32 = 100;
 
-/// The same for reads, the requests of nodes and those that a broker denies, which their senders repeat without end.
+/// The same for reads, the requests of nodes and those that a broker denies, which their senders retry without end.
 const REPEATED_LINES_MAX: u32 = 5;
 
 /// How many limits there are in an interval. Further lines share one.
@@ -59,7 +59,7 @@ pub struct RejectionLimiter {
 }
 
 impl RejectionLimiter {
-    /// A broker only denies requests that clients repeat without end, such as Produce, so all its APIs have the low
+    /// A broker only denies requests that clients retry without end, such as Produce, so all its APIs have the low
     /// limit. The default is the limiter of a controller.
     pub(crate) fn for_broker() -> RejectionLimiter {
         RejectionLimiter { is_for_broker: true, ..RejectionLimiter::default() }

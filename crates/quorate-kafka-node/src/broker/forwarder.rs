@@ -159,7 +159,7 @@ impl RequestForwarder {
         for (channel, pool) in &mut self.channels {
             match channel {
                 OutboundChannel::ReplicaFetch => {}
-                // The session at the new leader is already running, and a heartbeat is safe to repeat.
+                // The session at the new leader is already running, and a heartbeat is safe to retry.
                 OutboundChannel::Lifecycle if has_moved => pool.shorten_timeouts(now),
                 _ => pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT),
             }
@@ -251,7 +251,7 @@ impl RequestForwarder {
                 }
 
                 if pending.should_retry(&result) {
-                    if !is_sent || pending.can_be_repeated() {
+                    if !is_sent || pending.is_safe_to_retry() {
                         pending.due = Some(now + RETRY_BACKOFF);
                         continue;
                     }
@@ -301,7 +301,7 @@ impl PendingRequest {
 
     /// Whether to send the request again although a controller may have acted on it. Even NOT_CONTROLLER does not rule
     /// that out: a leader that resigns responds so to changes that its successor may commit.
-    fn can_be_repeated(&self) -> bool {
+    fn is_safe_to_retry(&self) -> bool {
         let Request::Envelope(envelope) = &self.request else {
             return true;
         };

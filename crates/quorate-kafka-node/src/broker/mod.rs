@@ -28,7 +28,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
-use quorate_raft::{PersistentState, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError};
 use quorate_types::{ErrorCode, MonoTime, Rng};
 
 use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
@@ -76,7 +76,7 @@ impl BrokerNode {
         recovered: PersistentState,
         rng: Rng,
         now: Now,
-    ) -> Result<BrokerNode, RecoveryError> {
+    ) -> Result<BrokerNode, PersistentStateError> {
         BrokerNode::create(config, None, recovered, rng, now)
     }
 
@@ -91,7 +91,7 @@ impl BrokerNode {
         recovered: PersistentState,
         rng: Rng,
         now: Now,
-    ) -> Result<BrokerNode, RecoveryError> {
+    ) -> Result<BrokerNode, PersistentStateError> {
         BrokerNode::create(config, Some(storage), recovered, rng, now)
     }
 
@@ -101,7 +101,7 @@ impl BrokerNode {
         recovered: PersistentState,
         mut rng: Rng,
         now: Now,
-    ) -> Result<BrokerNode, RecoveryError> {
+    ) -> Result<BrokerNode, PersistentStateError> {
         let mut lifecycle = config.lifecycle;
         lifecycle.features.insert("kraft.version".to_owned(), KRAFT_VERSIONS);
         let listener = lifecycle.listeners.first().map(|listener| listener.name.clone());

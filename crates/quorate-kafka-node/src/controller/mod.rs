@@ -37,7 +37,7 @@ use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{ApiKey, Response};
-use quorate_raft::{PersistentState, RecoveryError};
+use quorate_raft::{PersistentState, PersistentStateError};
 use quorate_sasl::Nonces;
 use quorate_types::{MonoTime, Offset, Rng};
 
@@ -123,7 +123,7 @@ impl ControllerNode {
         recovered: PersistentState,
         rng: Rng,
         now: Now,
-    ) -> Result<ControllerNode, RecoveryError> {
+    ) -> Result<ControllerNode, PersistentStateError> {
         ControllerNode::after_discovery(config, recovered, rng, Handover::default(), now)
     }
 
@@ -137,7 +137,7 @@ impl ControllerNode {
         mut rng: Rng,
         mut handover: Handover,
         now: Now,
-    ) -> Result<ControllerNode, RecoveryError> {
+    ) -> Result<ControllerNode, PersistentStateError> {
         // The authenticator has not seen the logins of these connections.
         handover.close_connections();
         let Handover { conn_ids, events, outputs, .. } = handover;

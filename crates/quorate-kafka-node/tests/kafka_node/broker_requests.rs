@@ -163,7 +163,7 @@ fn a_create_goes_to_the_next_leader_when_the_active_controller_loses_power() {
 }
 
 #[test]
-fn a_create_is_not_repeated_if_its_receiver_is_the_next_leader() {
+fn a_create_is_not_retried_if_its_receiver_is_the_next_leader() {
     // At some of these times the request arrives before the broker knows the new epoch.
     for downtime_ms in (0..100).step_by(2) {
         let (mut cluster, active) = TestCluster::running(1, 1);

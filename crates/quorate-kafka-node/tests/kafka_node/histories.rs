@@ -15,7 +15,7 @@ use crate::fixtures::*;
 
 const CONTROLLERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// What happens in a quorum before the two histories meet.
+/// What happens in a quorum before the diverged logs meet.
 #[derive(Debug, Clone, Copy)]
 struct History {
     /// How often its leader is restarted before the first topic.
@@ -115,13 +115,13 @@ fn leader_and_epoch(cluster: &mut TestCluster) -> (NodeId, Epoch) {
     (leader, cluster.quorum(leader).unwrap().raft().epoch())
 }
 
-fn assert_stops_for_another_history(cluster: &mut TestCluster, id: NodeId, case: &str) {
+fn assert_stops_for_diverged_log(cluster: &mut TestCluster, id: NodeId, case: &str) {
     cluster.run_until(Duration::from_secs(10), |cluster| !cluster.is_running(id));
     let failure = cluster.failure(id).unwrap_or_else(|| panic!("{case}: node {id} is running"));
     assert!(matches!(failure, NodeFailure::HistoryConflict { .. }), "{case}: node {id}: {failure}");
 
     // Operators look this text up in the documentation.
-    assert!(failure.to_string().contains("is another history"), "{failure}");
+    assert!(failure.to_string().contains("has diverged from the log of this node"), "{failure}");
 }
 
 /// A controller and a broker of the first history start after the others have begun a second one.
@@ -149,7 +149,7 @@ fn check_old_nodes_stop(first: History, second: History, survivor_led: bool) {
             files.retain(|(path, _)| !path.ends_with("quorum-state"));
         }
         cluster.start(id);
-        assert_stops_for_another_history(&mut cluster, id, &case);
+        assert_stops_for_diverged_log(&mut cluster, id, &case);
         assert!(cluster.image(id).is_none(), "{case}: {id} has published metadata");
 
         let files_now = cluster.disk(id).files();
@@ -181,7 +181,7 @@ fn old_nodes_stop_after_they_have_deleted_their_first_segments() {
 }
 
 #[test]
-fn old_nodes_stop_instead_of_loading_a_snapshot_of_another_history() {
+fn old_nodes_stop_instead_of_loading_a_snapshot_of_a_diverged_log() {
     check_all_pairs(&[SHORT, MANY_EPOCHS, COMPACTED], &[COMPACTED_FAR_AHEAD]);
 }
 
@@ -228,7 +228,7 @@ fn a_controller_with_a_later_epoch_stops_when_the_others_run_on_old_copies() {
     let before = leader_and_epoch(&mut cluster);
 
     cluster.start(controller(1));
-    assert_stops_for_another_history(&mut cluster, controller(1), "old copies");
+    assert_stops_for_diverged_log(&mut cluster, controller(1), "old copies");
     assert_eq!(leader_and_epoch(&mut cluster), before);
 }
 
@@ -246,7 +246,7 @@ fn a_controller_that_is_formatted_as_the_only_voter_stops_when_the_real_leader_r
     format_again(&mut cluster, id, &alone);
     cluster.start(id);
 
-    assert_stops_for_another_history(&mut cluster, id, "only voter");
+    assert_stops_for_diverged_log(&mut cluster, id, "only voter");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn a_running_broker_stops_when_all_controllers_are_formatted_again() {
         cluster.start(id);
     }
 
-    assert_stops_for_another_history(&mut cluster, broker(1), "running broker");
+    assert_stops_for_diverged_log(&mut cluster, broker(1), "running broker");
     assert!(cluster.has_topic(broker(1), "first-0"));
 }
 

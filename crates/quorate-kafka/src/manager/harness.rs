@@ -95,26 +95,26 @@ impl<M: Manager> ManagerHarness<M> {
     }
 
     /// Sends a request as a client does whose first response was lost with the active controller. Returns the
-    /// response to the repetition.
+    /// response to the retry.
     ///
     /// # Errors
     /// If the first request is refused.
     ///
     /// # Panics
-    /// If the manager refuses the repetition, or changes the metadata again.
+    /// If the manager refuses the retry, or changes the metadata again.
     #[track_caller]
-    pub fn call_repeatedly(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
+    pub fn call_with_retry(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
         self.call(request)?;
         self.fail_over();
 
         let end = self.log_end();
-        let repeated = self.call(request);
-        if let Err(error) = &repeated {
-            panic!("the manager refuses the repetition of a request that it has accepted: {error}");
+        let retried = self.call(request);
+        if let Err(error) = &retried {
+            panic!("the manager refuses the retry of a request that it has accepted: {error}");
         }
         let written = self.node.records_from(end);
-        assert!(written.is_empty(), "the repetition of a request has written {written:?}");
-        repeated
+        assert!(written.is_empty(), "the retry of a request has written {written:?}");
+        retried
     }
 
     /// Sends the following requests as this principal.

@@ -51,7 +51,7 @@ pub fn decode_response<M: Manager>(response: CallManagerResponse) -> Result<M::R
     })
 }
 
-/// Whether a client should repeat a request after this error: the controller is not active or is overloaded, or a
+/// Whether a client should retry a request after this error: the controller is not active or is overloaded, or a
 /// new cluster has not enabled tables yet.
 pub fn is_transient(error: ErrorCode) -> bool {
     matches!(error, ErrorCode::NotController | ErrorCode::RequestTimedOut | TABLES_DISABLED)

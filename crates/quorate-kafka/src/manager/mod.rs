@@ -18,7 +18,7 @@
 //!     type Response = ();
 //!
 //!     fn handle(&self, tx: &mut Tx<'_>, (name, schema): Self::Request) -> Result<(), ApiError> {
-//!         // The request has been repeated.
+//!         // The request has been retried.
 //!         if tx.get(SCHEMAS, &name)?.as_ref() == Some(&schema) {
 //!             return Ok(());
 //!         }
@@ -41,7 +41,7 @@
 //! - **A request is one batch.** Its changes are committed together, before the response is sent. A request
 //!   without changes writes nothing. For a larger change, record the intention, and carry it out in
 //!   [`tick`](Manager::tick).
-//! - **Requests may be repeated,** because a client cannot know what a controller did before it failed. So the
+//! - **Requests must be idempotent,** because a client cannot know what a controller did before it failed. So the
 //!   second run of a request must do no harm, and should respond like the first.
 //! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For outside work,
 //!   follow the published metadata, and remove the entry when the work is done.
@@ -51,11 +51,11 @@
 //!   ACLs and passwords. So admit clients that are no administrators with [`Plugins::with_manager_acl_topic`]. Finer
 //!   rules for those are up to the manager, which knows the [principal](Tx::principal).
 //!
-//! # What a mistake costs
+//! # Errors of a manager
 //!
 //! In each case one request is refused, and the metadata does not change.
 //!
-//! | Mistake | Error |
+//! | Cause | Error |
 //! |---|---|
 //! | the manager returns an error | that error |
 //! | the manager, its placer or its serde code panics | `UNKNOWN_SERVER_ERROR`; the controller logs the panic |

@@ -248,7 +248,7 @@ fn invalid_requests_do_not_reach_the_manager() {
 }
 
 #[test]
-fn clients_repeat_a_request_until_tables_are_enabled() {
+fn clients_retry_a_request_until_tables_are_enabled() {
     let mut cluster = Cluster::with_plugins(Plugins::default().with_manager(Predecessor));
     let response = call_raw(&mut cluster, "5");
     assert!(is_transient(response.error_code), "{response:?}");
@@ -465,15 +465,15 @@ fn a_tick_without_a_pause_leaves_time_for_requests() {
 }
 
 #[test]
-#[should_panic(expected = "the repetition of a request has written")]
-fn the_harness_finds_a_request_that_must_not_be_repeated() {
+#[should_panic(expected = "the retry of a request has written")]
+fn the_harness_finds_a_request_that_is_not_idempotent() {
     let mut cluster = harness(|tx, request| {
         let count = tx.get(NUMBERS, &0)?.unwrap_or(0);
         tx.put(NUMBERS, &0, &if request == "set" { 1 } else { count + 1 })?;
         Ok(String::new())
     });
-    assert!(cluster.call_repeatedly(&"set".to_owned()).is_ok());
-    let _ = cluster.call_repeatedly(&"add".to_owned());
+    assert!(cluster.call_with_retry(&"set".to_owned()).is_ok());
+    let _ = cluster.call_with_retry(&"add".to_owned());
 }
 
 /// The value, the source and the type of a configuration of topic `t`; `None` if it is not listed.

@@ -1,6 +1,6 @@
 //! Runs a [`DiscoveryNode`] until the directory belongs to a cluster, and then the member of that cluster.
 
-use quorate_raft::RecoveryError;
+use quorate_raft::PersistentStateError;
 use quorate_types::MonoTime;
 
 use super::{ClusterBootstrap, DiscoveryNode, Handover, NodeStatus};
@@ -22,7 +22,7 @@ pub trait MemberConfig {
         status: NodeStatus,
         handover: Handover,
         now: Now,
-    ) -> Result<Self::Member, RecoveryError>;
+    ) -> Result<Self::Member, PersistentStateError>;
 
     /// The metrics of a node that belongs to no cluster yet.
     fn discovery_metrics() -> Option<<Self::Member as Node>::Metrics> {
@@ -44,7 +44,11 @@ impl<C: MemberConfig> BootstrapNode<C> {
     ///
     /// # Errors
     /// As [`MemberConfig::into_member`].
-    pub fn new(config: C, discovery: DiscoveryNode, now: Now) -> Result<Self, RecoveryError> {
+    pub fn new(
+        config: C,
+        discovery: DiscoveryNode,
+        now: Now,
+    ) -> Result<Self, PersistentStateError> {
         let status = discovery.status();
         let Some(bootstrap) = status.bootstrap() else {
             let config = Some(Box::new(config));

@@ -186,7 +186,7 @@ impl DiscoveryNode {
                 let error_code = ErrorCode::NotController;
                 EnvelopeResponse { response_data: None, error_code, ..Default::default() }.into()
             }
-            // The sender repeats the request, and the member has started by then.
+            // The sender retries the request, and the member has started by then.
             _ => return self.connections.close_connection(conn),
         };
         Responder::new(slot, &header).send_response(&response, &mut self.connections);

@@ -1,6 +1,6 @@
 //! Warns about requests from nodes of other clusters.
 //!
-//! Such a node repeats its request many times a second, so each cluster is reported once a minute.
+//! Such a node retries its request many times a second, so each cluster is reported once a minute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

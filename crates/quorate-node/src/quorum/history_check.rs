@@ -2,7 +2,7 @@
 //!
 //! Raft matches logs by offsets and epochs alone (Raft, section 5.3). That is wrong once a majority has
 //! lost its disks, because the new quorum uses the same offsets and epochs for other records. A follower
-//! would acknowledge records that it does not have, and continue its log with those of another history.
+//! would acknowledge records that it does not have, and continue its log with those of a diverged log.
 //!
 //! So the first fetch of each epoch and of each connection waits for a check. Its requests are fetches
 //! without a replica id, which acknowledge nothing and which Kafka's leaders serve too:
@@ -99,7 +99,7 @@ enum Step {
 /// The result of a step.
 enum Outcome {
     Continue(Step),
-    /// Nothing shows that the logs are different histories.
+    /// Nothing shows that the logs have diverged.
     Passed,
     /// A log has changed during the check, or the response is not usable.
     Inconclusive,

@@ -1,4 +1,4 @@
-//! Evidence that the log of this node and that of a leader are two different histories.
+//! Evidence that the log of this node and that of a leader have diverged.
 
 use std::fmt;
 

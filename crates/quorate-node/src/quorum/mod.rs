@@ -7,7 +7,7 @@
 //! - Large responses to observers take turns, so that they need little memory (`response_budget.rs`).
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
-//! - No fetch is sent to a leader before its log is known to be of the same history (`history_check.rs`).
+//! - No fetch is sent to a leader before its log is known not to have diverged (`history_check.rs`).
 //! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
 
 mod conversions;
@@ -37,8 +37,8 @@ use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
 use quorate_protocol::messages::Response;
 use quorate_raft::{
-    Config, DiskOp, DiskSeq, FatalError, IdentityConflict, OutboundId, PersistentState, Raft,
-    RaftBatch, RaftInput, ReadId, RecoveryError, RequestId, Role, UpgradeError,
+    Config, DiskOp, DiskSeq, FatalError, IdentityConflict, OutboundId, PersistentState,
+    PersistentStateError, Raft, RaftBatch, RaftInput, ReadId, RequestId, Role, UpgradeError,
 };
 use quorate_types::{
     Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
@@ -191,7 +191,7 @@ impl Quorum {
         rng: Rng,
         now: Now,
         conn_ids: ConnIdAllocator,
-    ) -> Result<Quorum, RecoveryError> {
+    ) -> Result<Quorum, PersistentStateError> {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();

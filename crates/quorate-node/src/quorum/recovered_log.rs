@@ -50,7 +50,7 @@ use super::{Quorum, QuorumEvent};
 use crate::io::{Address, NodeFailure, Now};
 use crate::recovery::is_replaceable;
 
-/// Kafka's nodes repeat a request after this error, with a backoff and without a log line. It is the error of
+/// Kafka's nodes retry a request after this error, with a backoff and without a log line. It is the error of
 /// the whole response, which then names no epoch.
 const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
 

@@ -10,7 +10,7 @@
 //! 4. [`write_directory`] writes it.
 //!
 //! No record of an old log is ever continued: its node loads the snapshot, which replaces all of its state.
-//! So two histories are not mixed, also on Kafka's brokers, which compare nothing. The quorum decides who gets
+//! So diverged logs are not mixed, also on Kafka's brokers, which compare nothing. The quorum decides who gets
 //! the snapshot (`quorum/recovered_log.rs`).
 
 mod directory;

@@ -174,7 +174,7 @@ impl RecoveryPlan {
         SnapshotHeader {
             last_contained_log_timestamp: self.time,
             quorum: voters.map(|voters| (KRaftVersion::DYNAMIC, voters)),
-            // The followers of a replaced recovery would take the old epochs for another history and
+            // The followers of a replaced recovery would take the old epochs for a diverged log and
             // stop. No log is continued, so there is nothing to compare.
             epochs: Vec::new(),
             recoveries: self.earlier_points.iter().chain([&self.point]).cloned().collect(),

@@ -1,8 +1,8 @@
-//! Elections, commits and recovery.
+//! Elections, commits and restarts.
 
 use std::time::Duration;
 
-use quorate_raft::{DiskSeq, ElectionState, RaftAppendError, RecoveryError, Role, rpc};
+use quorate_raft::{DiskSeq, ElectionState, PersistentStateError, RaftAppendError, Role, rpc};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng};
 
 use crate::cluster::{Cluster, NetworkConditions};
@@ -116,7 +116,7 @@ fn a_missing_vote_is_an_error_and_the_epoch_is_never_below_the_log() {
     state.election = None;
     let log_epoch = Epoch(5);
     let lost = Raft::new(config(), state.clone(), Rng::new(1), MonoTime(0));
-    assert_eq!(lost.err(), Some(RecoveryError::VoteLost { log_epoch }));
+    assert_eq!(lost.err(), Some(PersistentStateError::VoteLost { log_epoch }));
     state.election = Some(election_state(3, Some(1), Some(1)));
     let node = TestNode::with_state(config(), state);
     assert_eq!((node.role(), node.epoch()), (Role::Unattached, 5));
@@ -128,10 +128,10 @@ fn an_invalid_epoch_on_disk_is_an_error() {
     let mut state = disk_with_log(election_state(0, None, None), &[(2, 0), (5, 7)], 9);
     state.election = Some(election_state(epoch.0, Some(1), None));
     let impossible = Raft::new(config(), state, Rng::new(1), MonoTime(0));
-    assert_eq!(impossible.err(), Some(RecoveryError::ImpossibleEpoch { epoch }));
+    assert_eq!(impossible.err(), Some(PersistentStateError::ImpossibleEpoch { epoch }));
     let state = disk_with_log(election_state(5, None, None), &[(2, 0), (epoch.0, 7)], 9);
     let impossible = Raft::new(config(), state, Rng::new(1), MonoTime(0));
-    assert_eq!(impossible.err(), Some(RecoveryError::ImpossibleEpoch { epoch }));
+    assert_eq!(impossible.err(), Some(PersistentStateError::ImpossibleEpoch { epoch }));
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn a_forged_leader_or_endpoint_does_not_hide_the_real_leader() {
 }
 
 #[test]
-fn a_repeated_vote_request_compares_the_log_again() {
+fn a_retried_vote_request_compares_the_log_again() {
     let election = election_state(1, None, None);
     let mut node = TestNode::with_state(config(), disk_with_log(election, &[(1, 0)], 10));
     let far = OffsetAndEpoch::new(1 << 40, 1);
@@ -280,7 +280,7 @@ fn a_repeated_vote_request_compares_the_log_again() {
 }
 
 #[test]
-fn a_repeated_request_for_a_vote_does_not_restart_the_election_timeout() {
+fn a_retried_request_for_a_vote_does_not_restart_the_election_timeout() {
     let mut node = TestNode::new();
     for _ in 0..40 {
         assert!(node.request_vote(1, 2, LONGEST_LOG));

@@ -1,4 +1,4 @@
-//! The clients of a simulated service. They decide like a real [`Client`](crate::Client) when to repeat a request.
+//! The clients of a simulated service. They decide like a real [`Client`](crate::Client) when to retry a request.
 
 use std::fmt;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) struct Operation<State> {
     attempts: RequestAttempts,
     /// The number of the current attempt.
     attempt_id: u64,
-    /// A read that waits until a replica has applied everything before an offset.
+    /// A read that waits until a node has applied everything before an offset.
     pending_read: Option<(NodeId, u64, i64)>,
 }
 
@@ -114,7 +114,7 @@ impl<S: StateMachine> World<'_, S> {
                 let it = &self.operations[operation];
                 if it.outcome.is_none() && it.attempt_id == attempt {
                     let text = it.to_string();
-                    self.note(|| format!("{text} has got no response and is repeated"));
+                    self.note(|| format!("{text} has got no response and is retried"));
                     return self.send_operation(operation);
                 }
                 Ok(())
@@ -133,7 +133,7 @@ impl<S: StateMachine> World<'_, S> {
             Some(request) => {
                 let json = serde_json::to_string(&request).expect("a request can be encoded");
                 let request = Bytes::from(S::encode(&request).expect("a request can be encoded"));
-                (json, request.clone(), ClientRequest::Submit { id, is_repeated: false, request })
+                (json, request.clone(), ClientRequest::Submit { id, is_retry: false, request })
             }
         };
         self.operations.push(Operation {
@@ -151,7 +151,7 @@ impl<S: StateMachine> World<'_, S> {
         self.send_operation(self.operations.len() - 1)
     }
 
-    /// Sends an operation to a random replica.
+    /// Sends an operation to a random node.
     fn send_operation(&mut self, index: usize) -> CheckResult {
         let id = NodeId(1 + self.simulation.rng.index(3) as i32);
         let attempt = self.next_id();
@@ -182,7 +182,7 @@ impl<S: StateMachine> World<'_, S> {
         simulation.send_input(id, pid, NodeInput::Frame { conn, frame })
     }
 
-    /// Handles the responses of the replicas, and completes the reads whose replica has applied enough.
+    /// Handles the responses of the nodes, and completes the reads whose node has applied enough.
     pub(super) fn handle_responses(&mut self) -> Result<(), String> {
         for (id, conn, frame) in std::mem::take(&mut self.simulation.cluster.responses) {
             if let Some(pending) = self.pending_attempts.remove(&conn) {

@@ -1,4 +1,4 @@
-//! The replicas of a service as the processes of a simulation.
+//! The nodes of a service as the processes of a simulation.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -32,16 +32,16 @@ use crate::spec::quorum_config;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{HandlerCall, StateMachine};
 
-/// A replica writes a snapshot after this many bytes of records: several in a run, so that replicas also start
+/// A node writes a snapshot after this many bytes of records: several in a run, so that nodes also start
 /// from snapshots.
 const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 1000;
 
-/// What the replicas share, and what they have reported.
+/// What the nodes share, and what they have reported.
 pub(super) struct ServiceCluster<'a, S: StateMachine> {
     pub(super) new_service: &'a NewService<S>,
     pub(super) peers: Peers,
     pub(super) directory_ids: BTreeMap<NodeId, DirectoryId>,
-    /// The committed state of each replica's current or last process.
+    /// The committed state of each node's current or last process.
     pub(super) committed_states: BTreeMap<NodeId, watch::Receiver<CommittedState<S>>>,
     /// Responses to clients, which are not in the simulated network.
     pub(super) responses: Vec<(NodeId, ConnId, Bytes)>,

@@ -1,7 +1,7 @@
 //! Tests a service in a simulated cluster with faults.
 //!
-//! A run has three replicas, three clients, and random faults: crashes, power failures that lose unsynced
-//! data, blocked and slow networks, hanging and emptied disks, and clocks that jump. The replicas begin with empty
+//! A run has three nodes, three clients, and random faults: crashes, power failures that lose unsynced
+//! data, blocked and slow networks, hanging and emptied disks, and clocks that jump. The nodes begin with empty
 //! directories and run the same code as in production, in virtual time,
 //! so a run takes milliseconds and a seed always leads to the same run.
 //!
@@ -9,10 +9,10 @@
 //! - There is one order of the requests that explains every response (linearizability): each response is the
 //!   one that [`StateMachine::handle`] returns for the state at its place in the log, and a request comes
 //!   after all requests that were acknowledged before it was sent.
-//! - A request that was repeated took effect once.
+//! - A request that was retried took effect once.
 //! - Every [`read`](crate::Service::read) returned the state at its place in the log, with all changes that
 //!   were acknowledged before.
-//! - After the faults all requests get a response, and all replicas are voters and have the same state.
+//! - After the faults all requests get a response, and all nodes are voters and have the same state.
 //! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every change and every tick.
 //! - The [`snapshot`](StateMachine::snapshot) of the state after every change leads to an equal state.
 //! - What must hold [`eventually`](Simulation::eventually) did so in time.
@@ -125,7 +125,7 @@ impl std::error::Error for Failure {}
 #[derive(Debug, Clone, Copy)]
 struct Fault {
     kind: FaultKind,
-    /// The replica, from 1 to 3.
+    /// The node, from 1 to 3.
     replica: i32,
     duration: Duration,
 }
@@ -136,17 +136,17 @@ enum FaultKind {
     Kill,
     /// The machine loses power, and its disk what was not synced.
     PowerFailure,
-    /// The network delivers nothing to and from the replica.
+    /// The network delivers nothing to and from the node.
     Isolate,
-    /// The network delivers nothing from the replica.
+    /// The network delivers nothing from the node.
     BlockSending,
     /// The network is ten times as slow.
     SlowNetwork,
-    /// No write of the replica ends.
+    /// No write of the node ends.
     HangingDisk,
-    /// The replica is killed, and starts again with an empty directory.
+    /// The node is killed, and starts again with an empty directory.
     EmptiedDisk,
-    /// The clock of the replica jumps by up to a minute. It stays there.
+    /// The clock of the node jumps by up to a minute. It stays there.
     ClockJump,
 }
 
@@ -197,7 +197,7 @@ impl<S: StateMachine> SimulationBuilder<S> {
 }
 
 impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
-    /// A simulation of the service that `new_service` creates for each replica.
+    /// A simulation of the service that `new_service` creates for each node.
     pub fn of(new_service: impl Fn() -> S + 'static) -> SimulationBuilder<S> {
         SimulationBuilder(Box::new(new_service))
     }
@@ -216,7 +216,7 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     /// Adds a condition that the committed state must reach without further requests, for example that all leases
     /// have expired. The run fails if it does not return `Ok` once `within` this virtual time.
     ///
-    /// The time begins when all requests and faults have ended and the replicas have recovered. All clocks are then
+    /// The time begins when all requests and faults have ended and the nodes have recovered. All clocks are then
     /// set to the one that was furthest ahead, so `within` need not allow for clocks that have jumped.
     #[must_use]
     pub fn eventually(

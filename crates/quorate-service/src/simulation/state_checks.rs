@@ -16,7 +16,7 @@ use crate::state_machine::{HandlerCall, StateMachine};
 /// How often a condition is checked that must hold eventually.
 const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// At the end of a run a replica may miss what was handled within this time, because ticks never end.
+/// At the end of a run a node may miss what was handled within this time, because ticks never end.
 const REPLICA_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Checks the snapshot and the invariants after each committed change and each tick, in the order of the log.
@@ -54,7 +54,7 @@ fn check_step<S: StateMachine<State: PartialEq + Debug>>(
     has_records: bool,
     invariants: &[Invariant<S>],
 ) -> Result<(), String> {
-    // Replicas load only a few snapshots in a run, and later changes can hide what those have lost.
+    // Nodes load only a few snapshots in a run, and later changes can hide what those have lost.
     if has_records {
         let loaded = catch_panic(|| reload_snapshot::<S>(step.after))
             .map_err(|panic| format!("a snapshot fails: {panic}"))?;
@@ -75,7 +75,7 @@ fn run_check(check: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<(), B
     catch_panic(check)?
 }
 
-/// Checks that every replica has caught up, and has the state of the log.
+/// Checks that every node has caught up, and has the state of the log.
 pub(super) fn check_replicas<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
@@ -98,7 +98,7 @@ pub(super) fn check_replicas<S: StateMachine<State: PartialEq + Debug>>(
 }
 
 impl<S: StateMachine> World<'_, S> {
-    /// The newest state that a replica knows to be committed.
+    /// The newest state that a node knows to be committed.
     pub(super) fn committed_state(&self) -> S::State {
         let states = self
             .simulation

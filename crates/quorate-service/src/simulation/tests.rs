@@ -1,4 +1,4 @@
-//! The bounds of a replica under faults: its memory, and the time for which it remembers requests.
+//! The bounds of a node under faults: its memory, and the time for which it remembers requests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl AsRef<[u8]> for CountedFrame {
     }
 }
 
-/// Three replicas, to which a test sends each request on a connection of its own.
+/// Three nodes, to which a test sends each request on a connection of its own.
 struct Cluster<'a> {
     world: World<'a, Zeros>,
     frames: Arc<()>,
@@ -142,7 +142,7 @@ impl Cluster<'_> {
         let id = self.world.last_id;
         let request = [Zeros::encode(&work).unwrap(), vec![0; padding]].concat().into();
         let request =
-            ClientRequest::Submit { id: ServiceRequestId(id.into()), is_repeated: false, request };
+            ClientRequest::Submit { id: ServiceRequestId(id.into()), is_retry: false, request };
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
         let bytes =
             Request::Envelope(request_envelope(request.encode())).to_frame(&header).unwrap();
@@ -165,7 +165,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// The number of requests that the replicas still have in memory as they were received.
+    /// The number of requests that the nodes still have in memory as they were received.
     fn frame_count(&self) -> usize {
         Arc::strong_count(&self.frames) - 1
     }
@@ -184,7 +184,7 @@ impl Cluster<'_> {
         responses.map(decode).collect()
     }
 
-    /// Completes a request, and returns the time from which the replicas count its minute.
+    /// Completes a request, and returns the time from which the nodes count its minute.
     fn complete_request(&mut self) -> i64 {
         let (leader, _) = self.roles();
         self.send(leader, Work::Append(1), 0);

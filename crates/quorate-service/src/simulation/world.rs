@@ -1,4 +1,4 @@
-//! Three replicas and three clients in virtual time.
+//! Three nodes and three clients in virtual time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -126,7 +126,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         spec
     }
 
-    /// Whether every replica knows a committed voter set with the current directories of all.
+    /// Whether every node knows a committed voter set with the current directories of all.
     fn are_all_voters(&self) -> bool {
         let directories = &self.simulation.cluster.directory_ids;
         self.simulation.machines.values().all(|machine| {
@@ -141,7 +141,7 @@ impl<'a, S: StateMachine> World<'a, S> {
     }
 
     fn empty_disk(&mut self, id: NodeId) -> Result<(), InvariantViolation> {
-        // Three replicas survive the loss of one disk at a time.
+        // Three nodes survive the loss of one disk at a time.
         if self.has_emptied_disk && !self.are_all_voters() {
             self.note(|| "it is only killed: another lost disk is not replaced yet".to_owned());
             self.simulation.crash(id, CrashKind::Killed);

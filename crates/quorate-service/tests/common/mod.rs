@@ -56,7 +56,7 @@ impl StateMachine for Words {
     }
 }
 
-/// A port that is free, and stays so while its replica is stopped: the system uses higher ones for connections.
+/// A port that is free, and stays so while its node is stopped: the system uses higher ones for connections.
 pub fn free_port() -> u16 {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id() % 100 * 100;
@@ -73,7 +73,7 @@ pub fn peers(ids: impl IntoIterator<Item = i32>) -> Peers {
     peers.join(",").parse().unwrap()
 }
 
-/// Starts a replica. A single one without a directory bootstraps the service.
+/// Starts a node. A single one without a directory bootstraps the service.
 pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Service<Words> {
     let directory = directory.path().join(id.to_string());
     let is_standalone = !directory.exists() && !peers.to_string().contains(',');
@@ -82,7 +82,7 @@ pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Servi
     spec.with_start_mode(mode).start().await.unwrap()
 }
 
-/// Bootstraps a service whose only replica has the id 1, and stops it.
+/// Bootstraps a service whose only node has the id 1, and stops it.
 pub async fn bootstrap_alone<S: StateMachine>(state_machine: S, peers: &Peers, directory: &Path) {
     let spec = ServiceSpec::new(state_machine, NodeId(1), directory, peers);
     let replica = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();

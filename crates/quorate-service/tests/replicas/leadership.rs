@@ -1,4 +1,4 @@
-//! A replica tells in which epoch it leads, and that epoch fences the work of earlier leaders.
+//! A node tells in which epoch it leads, and that epoch fences the work of earlier leaders.
 
 use quorate_service::prelude::*;
 use tempfile::TempDir;
@@ -10,7 +10,7 @@ use crate::notes::{Notes, Request, add, start_notes, start_three};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The index of the first replica that leads, and its epoch.
+/// The index of the first node that leads, and its epoch.
 async fn wait_for_leader(replicas: &[Service<Notes>]) -> (usize, i32) {
     let mut waiting = JoinSet::new();
     for (index, leadership) in replicas.iter().map(Service::leadership).enumerate() {
@@ -60,7 +60,7 @@ async fn a_leader_that_is_cut_off_loses_its_epoch_and_its_late_work_is_fenced() 
     timeout(TIMEOUT, leadership.lost(old_epoch)).await.expect("the leader resigns");
     assert_eq!(leadership.epoch(), None);
 
-    // Whichever replica leads next, the old epoch is over, also for a caller that has missed the change.
+    // Whichever node leads next, the old epoch is over, also for a caller that has missed the change.
     let other_id = (index as i32 + 1) % 3 + 1;
     let replicas = [leader, start_notes(&directory, other_id, &peers).await];
     let (_, epoch) = wait_for_leader(&replicas).await;

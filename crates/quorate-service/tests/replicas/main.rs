@@ -1,4 +1,4 @@
-//! Three replicas in one process, on real sockets and files.
+//! Three nodes in one process, on real sockets and files.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use common::{Response, Words, peers, read_words, start_replica};
 
-/// The id of the leader, from the metrics of a replica.
+/// The id of the leader, from the metrics of a node.
 async fn wait_for_leader(replica: &Service<Words>) -> i32 {
     for _ in 0..500 {
         let metrics = replica.metrics().await.unwrap();
@@ -60,7 +60,7 @@ async fn every_replica_accepts_requests_and_reads_what_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_request_takes_effect_once_also_at_the_next_leader() {
+async fn a_retried_request_takes_effect_once_also_at_the_next_leader() {
     let directory = TempDir::new().unwrap();
     let peers = peers(1..=3);
     let mut replicas = Vec::new();
@@ -92,7 +92,7 @@ async fn the_state_survives_a_crash_of_all_replicas() {
         let before: Vec<String> = (0..round).map(|round| format!("round {round}")).collect();
         assert_eq!(read_words(&replicas[round]).await, before);
         replicas[round].submit(format!("round {round}")).await.unwrap();
-        // Dropping a replica writes nothing.
+        // Dropping a node writes nothing.
         drop(replicas);
     }
 }
@@ -174,7 +174,7 @@ async fn a_new_replica_joins_and_replaces_one_that_is_gone() {
     fourth.remove_voter(NodeId(1)).await.unwrap();
     wait_for_voters("3").await;
     replicas.remove(0).shutdown().await.unwrap();
-    // Replicas 3 and 4 are a majority of 2, 3 and 4.
+    // Nodes 3 and 4 are a majority of 2, 3 and 4.
     fourth.submit("after".into()).await.unwrap();
     assert_eq!(read_words(&fourth).await, ["before", "after"]);
 }
@@ -192,7 +192,7 @@ async fn a_removal_that_would_cost_the_quorum_is_rejected() {
         assert_eq!(read_words(replica).await, ["before"]);
     }
 
-    // Each remaining replica tries to remove the other, so one request is forwarded.
+    // Each remaining node tries to remove the other, so one request is forwarded.
     drop(replicas.pop());
     for (replica, other) in replicas.iter().zip([2, 1]) {
         let result = replica.remove_voter(NodeId(other)).await;

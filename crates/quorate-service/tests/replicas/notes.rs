@@ -14,7 +14,7 @@ pub const INVALID: &str = "invalid";
 #[derive(Default)]
 pub struct NoteList {
     pub notes: Vec<String>,
-    /// How often the state of this replica was cloned.
+    /// How often the state of this node was cloned.
     pub clone_count: Arc<AtomicUsize>,
 }
 

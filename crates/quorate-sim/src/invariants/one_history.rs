@@ -101,7 +101,7 @@ impl OneHistory {
 
     fn append(&mut self, id: NodeId, bytes: &Bytes) -> CheckResult {
         let spliced = |problem: String| {
-            InvariantViolation::new("no log mixes two histories", format!("{id}: {problem}"))
+            InvariantViolation::new("diverged logs are never mixed", format!("{id}: {problem}"))
         };
         let batch = BatchView::new(bytes.clone()).map_err(|error| spliced(error.to_string()))?;
         let (base, previous) = (batch.base_offset(), self.path(id).log_end);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     /// Nodes 1 and 2 have each led an epoch 1.
-    fn two_histories() -> OneHistory {
+    fn diverged_logs() -> OneHistory {
         let mut invariant = OneHistory::default();
         for (node, value) in [(1, "alice"), (2, "bob")] {
             let batches = vec![leader_change(0, 1, node), data(1, 1, value)];
@@ -197,16 +197,16 @@ mod tests {
     }
 
     #[test]
-    fn continuing_a_log_with_an_epoch_of_another_history_is_a_violation() {
-        let mut invariant = two_histories();
+    fn continuing_a_log_with_an_epoch_of_a_diverged_log_is_a_violation() {
+        let mut invariant = diverged_logs();
         let append = || DiskWrite::Append { batches: vec![leader_change(2, 2, 2)] };
         assert!(write(&mut invariant, 2, append()).is_ok());
         assert!(write(&mut invariant, 1, append()).is_err());
     }
 
     #[test]
-    fn continuing_a_log_within_an_epoch_of_another_history_is_a_violation() {
-        let mut invariant = two_histories();
+    fn continuing_a_log_within_an_epoch_of_a_diverged_log_is_a_violation() {
+        let mut invariant = diverged_logs();
         let append = || DiskWrite::Append { batches: vec![data(2, 1, "more")] };
         assert!(write(&mut invariant, 2, append()).is_ok());
 
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn truncating_a_record_that_is_known_to_be_committed_is_a_violation() {
-        let mut invariant = two_histories();
+        let mut invariant = diverged_logs();
         assert!(write(&mut invariant, 1, DiskWrite::Truncate { end: Offset(1) }).is_ok());
         assert!(write(&mut invariant, 1, DiskWrite::Truncate { end: Offset(0) }).is_err());
     }

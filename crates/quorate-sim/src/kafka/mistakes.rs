@@ -1,7 +1,7 @@
-//! Mistakes of operators as faults: emptied disks, old copies of directories, swapped addresses, and
+//! Operator errors as faults: emptied disks, old copies of directories, swapped addresses, and
 //! removals of voters.
 //!
-//! | Mistake | Raft | Checked |
+//! | Operator error | Raft | Checked |
 //! |---|---|---|
 //! | one dynamic voter gets an empty disk and a new directory id | tolerates it | all invariants |
 //! | a broker gets an empty disk or an old copy | tolerates it | all invariants |
@@ -11,7 +11,7 @@
 //! | a majority is formatted again | is exceeded | one history |
 //! | controllers are started from old copies | is exceeded | one history |
 //!
-//! "One history" means: no log mixes two histories, no node gives up a record that it knows to be
+//! "One history" means: diverged logs are never mixed, no node gives up a record that it knows to be
 //! committed, and a node whose leader lacks such a record stops and says why.
 
 use std::collections::BTreeMap;
@@ -188,7 +188,7 @@ impl Simulation<KafkaCluster> {
 
     /// Runs for some time without faults. A node that follows a leader all that time must be of the
     /// leader's history, since it would have stopped otherwise.
-    pub(super) fn check_no_node_follows_another_history(&mut self, time: Duration) -> CheckResult {
+    pub(super) fn check_no_node_follows_diverged_log(&mut self, time: Duration) -> CheckResult {
         // Nodes that have found a conflict are not restarted, so that the others can settle.
         self.run_for(time)?;
         let before: Vec<_> = self.replicas().into_iter().map(|id| self.leader_of(id)).collect();

@@ -147,7 +147,7 @@ fn inject_faults_and_recover(
     // Without a majority or after a loss the cluster does not have to recover.
     let settle_time = simulation.cluster.spec.fetch_timeout * 8;
     if simulation.invariants.is_raft_exceeded() {
-        return simulation.check_no_node_follows_another_history(settle_time);
+        return simulation.check_no_node_follows_diverged_log(settle_time);
     }
     let has_lost_majority = simulation.has_emptied_disk_cost_the_majority();
     let timeout = if has_lost_majority { settle_time } else { RECOVERY_TIMEOUT };

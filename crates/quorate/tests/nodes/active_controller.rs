@@ -68,7 +68,7 @@ fn reaches_active_controller(client: &Client) -> Result<bool, ClientError> {
     Ok(response.error_code == ErrorCode::StaleBrokerEpoch)
 }
 
-/// Repeats the request while the controllers elect a leader or are too busy for a probe.
+/// Retries the request while the controllers elect a leader or are too busy for a probe.
 fn assert_reaches_active_controller(client: &Client) {
     let is_reached = eventually(|| matches!(reaches_active_controller(client), Ok(true)));
     assert!(is_reached, "{:?}", reaches_active_controller(client));
@@ -164,7 +164,7 @@ fn a_frozen_controller_is_left_before_and_after_it_was_used() {
 }
 
 #[test]
-fn a_slow_request_to_a_live_controller_is_not_repeated() {
+fn a_slow_request_to_a_live_controller_is_not_retried() {
     let (_cluster, nodes) = start_restricted_controllers(1);
     let (proxy, through_proxy) = Proxy::start(nodes[0].1.parse().unwrap());
     let client = connect_client(&[through_proxy, proxy.listen(nodes[0].1.parse().unwrap())]);

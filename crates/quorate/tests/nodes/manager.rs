@@ -1,4 +1,4 @@
-//! The client of a user's manager finds the active controller, logs in, and outlasts fail-overs.
+//! The client of a user's manager finds the active controller, logs in, and outlasts failovers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -112,7 +112,7 @@ fn start(program: &str, directory: &Path, id: u8, ports: &[u16]) -> Result<Broke
     Ok(Broker(Command::new(program).arg(properties).stdout(log).spawn()?))
 }
 
-/// Repeats a request until `accept` returns a value for its response.
+/// Retries a request until `accept` returns a value for its response.
 fn send_until<R: ApiRequest, T>(
     port: u16,
     request: &R,

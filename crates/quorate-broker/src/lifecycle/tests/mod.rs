@@ -474,7 +474,7 @@ fn a_registered_broker_that_finds_a_manager_registers_again_once() {
 }
 
 #[test]
-fn a_pending_registration_without_tables_is_repeated_at_once() {
+fn a_pending_registration_without_tables_is_retry_at_once() {
     for error in [ErrorCode::None, ErrorCode::UnsupportedVersion] {
         let mut test = TestBroker::new();
         test.handle_input(0, LifecycleInput::Start);
@@ -502,7 +502,7 @@ fn unsupported_features_are_reported_from_the_second_rejection_on() {
 }
 
 #[test]
-fn a_broker_with_a_short_interval_repeats_a_heartbeat_as_soon_as_it_times_out() {
+fn a_broker_with_a_short_interval_retries_a_heartbeat_as_soon_as_it_times_out() {
     for is_reported_by_driver in [false, true] {
         let mut test = TestBroker::running();
         test.broker.config.heartbeat_interval = Duration::from_millis(500);

@@ -132,7 +132,7 @@ fn a_proposed_member_holds_the_high_watermark_until_the_metadata_tells() {
     leader.fetch(2, 5);
     assert_eq!(leader.high_watermark(), 0);
 
-    // The repeated request has an old partition epoch.
+    // The retried request has an old partition epoch.
     leader.respond(Err(ErrorCode::InvalidUpdateVersion));
     assert_eq!(leader.high_watermark(), 0);
     leader.change_metadata(|log| log.change_partition(1, 0, &[1, 2, 3], None));

@@ -415,7 +415,7 @@ pub fn send_to_controller<R: ApiRequest>(
     request: &R,
     error: impl Fn(&R::Response) -> ErrorCode,
 ) -> anyhow::Result<R::Response> {
-    client.repeat_until_success(|client| {
+    client.retry_until_success(|client| {
         let controller = client.metadata()?.controller;
         let unknown = || RemoteError::Retriable(anyhow!("there is no active controller"));
         let response = client.send_to(controller.ok_or_else(unknown)?, request)?;

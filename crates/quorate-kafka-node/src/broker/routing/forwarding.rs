@@ -21,7 +21,7 @@ use super::local_requests::unsupported;
 use super::{ClientRequest, RequestRouter, SessionError};
 use crate::controller::authorization::error_response;
 
-/// The maximum number of topics that are being created automatically. Clients repeat their Metadata requests, so the
+/// The maximum number of topics that are being created automatically. Clients retry their Metadata requests, so the
 /// others are created later.
 const CREATING_TOPICS_MAX: usize = 1000;
 

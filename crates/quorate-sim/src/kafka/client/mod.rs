@@ -1,7 +1,7 @@
 //! A client that changes topics one after the other, through brokers or directly at controllers.
 //!
 //! Each topic is changed by one client, which has one pending change at a time, so the client knows
-//! the expected state. If it gets no response it often repeats the request at another node, and
+//! the expected state. If it gets no response it often retries the request at another node, and
 //! then both requests may be executed.
 
 mod metadata_view;
@@ -67,7 +67,7 @@ struct OwnedTopic {
     partitions: i32,
 }
 
-/// A request that is not a topic change, and is not repeated.
+/// A request that is not a topic change, and is not retried.
 #[derive(Debug, Clone, Copy)]
 enum SideRequest {
     /// Metadata of that broker.
@@ -103,7 +103,7 @@ pub struct Client {
     /// Whether it only creates topics until one is acknowledged.
     must_create: bool,
     pause: (Duration, Duration),
-    /// The pause before a request is repeated, and between two attempts to create the first topic.
+    /// The pause before a request is retried, and between two attempts to create the first topic.
     retry_pause: (Duration, Duration),
     /// The request timeout.
     timeout: Duration,

@@ -20,7 +20,7 @@ const IN_FLIGHT_COUNTS: [usize; 6] = [1, 1, 1, 1, 2, 3];
 /// How long a producer waits for its responses before it sends the batches again.
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// A producer. It sends a few batches at once, and repeats each until it is acknowledged.
+/// A producer. It sends a few batches at once, and retries each until it is acknowledged.
 pub(super) struct Producer {
     partition: PartitionId,
     /// The sequence of the next new batch.
@@ -118,7 +118,7 @@ impl<R: Replication> DataSimulation<R> {
         let (producer, turn) = (index, turn + 1);
         self.schedule(PRODUCE_TIMEOUT, DataEvent::SendProduce { producer, turn });
 
-        // A late request arrives after its repetition. The batches behind it arrive first, with a gap.
+        // A late request arrives after its retry. The batches behind it arrive first, with a gap.
         let mut in_order = Duration::ZERO;
         for batch in batches {
             in_order += self.latency();

@@ -79,10 +79,10 @@ impl<R: Replication> DataSimulation<R> {
             InvariantViolation::new("requests to the manager can be encoded", error.to_string())
         })?;
 
-        // The repetition arrives after other requests, perhaps at another controller.
+        // The retry arrives after other requests, perhaps at another controller.
         if self.nodes.rng.one_in(4) {
             let delay = self.pause() * 8;
-            self.schedule(delay, DataEvent::RepeatManagerCall(message.clone()));
+            self.schedule(delay, DataEvent::RetryManagerCall(message.clone()));
         }
         let pause = self.pause() * 4;
         self.schedule(pause, DataEvent::CallManager);

@@ -56,7 +56,7 @@ pub(super) enum DataEvent {
     Consume,
     CheckLogs,
     CallManager,
-    RepeatManagerCall(CallManagerRequest),
+    RetryManagerCall(CallManagerRequest),
 }
 
 pub(super) struct DataSimulation<R: Replication> {
@@ -183,7 +183,7 @@ impl<R: Replication> DataSimulation<R> {
             }
             DataEvent::Consume => return self.consume(),
             DataEvent::CallManager => return self.call_manager(),
-            DataEvent::RepeatManagerCall(message) => return self.send_to_controller(message),
+            DataEvent::RetryManagerCall(message) => return self.send_to_controller(message),
             DataEvent::CheckLogs => {
                 self.schedule(CHECK_INTERVAL, DataEvent::CheckLogs);
                 return self.check_all_logs();

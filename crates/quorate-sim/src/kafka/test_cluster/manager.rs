@@ -10,7 +10,7 @@ use quorate_types::{ErrorCode, NodeId};
 use super::TestCluster;
 use crate::kafka::process::KafkaProcess;
 
-/// How long a request is repeated, as by a real client.
+/// How long a request is retried, as by a real client.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause between two attempts.
@@ -25,7 +25,7 @@ impl TestCluster {
         }
     }
 
-    /// Sends a request to the manager of the active controller. Like a real client, it repeats the request for up to
+    /// Sends a request to the manager of the active controller. Like a real client, it retries the request for up to
     /// 30 s while there is no response or a transient error.
     ///
     /// # Errors

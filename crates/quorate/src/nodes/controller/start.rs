@@ -26,7 +26,7 @@ use quorate_node::startup::{conflicting_directory_id, initial_raft_state};
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::controller_registration::Listener;
 use quorate_protocol::messages::{ApiKey, ApiVersionsResponse};
-use quorate_raft::{Config, DiskReplacement, PersistentState, RecoveryError};
+use quorate_raft::{Config, DiskReplacement, PersistentState, PersistentStateError};
 use quorate_runtime::{
     BATCH_CACHE_BYTES, BootstrapDirectory, Clock, DirectoryError, ListenerSocket,
     LoadedCertificates, LogDirectory, RuntimeConfig, SocketOptions, Sockets, StartError,
@@ -360,7 +360,7 @@ impl ControllerParts {
         mut self,
         handover: Handover,
         now: Now,
-    ) -> Result<ControllerNode, RecoveryError> {
+    ) -> Result<ControllerNode, PersistentStateError> {
         self.settings.cluster_id.clone_from(&self.quorum.cluster_id);
         self.cluster_id.get_or_init(|| self.quorum.cluster_id.clone());
 
@@ -388,7 +388,7 @@ impl MemberConfig for ControllerParts {
         status: NodeStatus,
         handover: Handover,
         now: Now,
-    ) -> Result<ControllerNode, RecoveryError> {
+    ) -> Result<ControllerNode, PersistentStateError> {
         let (listener, can_be_joined) = (self.quorum.listener.clone(), self.can_be_joined);
         self.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
         bootstrap.add_initial_voters(status.key(), &listener, &mut self.state);

@@ -21,7 +21,7 @@ pub struct ElectionState {
     pub voted: Option<ReplicaKey>,
 }
 
-/// The log and its snapshots after recovery. All of it is durable.
+/// The log and its snapshots after log recovery. All of it is durable.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogSummary {
     /// The first offset of the log.
@@ -38,7 +38,7 @@ pub struct LogSummary {
     /// formatting a dynamic quorum creates.
     pub control_records: Vec<(Offset, ControlRecord)>,
     /// The snapshots with their sizes in bytes, without `0-0`, which is never served. A snapshot
-    /// beyond the end of the log is refused: recovery has to reset the log to it first.
+    /// beyond the end of the log is refused: log recovery has to reset the log to it first.
     pub snapshots: BTreeMap<OffsetAndEpoch, u64>,
 }
 
@@ -57,7 +57,7 @@ pub struct PersistentState {
 /// The reason why a node cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RecoveryError {
+pub enum PersistentStateError {
     /// The log of a controller has records, but its `quorum-state` is missing. The controller may
     /// have voted in any epoch, so it must not vote again with this directory id.
     #[error(
@@ -109,9 +109,9 @@ impl LogSummary {
 
     /// Checks that the ends, epochs and snapshots are consistent. They come from a disk, so a
     /// contradiction is an error and not a failed assertion.
-    pub(crate) fn check_consistency(&self) -> Result<(), RecoveryError> {
+    pub(crate) fn check_consistency(&self) -> Result<(), PersistentStateError> {
         if self.end < self.start || self.start < Offset::ZERO {
-            return Err(RecoveryError::Inconsistent { at: self.end });
+            return Err(PersistentStateError::Inconsistent { at: self.end });
         }
 
         // Logs are compared by a binary search in the epochs.
@@ -120,18 +120,18 @@ impl LogSummary {
         });
         let is_last_inside = self.epochs.last().is_none_or(|(_, start)| *start < self.end);
         if !are_ascending || !is_last_inside {
-            return Err(RecoveryError::Inconsistent { at: self.end });
+            return Err(PersistentStateError::Inconsistent { at: self.end });
         }
 
         // A snapshot counts as committed, and the high watermark must not be beyond the log.
         if let Some(ahead) = self.snapshots.keys().find(|id| id.offset > self.end) {
-            return Err(RecoveryError::Inconsistent { at: ahead.offset });
+            return Err(PersistentStateError::Inconsistent { at: ahead.offset });
         }
 
         // Without a snapshot, the state that the deleted records have built is lost.
         let is_start_covered = self.snapshots.keys().any(|id| id.offset >= self.start);
         if self.start > Offset::ZERO && !is_start_covered {
-            return Err(RecoveryError::Uncovered { start: self.start });
+            return Err(PersistentStateError::Uncovered { start: self.start });
         }
         Ok(())
     }
