@@ -167,6 +167,8 @@ mod pages {
     struct ProjectReadme;
     #[doc = include_str!("../../../docs/placement.md")]
     struct Placement;
+    #[doc = include_str!("../../../docs/authorizer.md")]
+    struct OwnAuthorizer;
     #[doc = include_str!("../../../docs/controller.md")]
     struct OwnController;
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{ArgAction, Args};
 use quorate::kafka::Plugins;
-use quorate::settings::{Settings, SettingsError, read_authorizer_config};
+use quorate::settings::{Settings, SettingsError};
 use quorate::{ControllerSpec, RunningNode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
@@ -170,9 +170,6 @@ fn controller_spec(
     let mut spec = ControllerSpec::from_settings(settings)?;
     spec.limits.max_accepted_connections = file_descriptors::raise_descriptor_limit();
     spec.settings.loggers = Some(log.loggers.clone());
-    if plugins.authorizer().is_some() {
-        spec = spec.with_authorizer_config(read_authorizer_config(settings)?);
-    }
 
     if let Some(server) = spec.http_server() {
         let process = ProcessMetrics::started_now();

@@ -274,11 +274,13 @@ fn a_static_quorum_starts() {
     let status = cluster.status();
     assert_eq!(status["voters"].as_array().unwrap().len(), 3);
 
-    // Kafka's tools do not get the directories of static voters, but ours do.
-    for (id, voter) in (1..).zip(status["voters"].as_array().unwrap()) {
+    // Kafka's tools do not get the directories of static voters. Ours do, once the voters have reported them.
+    let has_directory = |(id, voter): (i32, &Value)| {
         let meta = fs::read_to_string(cluster.path().join(format!("data-{id}/meta.properties")));
-        assert!(meta.unwrap().contains(voter["directoryId"].as_str().unwrap()), "{status}");
-    }
+        voter["directoryId"].as_str().is_some_and(|directory| meta.unwrap().contains(directory))
+    };
+    let has_all = || (1..).zip(cluster.status()["voters"].as_array().unwrap()).all(has_directory);
+    assert!(wait_until(has_all), "{}", cluster.status());
 
     let segment = cluster.path().join("data-1/__cluster_metadata-0/00000000000000000000.log");
     for id in 1..=3 {

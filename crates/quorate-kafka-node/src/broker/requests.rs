@@ -219,7 +219,7 @@ impl BrokerNode {
     /// Turns the denials of all sessions into events.
     pub(super) fn report_denials(&mut self, now: MonoTime) {
         let plugin = self.clients.router.config.authorizer_plugin.as_ref();
-        if let Some(fault) = plugin.and_then(|plugin| plugin.take_fault()) {
+        if let Some(fault) = plugin.and_then(|plugin| plugin.take_fault(now)) {
             self.events.push_back(NodeEvent::Fault(fault).into());
         }
 

@@ -15,7 +15,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::ConnId;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, MonoTime};
 
 use super::ControllerNode;
 use super::node_permissions::NodePermission;
@@ -81,8 +81,8 @@ impl ControllerNode {
     }
 
     /// Reports a panic of the user's authorizer. The client has seen only a denial.
-    pub(super) fn report_authorizer_fault(&mut self) {
-        if let Some(fault) = self.config().plugins.authorizer().and_then(|it| it.take_fault()) {
+    pub(super) fn report_authorizer_fault(&mut self, now: MonoTime) {
+        if let Some(fault) = self.config().plugins.authorizer().and_then(|it| it.take_fault(now)) {
             self.push_event(NodeEvent::Fault(fault));
         }
     }

@@ -95,6 +95,8 @@ pub struct ControllerNode {
     kraft_version_upgrades: KRaftVersionUpgrades,
     audits: PendingAudits,
     rejection_quota: RejectionQuota,
+    /// Until then, a principal that cannot be decoded is not reported again.
+    next_principal_warning: MonoTime,
     /// The pending command that finalizes the feature for users' tables.
     tables_upgrade: Option<CommandId>,
     /// The last id of a request to the quorum or the engine.
@@ -172,6 +174,7 @@ impl ControllerNode {
             kraft_version_upgrades: KRaftVersionUpgrades::default(),
             audits: PendingAudits::default(),
             rejection_quota: RejectionQuota::default(),
+            next_principal_warning: MonoTime::ZERO,
             tables_upgrade: None,
             last_request_id: 0,
             published_image: MetadataImage::default(),
@@ -485,7 +488,7 @@ impl Node for ControllerNode {
         self.run_health_scans(now);
         self.send_due_registration(now);
         self.detect_split_brain(now);
-        self.report_authorizer_fault();
+        self.report_authorizer_fault(now.mono);
 
         self.connections.drain_outputs(&mut self.outputs);
         self.replica.quorum.drain_outputs(&mut self.outputs);

@@ -2,6 +2,7 @@
 //! (`ControllerNode::dispatch_request`).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::cache::{FORWARDABLE_API_KEYS, unsupported_version_response};
@@ -179,7 +180,7 @@ impl ControllerNode {
             }
             Err(error) => {
                 if error.code == ErrorCode::PrincipalDeserializationFailure {
-                    self.report_undecodable_principal(&forwarder);
+                    self.report_undecodable_principal(now, &forwarder);
                 }
                 reject(self, error);
             }
@@ -187,7 +188,13 @@ impl ControllerNode {
     }
 
     /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause in this log.
-    fn report_undecodable_principal(&mut self, broker: &Caller) {
+    fn report_undecodable_principal(&mut self, now: Now, broker: &Caller) {
+        // Every request of such a broker fails in this way.
+        if now.mono < self.next_principal_warning {
+            return;
+        }
+        self.next_principal_warning = now.mono + Duration::from_secs(10);
+
         self.push_event(NodeEvent::Warning(format!(
             "a request that the broker at {} has forwarded fails, because its principal cannot be decoded; remove \
              principal.builder.class on that broker, or let that class serialize principals as \

@@ -455,7 +455,8 @@ fn an_invalid_envelope_gets_an_error_code() {
         KafkaEvent::Node(NodeEvent::Warning(text)) => text.contains("principal.builder.class"),
         _ => false,
     };
-    assert_eq!(cluster.events(active).iter().filter(names_the_setting).count(), 2);
+    let warnings = cluster.events(active).iter().filter(names_the_setting);
+    assert_eq!(warnings.count(), 1, "the second one is suppressed");
 }
 
 #[test]

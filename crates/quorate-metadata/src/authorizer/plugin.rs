@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use quorate_types::{Panic, catch_panic};
+use quorate_types::{MonoTime, Panic, catch_panic};
 
 use crate::{AclOperation, MetadataImage, ResourceType};
 
@@ -69,35 +70,45 @@ pub enum AuthorizationResult {
 #[derive(Clone)]
 pub struct AuthorizerPlugin {
     authorizer: Arc<dyn Authorizer>,
-    /// Only the latest panic is kept, so that a flood of requests fills no queue.
-    unreported_panic: Arc<Mutex<Option<Panic>>>,
+    panics: Arc<Mutex<Panics>>,
+}
+
+/// Any client may be able to cause panics. So only the latest one is kept, and few are reported.
+#[derive(Default)]
+struct Panics {
+    unreported: Option<Panic>,
+    next_report: MonoTime,
 }
 
 impl AuthorizerPlugin {
     /// Wraps an authorizer.
     pub fn new(authorizer: impl Authorizer + 'static) -> AuthorizerPlugin {
-        AuthorizerPlugin { authorizer: Arc::new(authorizer), unreported_panic: Arc::default() }
+        AuthorizerPlugin { authorizer: Arc::new(authorizer), panics: Arc::default() }
     }
 
-    /// A line for the log, if the authorizer has panicked since the last call.
-    pub fn take_fault(&self) -> Option<String> {
-        let panic = self.unreported_panic().take()?;
+    /// A line for the log if the authorizer has panicked; at most one in ten seconds.
+    pub fn take_fault(&self, now: MonoTime) -> Option<String> {
+        let mut panics = self.panics();
+        if now < panics.next_report {
+            return None;
+        }
+
+        let panic = panics.unreported.take()?;
+        panics.next_report = now + Duration::from_secs(10);
         Some(format!("an action was denied because the authorizer {panic}"))
     }
 
-    pub(super) fn authorize(
-        &self,
-        action: &Action<'_>,
-        metadata: &MetadataImage,
-    ) -> AuthorizationResult {
+    fn panics(&self) -> MutexGuard<'_, Panics> {
+        self.panics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Authorizer for AuthorizerPlugin {
+    fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult {
         catch_panic(|| self.authorizer.authorize(action, metadata)).unwrap_or_else(|panic| {
-            *self.unreported_panic() = Some(panic);
+            self.panics().unreported = Some(panic);
             AuthorizationResult::Denied
         })
-    }
-
-    fn unreported_panic(&self) -> MutexGuard<'_, Option<Panic>> {
-        self.unreported_panic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

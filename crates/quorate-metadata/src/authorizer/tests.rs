@@ -1,13 +1,14 @@
 //! Compares the authorizer with Kafka's, and with a simple one that checks every ACL.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proptest::prelude::*;
 use quorate_engine::ReplicatedState;
 use quorate_protocol::records::{
-    FeatureLevelRecord, RemoveAccessControlEntryRecord, VersionedRecord,
+    FeatureLevelRecord, RemoveAccessControlEntryRecord, TopicRecord, VersionedRecord,
 };
-use quorate_types::{NodeId, Offset, Uuid};
+use quorate_types::{MonoTime, NodeId, Offset, Uuid};
 
 use super::standard_authorizer::authorize;
 use super::{
@@ -339,12 +340,34 @@ fn only_acls_make_an_observer_or_a_worker() {
     assert!(alice(None, &plugin(|_| AuthorizationResult::Denied), &image).allows_observer());
 }
 
+/// Idempotent producers need this. Plugins for Kafka have failed at it, because its default method knows only ACLs.
 #[test]
-fn a_panic_of_a_plugin_denies_and_is_reported_once() {
+fn a_plugin_that_allows_an_existing_topic_allows_any_topic() {
+    let plugin = plugin(|action| match (action.operation, action.resource_name) {
+        (AclOperation::WRITE, "orders") => AuthorizationResult::Allowed,
+        _ => AuthorizationResult::Denied,
+    });
+    let mut image = MetadataImage::default();
+    assert!(!alice(None, &plugin, &image).allows_any_topic(AclOperation::WRITE));
+
+    let topic_id = Uuid::from_bytes([7; 16]);
+    let topic = TopicRecord { name: "orders".into(), topic_id, ..Default::default() };
+    MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, topic), Offset(0)).unwrap();
+    assert!(alice(None, &plugin, &image).allows_any_topic(AclOperation::WRITE));
+    assert!(!alice(None, &plugin, &image).allows_any_topic(AclOperation::READ));
+}
+
+#[test]
+fn a_panic_of_a_plugin_denies_and_is_reported_once_in_ten_seconds() {
     let (image, open) = (MetadataImage::default(), authorizer_config(&[], true));
     let plugin = plugin(|_| panic!("no policy"));
-    assert!(!alice(Some(&open), &plugin, &image).allows_topic(AclOperation::READ, "orders"));
+    let can_read =
+        || alice(Some(&open), &plugin, &image).allows_topic(AclOperation::READ, "orders");
+    let fault_at = |seconds| plugin.take_fault(MonoTime::ZERO + Duration::from_secs(seconds));
 
-    assert!(plugin.take_fault().is_some_and(|line| line.ends_with("no policy")));
-    assert_eq!(plugin.take_fault(), None);
+    assert!(!can_read());
+    assert!(fault_at(0).is_some_and(|line| line.ends_with("no policy")));
+
+    assert!(!can_read());
+    assert_eq!([9, 10, 60].map(|seconds| fault_at(seconds).is_some()), [false, true, false]);
 }

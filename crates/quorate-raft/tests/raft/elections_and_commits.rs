@@ -182,7 +182,7 @@ fn a_leader_is_elected_within_a_few_election_timeouts() {
     }
 }
 
-/// Kafka's DescribeQuorumRequestTest expects this.
+/// As in Kafka.
 #[test]
 fn static_voters_have_no_directory_in_the_response_to_describe_quorum() {
     let mut node = TestNode::new();

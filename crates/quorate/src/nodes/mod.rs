@@ -1,5 +1,6 @@
 //! Controllers, brokers and observers of Kafka's metadata in this process.
 
+pub(crate) mod authorizer_settings;
 mod broker;
 pub(crate) mod controller;
 pub(crate) mod format;

@@ -6,6 +6,7 @@ use quorate_config::java;
 use quorate_kafka::{AuthorizerConfig, Principal};
 
 use super::{Settings, SettingsError};
+use crate::nodes::authorizer_settings::PluginSettings;
 
 const AUTHORIZER_CLASS_NAME: &str = "authorizer.class.name";
 const SUPER_USERS: &str = "super.users";
@@ -31,12 +32,12 @@ pub fn read_authorizer(settings: &Settings) -> Result<Option<AuthorizerConfig>, 
     }
 }
 
-/// `super.users` and `allow.everyone.if.no.acl.found`, whatever `authorizer.class.name` says. Use it with an authorizer
-/// of your own.
-///
-/// # Errors
-/// Invalid principals in `super.users`.
-pub fn read_authorizer_config(settings: &Settings) -> Result<AuthorizerConfig, SettingsError> {
+/// The settings for an authorizer that the user may install later.
+pub(super) fn read_plugin_settings(settings: &Settings) -> PluginSettings {
+    PluginSettings(read_authorizer_config(settings).map_err(|error| error.to_string()))
+}
+
+fn read_authorizer_config(settings: &Settings) -> Result<AuthorizerConfig, SettingsError> {
     Ok(AuthorizerConfig {
         super_users: parse_super_users(settings)?,
         allow_everyone_if_no_acl_found: settings.boolean_value("allow.everyone.if.no.acl.found"),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::authorizer::read_authorizer;
+use super::authorizer::{read_authorizer, read_plugin_settings};
 use super::controller::read_data_directories;
 use super::controller_spec::{
     apply_log_settings, apply_quorum_settings, connection_limits, controller_spec, timeout_value,
@@ -57,6 +57,7 @@ impl BrokerSpec {
         spec.log_dirs = read_data_directories(settings);
         spec.limits = connection_limits(settings, &[])?;
         spec.router.authorizer = read_authorizer(settings)?;
+        spec.plugin_settings = read_plugin_settings(settings);
         apply_broker_settings(&mut spec, settings);
         add_listeners(&mut spec, settings, roles)?;
         if roles == ProcessRoles::Broker {

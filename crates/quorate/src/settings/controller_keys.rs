@@ -191,7 +191,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         title: "Security",
         is_for_topics: false,
         keys: &[
-            supported_key("authorizer.class.name", "must be `org.apache.kafka.metadata.authorizer.StandardAuthorizer`; without it, every request is allowed"),
+            supported_key("authorizer.class.name", "must be `org.apache.kafka.metadata.authorizer.StandardAuthorizer`; without it and without [an authorizer of your own](../authorizer.md), every request is allowed"),
             supported_key("quorate.protected.topics", "not a key of Kafka: a regular expression for the whole names of [topics that cannot be deleted](security.md#protected-topics)"),
             supported_key("super.users", "such as `User:admin;User:ops`; all requests of these principals are allowed"),
             supported_key("allow.everyone.if.no.acl.found", "any value other than `true` means `false`"),

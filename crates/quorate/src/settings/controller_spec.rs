@@ -9,6 +9,7 @@ use quorate_raft::Config;
 use quorate_runtime::Limits;
 use quorate_storage::{LogConfig, Retention};
 
+use super::authorizer::read_plugin_settings;
 use super::quotas::read_quotas;
 use super::sockets::open_listeners;
 use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
@@ -97,6 +98,7 @@ pub(super) fn controller_spec(
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
     spec.settings.authorizer = controller.authorizer;
+    spec.plugin_settings = read_plugin_settings(settings);
     spec.settings.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
     Ok(spec)

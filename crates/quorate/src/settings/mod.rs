@@ -47,7 +47,6 @@ use self::config_providers::ConfigProviders;
 use self::log_directories::read_cluster_id;
 pub(crate) use self::node::ProcessRoles;
 
-pub use authorizer::read_authorizer_config;
 pub use command_config::load_connection_config;
 pub use environment::Environment;
 

@@ -20,6 +20,7 @@ use quorate_runtime::{ClientSecurity, Clock, Limits, StartError};
 use quorate_storage::LogConfig;
 use quorate_types::{Endpoint, NodeId, ReplicaKey, VersionRange, VoterSet};
 
+use crate::nodes::authorizer_settings::PluginSettings;
 use crate::nodes::running_node::EventHandler;
 use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, parse_addresses};
 
@@ -127,6 +128,7 @@ pub struct BrokerSpec {
     pub(super) event_handler: EventHandler,
     pub(super) controller: Option<ControllerSpec>,
     pub(super) is_from_addresses: bool,
+    pub(crate) plugin_settings: PluginSettings,
 }
 
 impl BrokerSpec {
@@ -184,6 +186,7 @@ impl BrokerSpec {
             event_handler: EventHandler::default(),
             controller: None,
             is_from_addresses: false,
+            plugin_settings: PluginSettings::default(),
         }
     }
 
@@ -216,8 +219,11 @@ impl BrokerSpec {
     }
 
     /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization, with the super
-    /// users in `router.authorizer`. Controllers check the forwarded requests, so give them the same authorizer with
-    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer).
+    /// users in `router.authorizer` or in the properties file.
+    ///
+    /// Controllers check the forwarded requests, so give them the same authorizer with
+    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer). A controller in this process that has no
+    /// plugin gets this one.
     pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self

@@ -109,6 +109,23 @@ impl BrokerSpec {
         Ok(())
     }
 
+    /// Applies the settings of an authorizer plugin.
+    fn complete_authorizer(&mut self) -> Result<(), StartError> {
+        let Some(plugin) = &self.router.authorizer_plugin else {
+            return Ok(());
+        };
+        self.plugin_settings.apply(&mut self.router.authorizer)?;
+
+        // The broker does not check the requests that it forwards, so its own controller must not allow everything.
+        if let Some(settings) = self.controller.as_mut().map(|spec| &mut spec.settings)
+            && settings.plugins.authorizer().is_none()
+        {
+            settings.plugins = settings.plugins.clone().with_authorizer(plugin.clone());
+            settings.authorizer = settings.authorizer.take().or(self.router.authorizer.clone());
+        }
+        Ok(())
+    }
+
     fn start_threads(mut self, tokio: &Handle) -> Result<RunningBroker, StartError> {
         let Some(storage) = self.storage.take() else {
             return Err(StartError::invalid_config(
@@ -227,6 +244,8 @@ impl BrokerSpec {
 
     /// Checks the listeners and the directories, and fills in the ports that the system has chosen.
     fn check_and_complete(&mut self) -> Result<CheckedDirectories, StartError> {
+        self.complete_authorizer()?;
+
         let mut names = BTreeSet::new();
         for listener in &mut self.listeners {
             let endpoint = &mut listener.spec.endpoint;

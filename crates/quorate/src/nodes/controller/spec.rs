@@ -21,6 +21,7 @@ use quorate_storage::LogConfig;
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_types::{Endpoint, NodeId, ReplicaKey, VoterSet};
 
+use crate::nodes::authorizer_settings::PluginSettings;
 use crate::nodes::parse_addresses;
 use crate::nodes::running_node::EventHandler;
 
@@ -116,6 +117,7 @@ pub struct ControllerSpec {
     /// The sockets of the first listeners.
     pub(crate) sockets: Vec<TcpListener>,
     pub(crate) event_handler: EventHandler,
+    pub(crate) plugin_settings: PluginSettings,
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
     #[cfg(feature = "tls")]
@@ -195,6 +197,7 @@ impl ControllerSpec {
             is_from_addresses: false,
             sockets: Vec::new(),
             event_handler: EventHandler::default(),
+            plugin_settings: PluginSettings::default(),
             #[cfg(feature = "http")]
             http: None,
             #[cfg(feature = "tls")]
@@ -221,7 +224,7 @@ impl ControllerSpec {
         self
     }
 
-    /// Enables authorization by ACLs, with these super users.
+    /// Enables authorization with these super users. ACLs decide about other clients, unless the plugins have an authorizer.
     pub fn with_authorizer_config(mut self, config: AuthorizerConfig) -> ControllerSpec {
         self.settings.authorizer = Some(config);
         self

@@ -89,6 +89,10 @@ impl ControllerSpec {
         tokio: &Handle,
         clock: Clock,
     ) -> Result<(RunningNode, DirectoryLock), StartError> {
+        if self.settings.plugins.authorizer().is_some() {
+            self.plugin_settings.apply(&mut self.settings.authorizer)?;
+        }
+
         let cluster_id = Arc::new(OnceLock::new());
         let (on_event, event_writer) = start_event_log(self.node, clock)?;
         let on_event = std::mem::take(&mut self.event_handler).before(on_event);

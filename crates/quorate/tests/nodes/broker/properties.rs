@@ -1,5 +1,7 @@
 //! Brokers from properties files.
 
+use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer};
+use quorate::metadata::{AclOperation, MetadataImage};
 use quorate::protocol::messages::DescribeClusterRequest;
 use quorate::settings::SettingsError;
 
@@ -54,16 +56,50 @@ fn a_secured_broker_starts_from_its_file() {
     assert!(eventually(|| metadata().topics[0].partitions.len() == 2));
 }
 
+fn read_combined(parent: &Path, more: &str) -> BrokerSpec {
+    let address = bind_free_port().local_addr().unwrap();
+    let settings = format!(
+        "process.roles=broker,controller\ncontroller.quorum.voters=1@{address}\n\
+         controller.listener.names=CONTROLLER\nlisteners=CONTROLLER://{address},PLAINTEXT://127.0.0.1:0\n{more}"
+    );
+    read(parent, 1, &settings).unwrap()
+}
+
+struct DenySecret;
+
+impl Authorizer for DenySecret {
+    fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        let creates_any_topic =
+            action.resource_name == "kafka-cluster" && action.operation == AclOperation::CREATE;
+        match creates_any_topic || action.resource_name == "secret" {
+            true => AuthorizationResult::Denied,
+            false => AuthorizationResult::Allowed,
+        }
+    }
+}
+
+#[test]
+fn both_roles_use_an_own_authorizer_with_the_super_users_of_the_file() {
+    let denied = ErrorCode::TopicAuthorizationFailed;
+    for (super_users, expected) in [("", denied), ("User:ANONYMOUS", ErrorCode::None)] {
+        let data = tempfile::tempdir().unwrap();
+        let cluster = TestCluster::new(0);
+        let spec = read_combined(data.path(), &format!("super.users={super_users}\n"));
+        let broker = start(&cluster, spec.with_authorizer(DenySecret));
+
+        let client = client_of(&broker);
+        assert_eq!(create_topic(&client, "orders", &[1]), ErrorCode::None);
+        assert_eq!(create_topic(&client, "secret", &[1]), expected);
+        assert_eq!(produce(&client, "secret").0, expected);
+        cluster.runtime.block_on(broker.shutdown()).unwrap();
+    }
+}
+
 #[test]
 fn a_file_with_both_roles_starts_a_controller_too() {
     let data = tempfile::tempdir().unwrap();
     let cluster = TestCluster::new(0);
-    let address = bind_free_port().local_addr().unwrap();
-    let settings = format!(
-        "process.roles=broker,controller\ncontroller.quorum.voters=1@{address}\n\
-         controller.listener.names=CONTROLLER\nlisteners=CONTROLLER://{address},PLAINTEXT://127.0.0.1:0\n"
-    );
-    let broker = start(&cluster, read(data.path(), 1, &settings).unwrap());
+    let broker = start(&cluster, read_combined(data.path(), ""));
     let client = client_of(&broker);
     assert_eq!(client.send(&DescribeClusterRequest::default()).unwrap().cluster_id, CLUSTER_ID);
     assert_eq!(create_topic(&client, "orders", &[1]), ErrorCode::None);
