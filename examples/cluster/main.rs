@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
-use quorate::loggers::{BROKERS, CONNECTIONS, QUORUM};
+use quorate::loggers::{BROKERS, CONNECTIONS, EVENTS, QUORUM};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -41,7 +41,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The events of the nodes are printed, so their loggers would only repeat them.
 fn default_levels() -> Targets {
-    let of_events = [BROKERS, CONNECTIONS, QUORUM].map(|logger| (logger, Level::ERROR));
+    let of_events = [BROKERS, CONNECTIONS, EVENTS, QUORUM].map(|logger| (logger, Level::ERROR));
     Targets::new().with_default(Level::WARN).with_targets(of_events)
 }
 

@@ -1,6 +1,6 @@
 //! The targets of the lines that a controller logs with `tracing`. `docs/operations/logging.md` lists the lines.
 //!
-//! Threads of the controller write them within the span `controller`, which has its id. Lines that any client can cause
+//! The lines of events and of the audit trail are in the span `controller`, which has its id. Lines that any client can cause
 //! have a rate limit. A subscriber at the level `info` gets the audit trail.
 
 /// Elections and the active controller.
@@ -19,6 +19,10 @@ pub const AUDIT: &str = "quorate.audit";
 pub const MANAGER: &str = "quorate.manager";
 /// Denied requests. Kafka's logger for them has this name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
+
+/// The other events of a controller, such as warnings, and the events of a broker. In the binary it has the level of the
+/// root logger.
+pub const EVENTS: &str = "quorate.events";
 
 /// The target of the audit lines of changes. Keep it enabled: [`AUDIT`] or [`MANAGER`] decides when the request ends
 /// whether it is logged, so a later change of a level erases no line.

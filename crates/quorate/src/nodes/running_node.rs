@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::{LatestMetadata, MetadataWatch, connection_config, run_blocking};
 use crate::backup::{TakeBackupError, TakenBackup, take_backup};
 use crate::health::HealthCheck;
-use crate::loggers::AUTHORIZER;
+use crate::loggers::{AUTHORIZER, EVENTS};
 
 /// Called on the node's event loop with each event; it must not block.
 pub(super) type OnEvent = quorate_runtime::OnEvent<KafkaEvent>;
@@ -207,15 +207,19 @@ pub(super) fn log_broker_events(node: NodeId) -> OnEvent {
         }
 
         KafkaEvent::Published(_) => {}
-        KafkaEvent::Node(NodeEvent::Fault(_)) => tracing::error!("broker {node}: {event}"),
+        KafkaEvent::Node(NodeEvent::Fault(_)) => {
+            tracing::error!(target: EVENTS, "broker {node}: {event}")
+        }
         KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
-            tracing::warn!("broker {node}: {event}")
+            tracing::warn!(target: EVENTS, "broker {node}: {event}")
         }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
         | KafkaEvent::TopicCreated { .. }
         | KafkaEvent::TopicDeleted { .. }
-        | KafkaEvent::LeaderChanged { .. } => tracing::debug!("broker {node}: {event}"),
-        _ => tracing::info!("broker {node}: {event}"),
+        | KafkaEvent::LeaderChanged { .. } => {
+            tracing::debug!(target: EVENTS, "broker {node}: {event}")
+        }
+        _ => tracing::info!(target: EVENTS, "broker {node}: {event}"),
     })
 }

@@ -16,7 +16,7 @@ use quorate_types::NodeId;
 use tracing::{Level, debug, enabled, error, error_span, info, warn};
 
 use super::audit_log::AuditLog;
-use crate::loggers::{BROKERS, CONNECTIONS, METADATA, QUORUM, TOPICS};
+use crate::loggers::{BROKERS, CONNECTIONS, EVENTS, METADATA, QUORUM, TOPICS};
 use crate::nodes::running_node::OnEvent;
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
@@ -222,7 +222,7 @@ fn log_event(event: &KafkaEvent) {
             "{event}"
         ),
         KafkaEvent::LeadersChanged { partitions } => {
-            info!(event = "leaders_changed", partitions = partitions, "{event}");
+            info!(target: EVENTS, event = "leaders_changed", partitions = partitions, "{event}");
         }
 
         KafkaEvent::LoginFailed { listener, from, .. } => info!(
@@ -280,8 +280,8 @@ fn log_node_event(event: &NodeEvent) {
             }
         }
 
-        NodeEvent::Warning(text) => warn!(event = "warning", "{text}"),
-        NodeEvent::Fault(text) => error!(event = "fault", "{text}"),
+        NodeEvent::Warning(text) => warn!(target: EVENTS, event = "warning", "{text}"),
+        NodeEvent::Fault(text) => error!(target: EVENTS, event = "fault", "{text}"),
         other => info!(target: METADATA, "{other}"),
     }
 }
