@@ -21,7 +21,7 @@ use quorate_storage::vfs::Vfs;
 use quorate_storage::{
     FormatSpec, LogConfig, MetaProperties, RecoveredState, RecoveredVote, StorageError, format,
 };
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::{ControlRecord, DirectoryId, NodeId};
 
 use crate::{DirectoryError, LogDirectory, StartError, os_seeded_rng};
 
@@ -103,6 +103,9 @@ impl BootstrapDirectory<'_> {
         // Until the lock was taken, another process could change the directory.
         let mut status = self.read_status(&files.recovered_state)?;
         self.check_mode(&status.state)?;
+        if self.mode == StartMode::Standalone && status.bootstrap().is_some() {
+            self.check_standalone_voters(&files.recovered_state)?;
+        }
 
         let new_cluster_id = match self.cluster_id {
             Some(configured) => configured.to_owned(),
@@ -197,6 +200,24 @@ impl BootstrapDirectory<'_> {
             _ => return Ok(()),
         };
         Err(refusal.into())
+    }
+
+    /// Refuses the standalone mode in a cluster that has grown. After the loss of its disk, the node would bootstrap a
+    /// second cluster beside the other voters.
+    fn check_standalone_voters(&self, log: &RecoveredState) -> Result<(), StartError> {
+        let voters = log.control.iter().rev().find_map(|(_, record)| match record {
+            ControlRecord::Voters(voters) => Some(voters),
+            _ => None,
+        });
+
+        match voters.and_then(|voters| voters.ids().find(|id| *id != self.node)) {
+            Some(id) => Err(StartError::invalid_config(format!(
+                "node {id} is a voter of the cluster in {}, so this node cannot run standalone; start it in the \
+                 default mode",
+                self.path.display()
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn format_empty(&self, now: Now) -> Result<(), StorageError> {

@@ -146,6 +146,19 @@ async fn a_standalone_replica_has_no_peers_and_cannot_be_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_other_voters_cannot_run_standalone() {
+    let (directory, all) = (TempDir::new().unwrap(), peers(1..=2));
+    let start = |id| start_replica(&directory, id, &all);
+    let (first, second) = tokio::join!(start(1), start(2));
+    first.submit("shared".into()).await.unwrap();
+    drop((first, second));
+
+    let spec = ServiceSpec::new(Words, NodeId(1), directory.path().join("1"), &select(&all, &[1]));
+    let refused = spec.with_start_mode(StartMode::Standalone).start().await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("node 2 is a voter")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_replica_neither_bootstraps_alone_by_itself_nor_joins() {
     let (old, new, all) = (TempDir::new().unwrap(), TempDir::new().unwrap(), peers(1..=2));
     let alone = select(&all, &[1]);

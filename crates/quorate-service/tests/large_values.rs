@@ -102,7 +102,7 @@ async fn text_length(replica: &Service<Text>) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_without_records_gets_a_large_response_also_when_it_is_retry() {
+async fn a_request_without_records_gets_a_large_response_also_when_it_is_retried() {
     let directory = TempDir::new().unwrap();
     let replicas = start_all(directory.path(), &peers(1..=3)).await;
     let id = ServiceRequestId::random();

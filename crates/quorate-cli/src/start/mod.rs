@@ -104,10 +104,11 @@ impl Start {
             let _entered = runtime.enter();
             signal(SignalKind::hangup())?
         };
+
+        // Files and DNS can hang, so until they are read a signal ends the process at once.
+        let spec = controller_spec(&settings, log, plugins)?;
         let mut signals = StopSignals::new(&runtime)?;
         let notifier = Notifier::from_environment();
-
-        let spec = controller_spec(&settings, log, plugins)?;
         log_start(&spec);
         let directory = spec.metadata_log_dir.clone();
 

@@ -64,6 +64,8 @@ pub struct RunningNode {
     pub(super) cluster_id: Arc<OnceLock<String>>,
     /// The addresses of the controllers, separated by commas, and how this one connects to them.
     pub(super) peers: (String, ClientSecurity),
+    /// The `host:port` of a controller's first listener.
+    pub(super) advertised_address: String,
     /// It ends after the event loop, when all events are logged.
     pub(super) event_writer: Option<JoinHandle<()>>,
     #[cfg(feature = "tls")]
@@ -103,6 +105,7 @@ impl RunningNode {
             stop_token,
             cluster_id: Arc::default(),
             peers: Default::default(),
+            advertised_address: String::new(),
             event_writer: None,
             #[cfg(feature = "tls")]
             stores: None,
@@ -147,8 +150,10 @@ impl RunningNode {
 
     /// A check of the cluster's health with this controller's certificate and credentials.
     pub fn health_check(&self) -> HealthCheck {
-        let (controllers, security) = &self.peers;
-        HealthCheck::new(controllers).with_connection_config(connection_config(security))
+        // The check finds the voters itself. A configured peer may have been removed, and would count as a problem.
+        let (_, security) = &self.peers;
+        HealthCheck::new(&self.advertised_address)
+            .with_connection_config(connection_config(security))
     }
 
     /// Changes the limits on the number of connections, until the cluster's dynamic configs for them change.

@@ -474,7 +474,7 @@ fn a_registered_broker_that_finds_a_manager_registers_again_once() {
 }
 
 #[test]
-fn a_pending_registration_without_tables_is_retry_at_once() {
+fn a_pending_registration_without_tables_is_retried_at_once() {
     for error in [ErrorCode::None, ErrorCode::UnsupportedVersion] {
         let mut test = TestBroker::new();
         test.handle_input(0, LifecycleInput::Start);

@@ -124,12 +124,14 @@ impl ControllerSpec {
         }
 
         let peers = Vec::from_iter(self.peers()?.values().map(Address::to_string));
+        let own_address = Address::from(&self.first_listener()?.endpoint).to_string();
         let lock = files.log.directory_lock();
         let (name, worker) = (format!("controller-{}", self.node), DiskWorker::new(files.log));
         let runtime = RuntimeConfig { tokio, clock, limits: self.limits.clone() };
         let mut running = RunningNode::start(&name, node, worker, sockets, &runtime, on_event)?;
         running.cluster_id = cluster_id;
         running.peers = (peers.join(","), self.client_security.clone());
+        running.advertised_address = own_address;
         running.event_writer = Some(event_writer);
 
         tokio.spawn(DynamicQuotas::new(&self).run(running.watch(), running.handle.quota_setter()));
