@@ -111,7 +111,9 @@ async fn a_replica_that_began_alone_does_not_bootstrap_again_with_an_emptied_dir
     first.submit("alice".into()).await.unwrap();
     drop(first);
     let bootstrapped = cluster_id(&files);
-    bootstrap_alone(Words, &alone, &files).await;
+    let standalone = ServiceSpec::new(Words, NodeId(1), &files, &alone);
+    let refused = standalone.with_start_mode(StartMode::Standalone).start().await;
+    assert!(matches!(refused, Err(StartError::InvalidConfig { .. })), "it has other voters now");
     assert_eq!(cluster_id(&files), bootstrapped, "a member does not bootstrap again");
     fs::remove_dir_all(&files).unwrap();
 
