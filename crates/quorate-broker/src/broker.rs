@@ -12,6 +12,7 @@
 
 #[cfg(test)]
 mod tests;
+mod worker;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -34,6 +35,9 @@ use crate::replicas::{
     self, DatalessReplicas, FollowerFetch, LocalReplicas, ReplicaDirectory, ReplicaStorageConfig,
     ReplicasOutput, StorageJob, StorageJobResult, unknown_replica_warnings,
 };
+use crate::shards::LocalShards;
+
+pub use worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
 
 /// The id of a broker's request: the part that has sent it, and the number that this part gave it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -121,6 +125,9 @@ pub struct Broker {
     dataless_replicas: Option<DatalessReplicas>,
     alter_partition_manager: AlterPartitionManager,
     assignments_manager: AssignmentsManager,
+    /// The shards of a worker, whose replicas stay empty.
+    shards: Option<LocalShards>,
+    has_shard_results: bool,
     is_recovered: bool,
     /// Why the lifecycle has stopped, and until when the broker waits for its storage to close.
     closing: Option<(ShutdownReason, MonoTime)>,
@@ -174,15 +181,20 @@ impl Broker {
             alter_partition_manager: AlterPartitionManager::new(broker),
             assignments_manager: AssignmentsManager::new(broker),
             lifecycle: BrokerLifecycleManager::new(lifecycle),
+            shards: None,
+            has_shard_results: false,
             is_recovered: false,
             closing: None,
             outputs: VecDeque::new(),
         }
     }
 
-    /// Sets the waker that other threads wake when they propose an ISR or fail a directory. The
+    /// Sets the waker that other threads wake when they propose an ISR, fail a directory or release a grant. The
     /// [`deadline`](Broker::deadline) has passed then.
     pub fn set_waker(&mut self, waker: Waker) {
+        if let Some(shards) = &self.shards {
+            shards.set_waker(waker.clone());
+        }
         self.replicas.set_waker(waker);
     }
 
@@ -216,6 +228,11 @@ impl Broker {
         let before = self.metadata_cache.image().clone();
         self.metadata_cache.publish(image.clone(), end);
         let delta = Delta::new(before, image);
+
+        if self.is_worker() {
+            self.apply_delta_to_shards(now, &delta, end);
+            return self.drive(now);
+        }
 
         self.replicas.apply_delta(&delta, end);
         let replicas = &self.replicas;
@@ -271,10 +288,18 @@ impl Broker {
 
     /// The latest time for the next [`BrokerInput::Tick`].
     pub fn deadline(&self) -> Option<MonoTime> {
+        if self.has_shard_results {
+            return Some(MonoTime::ZERO);
+        }
+        let of_shards = self.shards.as_ref().and_then(LocalShards::deadline);
         if self.is_stopped() {
-            return self.closing.map(|(_, deadline)| deadline);
+            // The calls of a worker have deadlines of their own.
+            return self.closing.and_then(|(_, deadline)| {
+                if self.is_worker() { of_shards } else { Some(deadline) }
+            });
         }
         [
+            of_shards,
             self.lifecycle.deadline(),
             self.replicas.deadline(),
             self.alter_partition_manager.deadline(),
@@ -299,7 +324,7 @@ impl Broker {
 
         // As in Kafka, a stop before the log recovery does not make up for a crash: its damage is still there.
         let is_intact = self.replicas.is_repaired() || self.dataless_replicas.is_some();
-        epoch.filter(|_| is_intact && self.is_storage_closed())
+        epoch.filter(|_| !self.is_worker() && is_intact && self.is_storage_closed())
     }
 
     /// The metadata cache, which handles requests of clients.
@@ -350,6 +375,9 @@ impl Broker {
     fn on_response(&mut self, now: MonoTime, id: BrokerRequestId, response: Option<Response>) {
         match id {
             BrokerRequestId::Lifecycle(id) => {
+                if let Some((shards, response)) = self.shards.as_mut().zip(response.as_ref()) {
+                    shards.on_response(id, response);
+                }
                 self.lifecycle.handle(now, LifecycleInput::Response { id, response })
             }
             BrokerRequestId::Isr(id) => {
@@ -378,6 +406,7 @@ impl Broker {
 
     /// Ticks all parts and passes their outputs on until there are none left.
     fn drive(&mut self, now: MonoTime) {
+        self.drive_shards(now);
         self.lifecycle.handle(now, LifecycleInput::Tick);
         loop {
             let mut any = self.process_lifecycle_outputs(now);
@@ -402,13 +431,24 @@ impl Broker {
         while let Some(output) = self.lifecycle.poll() {
             any = true;
             match output {
-                LifecycleOutput::Send { id, request } => self.send(
-                    BrokerRequestId::Lifecycle(id),
-                    RequestTarget::ActiveController,
-                    request,
-                ),
+                LifecycleOutput::Send { id, mut request } => {
+                    if let (Some(shards), Request::BrokerHeartbeat(heartbeat)) =
+                        (&mut self.shards, &mut request)
+                    {
+                        shards.add_to_heartbeat(id, heartbeat);
+                    }
+                    self.send(
+                        BrokerRequestId::Lifecycle(id),
+                        RequestTarget::ActiveController,
+                        request,
+                    );
+                }
 
                 LifecycleOutput::Registered { epoch } => {
+                    if let Some(shards) = &mut self.shards {
+                        shards.on_registered(epoch);
+                        self.on_shards_updated(now);
+                    }
                     self.replicas.on_registered(epoch);
                     self.alter_partition_manager.on_registered(now, epoch);
                     self.assignments_manager.on_registered(now, epoch);
@@ -416,6 +456,9 @@ impl Broker {
                 }
 
                 LifecycleOutput::Stopped(reason) => {
+                    if let Some(shards) = &mut self.shards {
+                        shards.stop();
+                    }
                     self.replicas.close();
                     let deadline = now + self.lifecycle.config().controlled_shutdown_timeout;
                     self.closing = Some((reason, deadline));
@@ -429,6 +472,10 @@ impl Broker {
 
     /// Reports the stop when the storage has closed, or has taken too long.
     fn finish_closing(&mut self, now: MonoTime) {
+        if self.shards.as_ref().is_some_and(|shards| !shards.is_closed()) {
+            return;
+        }
+
         let is_closed = self.replicas.is_closed();
         let Some((mut reason, _)) = self.closing.take_if(|(_, until)| is_closed || *until <= now)
         else {

@@ -5,6 +5,7 @@
 //! - [`cache`]: Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions;
 //! - [`replicas`]: turns metadata changes into jobs for a
 //!   [`ReplicaStorage`](replicas::ReplicaStorage), and keeps the ISR and the high watermark of leaders;
+//! - [`shards`]: opens and closes the shards of a worker, and keeps its lease;
 //! - [`isr`]: sends the ISR changes of leaders to the controller;
 //! - [`directory_assignments`]: reports the log directories of replicas to the controller;
 //! - [`Broker`]: all of these together, with your storage or without data.
@@ -73,6 +74,7 @@ pub mod isr;
 pub mod lifecycle;
 pub mod outbound_requests;
 pub mod replicas;
+pub mod shards;
 #[cfg(test)]
 mod testing;
 

@@ -3,6 +3,7 @@
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
 use quorate_metadata::MetadataImage;
+use quorate_placement::{ReplicaPlacer, StripedPlacer};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{BrokerEpoch, NodeId};
 
@@ -50,6 +51,15 @@ pub trait ControllerContext: CommandHandler {
     ///   [`clear_elr`](crate::replication::ReplicationControlManager::clear_elr).
     fn topic_rules(&self, state: &Self::State, topic: &str) -> TopicRules {
         TopicRules::from_image(Self::image(state), topic)
+    }
+
+    /// The placer that chooses the next worker of a shard.
+    ///
+    /// A cluster has single-owner topics only if it has finalized the feature for tables. Its controller must then run
+    /// [`run_shard_maintenance`](crate::replication::ReplicationControlManager::run_shard_maintenance) as a periodic
+    /// task, and [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for workers.
+    fn placer(&self) -> &dyn ReplicaPlacer {
+        &StripedPlacer
     }
 
     /// The value of the topic configuration `key` that a placer sees, if the topic's own value is

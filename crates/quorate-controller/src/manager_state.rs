@@ -1,12 +1,14 @@
 //! The state of the managers that is not replicated, and the events that update it.
 
 use quorate_metadata::MetadataImage;
+use quorate_metadata::shards::WorkerInfo;
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
-use crate::replication::IsrRemovals;
+use crate::replication::{IsrRemovals, ShardLeaderState};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +18,7 @@ pub struct ManagerState {
     pub sessions: BrokerHeartbeatManager,
     /// The brokers and directories that are being taken out of service.
     pub isr_removals: IsrRemovals,
+    pub(crate) shards: ShardLeaderState,
 }
 
 impl ManagerState {
@@ -24,6 +27,7 @@ impl ManagerState {
         ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
+            shards: ShardLeaderState::new(now),
         }
     }
 
@@ -34,6 +38,9 @@ impl ManagerState {
             MetadataRecord::RegisterBroker(record) => {
                 let id = NodeId(record.broker_id);
                 self.sessions.on_broker_registered(id, BrokerEpoch(record.broker_epoch));
+                if let Some(worker) = WorkerRegistration::find_in(&record.unknown_tags) {
+                    self.sessions.set_timeout(id, WorkerInfo::from(worker).session_timeout);
+                }
                 self.isr_removals.on_registration_replaced(id);
             }
             MetadataRecord::UnregisterBroker(record) => {
@@ -72,8 +79,10 @@ impl ManagerState {
         received_at: MonoTime,
     ) {
         let (id, epoch) = (NodeId(request.broker_id), BrokerEpoch(request.broker_epoch));
-        if crate::has_broker_epoch(image, id, epoch) {
-            let applied = Offset::from_wire(request.current_metadata_offset);
+        let applied = Offset::from_wire(request.current_metadata_offset);
+        if crate::has_broker_epoch(image, id, epoch)
+            && self.sessions.has_applied_last_renewal(id, applied)
+        {
             self.sessions.record_heartbeat(id, epoch, received_at, applied);
         }
     }

@@ -1,13 +1,14 @@
 //! Builds metadata records, each in the version for the finalized metadata.version.
 
-use quorate_metadata::{ConfigResource, MetadataVersion};
+use quorate_metadata::{ConfigResource, LeaderRecovery, MetadataVersion};
 use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{Extension, SingleOwnerTopic, WorkerRegistration};
 use quorate_protocol::messages::broker_registration::BrokerRegistrationRequest;
 use quorate_protocol::messages::controller_registration::ControllerRegistrationRequest;
 use quorate_protocol::records::{
     BrokerRegistrationChangeRecord, ClearElrRecord, ConfigRecord, Feature, FeatureLevelRecord,
     Listener, MetadataRecord, PartitionRecord, RegisterBrokerRecord, RegisterControllerRecord,
-    TopicRecord, VersionedRecord,
+    RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
 };
 use quorate_types::{BrokerEpoch, DirectoryId, NodeId, TopicId, Uuid};
 
@@ -16,8 +17,16 @@ pub fn version_0_record(data: impl Into<MetadataRecord>) -> VersionedRecord {
     VersionedRecord::new(0, data)
 }
 
-pub(crate) fn topic_record(name: &str, id: TopicId) -> VersionedRecord {
-    version_0_record(TopicRecord { name: name.to_string(), topic_id: id.0, ..Default::default() })
+pub(crate) fn topic_record(name: &str, id: TopicId, is_single_owner: bool) -> VersionedRecord {
+    let mut record = TopicRecord { name: name.to_string(), topic_id: id.0, ..Default::default() };
+    if is_single_owner {
+        SingleOwnerTopic::default().add_to(&mut record.unknown_tags);
+    }
+    version_0_record(record)
+}
+
+pub(crate) fn remove_topic_record(id: TopicId) -> VersionedRecord {
+    version_0_record(RemoveTopicRecord { topic_id: id.0, ..Default::default() })
 }
 
 /// The initial state of a partition.
@@ -27,6 +36,21 @@ pub(crate) struct NewPartition {
     pub directories: Vec<Uuid>,
     pub isr: Vec<i32>,
     pub leader: i32,
+    pub leader_recovery: LeaderRecovery,
+}
+
+impl NewPartition {
+    /// A shard that is opening at `owner`, or is unowned.
+    pub(crate) fn shard(owner: Option<NodeId>) -> NewPartition {
+        let replicas = Vec::from_iter(owner.map(|owner| owner.0));
+        NewPartition {
+            isr: replicas.clone(),
+            replicas,
+            directories: Vec::new(),
+            leader: NodeId::to_wire(owner),
+            leader_recovery: LeaderRecovery::Recovering,
+        }
+    }
 }
 
 pub(crate) fn partition_record(
@@ -43,6 +67,7 @@ pub(crate) fn partition_record(
         replicas: partition.replicas.clone(),
         isr: partition.isr.clone(),
         leader: partition.leader,
+        leader_recovery_state: partition.leader_recovery.to_wire(),
         leader_epoch: 0,
         partition_epoch: 0,
         directories,
@@ -83,11 +108,12 @@ pub fn feature_level_record(name: &str, feature_level: i16) -> VersionedRecord {
 }
 
 /// The fields of a registration record that are not in the request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct RegistrationRecordFields {
     pub epoch: BrokerEpoch,
     pub fenced: bool,
     pub in_controlled_shutdown: bool,
+    pub worker: Option<WorkerRegistration>,
 }
 
 pub(crate) fn register_broker_record(
@@ -97,7 +123,7 @@ pub(crate) fn register_broker_record(
 ) -> VersionedRecord {
     let directories = version.has_directories().then(|| request.log_dirs.clone());
 
-    let record = RegisterBrokerRecord {
+    let mut record = RegisterBrokerRecord {
         broker_id: request.broker_id,
         is_migrating_zk_broker: false,
         incarnation_id: request.incarnation_id,
@@ -110,7 +136,18 @@ pub(crate) fn register_broker_record(
         log_dirs: directories.unwrap_or_default(),
         ..Default::default()
     };
+    if let Some(worker) = state.worker {
+        worker.add_to(&mut record.unknown_tags);
+    }
     version.versioned(record)
+}
+
+pub(crate) fn unregister_broker_record(id: NodeId, epoch: BrokerEpoch) -> VersionedRecord {
+    version_0_record(UnregisterBrokerRecord {
+        broker_id: id.0,
+        broker_epoch: epoch.0,
+        ..Default::default()
+    })
 }
 
 /// The listeners without unknown fields of the request.

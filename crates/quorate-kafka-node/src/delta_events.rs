@@ -92,7 +92,10 @@ fn leader_events(delta: &Delta, changes: &mut DeltaEvents) {
     let mut events = Vec::new();
     let mut partitions = 0;
     for change in delta.leader_changes() {
-        changes.unclean_elections += u64::from(change.is_unclean);
+        // A shard is marked in the same way while it opens, and loses nothing.
+        let topic = || delta.after().topics().by_id(change.partition.topic);
+        let is_unclean = change.is_unclean && !topic().is_some_and(|it| it.is_single_owner());
+        changes.unclean_elections += u64::from(is_unclean);
         changes.elections_from_elr += u64::from(change.is_from_elr);
         partitions += 1;
         if partitions <= LEADER_EVENTS_MAX {

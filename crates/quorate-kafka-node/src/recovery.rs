@@ -14,8 +14,10 @@
 //! that belong to new topics or that the chosen source lacks.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
+use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
 use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,
@@ -25,7 +27,7 @@ use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
     MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord, RemoveTopicRecord,
-    TopicRecord, VersionedRecord,
+    TopicRecord, UnregisterBrokerRecord, VersionedRecord,
 };
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
 use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
@@ -89,6 +91,7 @@ pub fn recovered_snapshot(
         recovery.keep_table_entries(replaced)?;
     }
     recovery.raise_producer_ids(replaced)?;
+    recovery.take_all_shards(replaced)?;
 
     let header = plan.snapshot_header(voters);
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
@@ -132,6 +135,10 @@ pub fn find_conflicts(
             continue;
         };
 
+        // Shards have no records that a broker could lose.
+        if topic.is_single_owner() {
+            continue;
+        }
         for (index, other) in topic.partitions() {
             let merged = original.partition(index).map(|own| merge_partition(plan, &own, &other));
             if merged.is_some_and(|merged| merged.is_conflict) {
@@ -197,6 +204,36 @@ impl ImageRecovery<'_> {
                 next_producer_id.max(next_id(replaced, RecoveryMargins::MIN.producer_ids)?);
         }
         self.apply(ProducerIdsRecord { next_producer_id, ..Default::default() })
+    }
+
+    /// The lost records may have moved any shard, and its owner may still have a lease. So no shard keeps its owner, none
+    /// opens for the length of a session, and the workers register again.
+    fn take_all_shards(&mut self, replaced: Option<&MetadataImage>) -> Result<(), CodecError> {
+        let image = self.image.clone();
+        let version = image.features().metadata_version();
+
+        let mut wait = image.recovery_lease_wait();
+        for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
+            wait = wait.or(Some(Duration::ZERO));
+            for (index, _) in topic.partitions() {
+                self.apply(
+                    ShardPhase::Unowned.to_record(PartitionId::new(topic.id(), index), version),
+                )?;
+            }
+        }
+
+        for broker in image.brokers().chain(replaced.into_iter().flat_map(MetadataImage::brokers)) {
+            wait = wait.max(broker.worker.as_ref().map(|worker| worker.session_timeout));
+        }
+        for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
+            let (broker_id, broker_epoch) = (worker.id.0, worker.epoch.0);
+            self.apply(UnregisterBrokerRecord { broker_id, broker_epoch, ..Default::default() })?;
+        }
+
+        if wait.is_none() {
+            return Ok(());
+        }
+        self.apply(recovery_lease_wait_record(wait))
     }
 
     fn keep_changes(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_controller::ApiError;
 use quorate_engine::{CommandError, Priority};
+use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
@@ -197,6 +198,14 @@ impl Command {
             | ControllerRequest::AllocateProducerIds(_) => Priority::Cluster,
             _ => Priority::Admin,
         }
+    }
+
+    /// Whether the response can renew the lease of a worker. A replaced leader must not send it.
+    pub fn renews_lease(&self) -> bool {
+        let ControllerRequest::BrokerHeartbeat(request) = &self.request else {
+            return false;
+        };
+        request.unknown_tags.as_slice().iter().any(|field| field.tag == ShardReports::TAG)
     }
 
     /// Until when the command may wait in the queue: heartbeats for half the heartbeat interval,

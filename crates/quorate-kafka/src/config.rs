@@ -37,6 +37,9 @@ pub struct ControllerConfig {
     pub delete_topic_enable: bool,
     /// `quorate.protected.topics`: the topics that must not be deleted.
     pub protected_topics: Option<ProtectedTopics>,
+    /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a manager. Like a manager,
+    /// it excludes Kafka's own brokers and controllers from the cluster for good.
+    pub shards_enable: bool,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
@@ -82,6 +85,7 @@ impl ControllerConfig {
             default_replication_factor: 1,
             delete_topic_enable: true,
             protected_topics: None,
+            shards_enable: false,
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
             max_idle_interval: Some(Duration::from_millis(500)),
@@ -102,9 +106,11 @@ impl ControllerConfig {
         self.authorizer.is_some() || self.plugins.authorizer().is_some()
     }
 
-    /// Whether this controller supports the feature for users' tables.
+    /// Whether this controller supports the feature for users' tables, which shards need too.
     pub fn supports_tables(&self) -> bool {
-        self.plugins.has_manager() || self.supported_features.contains_key(Features::TABLES)
+        self.plugins.has_manager()
+            || self.shards_enable
+            || self.supported_features.contains_key(Features::TABLES)
     }
 
     /// The ranges of all features that this controller supports and announces.

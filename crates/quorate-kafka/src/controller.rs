@@ -8,6 +8,7 @@ use quorate_controller::replication::{ReplicationControlManager, list_reassignme
 use quorate_controller::{ApiError, ControllerContext, ManagerState, TopicRules};
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::{InvalidRecord, MetadataImage, MetadataStateMachine};
+use quorate_placement::ReplicaPlacer;
 use quorate_protocol::records::{MetadataRecord, NoOpRecord, VersionedRecord};
 use quorate_types::{ErrorCode, MonoTime, Offset};
 
@@ -93,6 +94,10 @@ impl ControllerContext for KafkaController {
         }
     }
 
+    fn placer(&self) -> &dyn ReplicaPlacer {
+        &*self.config.plugins.placer
+    }
+
     fn effective_topic_config(
         &self,
         image: &MetadataImage,
@@ -119,6 +124,8 @@ pub enum Task {
     WriteNoOp,
     /// The [tick](crate::manager::Manager::tick) of a user's manager.
     ManagerTick,
+    /// Gives unowned shards to workers, and completes the deletion of their topics.
+    MaintainShards,
 }
 
 /// The delay before a sweep continues that stopped at its limit.
@@ -297,6 +304,9 @@ impl CommandHandler for KafkaController {
         if let Some(manager) = &config.plugins.manager {
             tasks.push((Task::ManagerTick, manager.tick_interval));
         }
+        if config.supports_tables() {
+            tasks.push((Task::MaintainShards, Duration::ZERO));
+        }
         tasks
     }
 
@@ -327,6 +337,7 @@ impl CommandHandler for KafkaController {
                 self.config.max_idle_interval
             }
             Task::ManagerTick => manager::run_tick(self, proposal)?,
+            Task::MaintainShards => Some(self.replication().run_shard_maintenance(proposal)?),
         })
     }
 

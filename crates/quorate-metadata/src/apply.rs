@@ -1,6 +1,7 @@
 //! Applies metadata records to an image. An image is never changed in another way.
 
 use quorate_engine::{ReplicatedState, TransactionMarker};
+use quorate_protocol::extensions::{Extension, SingleOwnerTopic};
 use quorate_protocol::records::{
     ClearElrRecord, FeatureLevelRecord, MetadataRecord, TableEntryRecord, VersionedRecord,
 };
@@ -10,7 +11,7 @@ use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, Partitio
 
 /// The state machine of Kafka's metadata log.
 ///
-/// An invalid record does not change the image. Unknown tagged fields of a record are ignored.
+/// An invalid record does not change the image. Tagged fields that neither Kafka nor quorate defines are ignored.
 ///
 /// ```
 /// use quorate_engine::ReplicatedState;
@@ -84,7 +85,8 @@ impl MetadataImage {
             MetadataRecord::RemoveUserScramCredential(record) => self.scram.remove(record),
 
             MetadataRecord::Topic(record) => {
-                self.topics.create_topic(record.topic_id.into(), &record.name)
+                let is_single_owner = SingleOwnerTopic::find_in(&record.unknown_tags).is_some();
+                self.topics.create_topic(record.topic_id.into(), &record.name, is_single_owner)
             }
             MetadataRecord::RemoveTopic(record) => self.remove_topic(record.topic_id.into()),
             MetadataRecord::Partition(record) => {

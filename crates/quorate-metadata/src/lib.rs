@@ -63,6 +63,7 @@ mod invalid_record;
 mod loader;
 mod metadata_version;
 mod record_decoder;
+pub mod shards;
 mod snapshot;
 mod table_error;
 mod topic_name;

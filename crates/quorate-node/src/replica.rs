@@ -237,9 +237,15 @@ impl<C: Codec> Replica<C> {
         expires_at: Option<MonoTime>,
     ) {
         if priority == Priority::Admin {
-            self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
+            self.require_confirmation(id);
         }
         self.engine.submit(id, priority, command, expires_at);
+    }
+
+    /// Lets the response to a command of any priority wait until a majority has confirmed that this replica still
+    /// leads. Call it before the command is submitted.
+    pub fn require_confirmation(&mut self, id: CommandId) {
+        self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
     }
 
     /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.

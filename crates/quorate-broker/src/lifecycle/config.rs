@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::{Features, RegisteredListener};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
 use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRange};
@@ -35,8 +36,10 @@ pub struct LifecycleConfig {
     pub registration_timeout: Duration,
     /// `log.dir.failure.timeout.ms`
     pub directory_failure_timeout: Duration,
-    /// The timeout of a controlled shutdown.
+    /// The timeout of a controlled shutdown. That of a worker counts from the last response to a heartbeat.
     pub controlled_shutdown_timeout: Duration,
+    /// Set for a worker, by [`Broker::for_worker`](crate::Broker::for_worker).
+    pub worker: Option<WorkerRegistration>,
 }
 
 impl LifecycleConfig {
@@ -55,6 +58,7 @@ impl LifecycleConfig {
             registration_timeout: Duration::from_secs(60),
             directory_failure_timeout: Duration::from_secs(30),
             controlled_shutdown_timeout: Duration::from_secs(300),
+            worker: None,
         }
     }
 
@@ -70,7 +74,7 @@ impl LifecycleConfig {
         let mut features: Vec<_> = features.iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
-        BrokerRegistrationRequest {
+        let mut request = BrokerRegistrationRequest {
             broker_id: self.node_id.0,
             cluster_id: self.cluster_id.clone(),
             incarnation_id: self.incarnation.0,
@@ -83,6 +87,10 @@ impl LifecycleConfig {
             log_dirs: directories.into_iter().map(|id| id.0).collect(),
             previous_broker_epoch: self.previous_broker_epoch.map_or(-1, |epoch| epoch.0),
             ..Default::default()
+        };
+        if let Some(worker) = &self.worker {
+            worker.add_to(&mut request.unknown_tags);
         }
+        request
     }
 }

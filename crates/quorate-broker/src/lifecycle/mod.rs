@@ -86,6 +86,9 @@ const FIRST_SHUTDOWN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The number of consecutive `STALE_BROKER_EPOCH` errors before the broker may register again.
 const MIN_STALE_EPOCH_ERRORS: u32 = 2;
 
+/// A worker reports one of this many rejected registrations.
+const WORKER_REJECTIONS_PER_EVENT: u32 = 20;
+
 /// The lifecycle of a broker. Pass inputs to [`handle`](BrokerLifecycleManager::handle), take all
 /// outputs with [`poll`](BrokerLifecycleManager::poll), and send [`LifecycleInput::Tick`] at the
 /// [`deadline`](BrokerLifecycleManager::deadline).
@@ -107,8 +110,8 @@ pub struct BrokerLifecycleManager {
     is_shutdown_rejected: bool,
     /// Whether registrations list the feature for users' tables.
     lists_tables: bool,
-    /// Whether the controller has rejected a registration before.
-    is_registration_rejected: bool,
+    /// How often the controller has rejected a registration.
+    rejection_count: u32,
     failed_directories: FailedDirectories,
     /// The deadline of the first registration.
     registration_deadline: Option<MonoTime>,
@@ -130,6 +133,7 @@ impl BrokerLifecycleManager {
     /// A broker that has not started.
     pub fn new(config: LifecycleConfig) -> BrokerLifecycleManager {
         BrokerLifecycleManager {
+            lists_tables: config.worker.is_some(),
             config,
             state: BrokerState::NotRunning,
             epoch: None,
@@ -140,8 +144,7 @@ impl BrokerLifecycleManager {
             image: PublishedImage::default(),
             stale_epoch_errors: 0,
             is_shutdown_rejected: false,
-            lists_tables: false,
-            is_registration_rejected: false,
+            rejection_count: 0,
             failed_directories: FailedDirectories::default(),
             registration_deadline: None,
             shutdown_deadline: None,
@@ -242,6 +245,11 @@ impl BrokerLifecycleManager {
         &self.config
     }
 
+    /// Sets the interval from the next heartbeat on.
+    pub(crate) fn set_heartbeat_interval(&mut self, interval: Duration) {
+        self.config.heartbeat_interval = interval;
+    }
+
     fn start(&mut self, now: MonoTime) {
         if self.state == BrokerState::NotRunning {
             self.set_state(BrokerState::Starting);
@@ -320,11 +328,16 @@ impl BrokerLifecycleManager {
     ) {
         let is_outdated = self.lists_tables && !listed_tables;
         if !response.error_code.is_none() {
-            // In a cluster with tables, this is the normal response to the first registration.
-            let is_expected = response.error_code == ErrorCode::UnsupportedVersion
-                && !listed_tables
-                && !self.is_registration_rejected;
-            self.is_registration_rejected = true;
+            let is_expected = if self.config.worker.is_some() {
+                // The first attempt can come before the controllers have registered, and attempts are frequent.
+                self.rejection_count % WORKER_REJECTIONS_PER_EVENT != 1
+            } else {
+                // In a cluster with tables, this is the normal response to the first registration.
+                response.error_code == ErrorCode::UnsupportedVersion
+                    && !listed_tables
+                    && self.rejection_count == 0
+            };
+            self.rejection_count = self.rejection_count.saturating_add(1);
             if !is_expected {
                 self.outputs.push_back(LifecycleOutput::RegistrationRejected(response.error_code));
             }
@@ -380,6 +393,11 @@ impl BrokerLifecycleManager {
             BrokerState::PendingControlledShutdown if requested_shutdown => {
                 if response.should_shut_down {
                     return self.stop(ShutdownReason::Controlled);
+                }
+
+                // The handover of each shard has deadlines of its own, and their sum can be long.
+                if self.config.worker.is_some() {
+                    self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
                 }
                 if self.is_shutdown_rejected {
                     self.config.heartbeat_interval
@@ -448,7 +466,7 @@ impl BrokerLifecycleManager {
         }
     }
 
-    fn schedule_request_immediately(&mut self, now: MonoTime) {
+    pub(crate) fn schedule_request_immediately(&mut self, now: MonoTime) {
         match self.state {
             BrokerState::NotRunning | BrokerState::ShuttingDown => {}
             _ if self.in_flight.is_pending() => self.schedule.make_next_immediate(),

@@ -60,6 +60,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     ///
     /// `received_at` is when this node received the heartbeat. The session is extended from then,
     /// because a heartbeat proves nothing about the time that it spent in the queue.
+    ///
+    /// The response to a worker renews its lease. Send it only after a majority has confirmed, since the heartbeat
+    /// arrived, that this controller still leads.
     pub fn handle_heartbeat(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -74,6 +77,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let error_code = ErrorCode::StaleBrokerEpoch;
             return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
         };
+        if broker.worker.is_some() {
+            let worker = broker.clone();
+            return self.handle_worker_heartbeat(proposal, &worker, request, received_at);
+        }
         let (id, epoch, was_fenced) = (broker.id, broker.epoch, broker.fenced);
         let is_caught_up = has_applied_registration(broker, request);
         let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
@@ -212,7 +219,11 @@ fn update_cordoned_directories<C: ControllerContext>(
 }
 
 /// Whether both images have the same registration of the broker, from the same record.
-fn has_same_registration(one: &MetadataImage, other: &MetadataImage, id: NodeId) -> bool {
+pub(super) fn has_same_registration(
+    one: &MetadataImage,
+    other: &MetadataImage,
+    id: NodeId,
+) -> bool {
     // The offset decides whether the broker has caught up, but `==` ignores it.
     one.broker(id).zip(other.broker(id)).is_some_and(|(one, other)| {
         one == other && one.registration_offset == other.registration_offset

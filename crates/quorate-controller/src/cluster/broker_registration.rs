@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
@@ -24,7 +26,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 1. The cluster id is that of this cluster.
     /// 2. No other process with this broker id has an active session.
     /// 3. The broker does not migrate from ZooKeeper.
-    /// 4. Its directory ids are valid and unique, also among all brokers.
+    /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it needs the feature for
+    ///    tables, and an id that has no replicas.
     /// 5. Its listeners are complete.
     /// 6. Its range for each feature includes the finalized level, and there is one for
     ///    `metadata.version`.
@@ -54,6 +57,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                     epoch: same.epoch,
                     fenced: same.fenced,
                     in_controlled_shutdown: same.in_controlled_shutdown,
+                    // Its lease relies on the length of its session.
+                    worker: same.worker.as_deref().map(Into::into),
                 }
             }
             previous => {
@@ -70,13 +75,25 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 if let Some(cursor) = self.replication.remove_broker(proposal, id, reason, from)? {
                     return Err(proposal.pause(cursor));
                 }
-                RegistrationRecordFields { epoch, fenced: true, in_controlled_shutdown: false }
+
+                let worker = WorkerRegistration::find_in(&request.unknown_tags).map(|worker| {
+                    let mut worker = WorkerInfo::from(worker);
+                    worker.session_timeout = proposal.managers().sessions.config().timeout;
+                    WorkerRegistration::from(&worker)
+                });
+                RegistrationRecordFields {
+                    epoch,
+                    fenced: true,
+                    in_controlled_shutdown: false,
+                    worker,
+                }
             }
         };
 
         let metadata_version = proposal.image().features().metadata_version();
+        let broker_epoch = fields.epoch.0;
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
-        Ok(BrokerRegistrationResponse { broker_epoch: fields.epoch.0, ..Default::default() })
+        Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })
     }
 
     fn check_broker_registration(
@@ -111,7 +128,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
         }
 
-        if image.features().metadata_version().has_directories() {
+        if WorkerRegistration::find_in(&request.unknown_tags).is_some() {
+            check_worker(image, request)?;
+        } else if image.features().metadata_version().has_directories() {
             check_log_dirs(image, request)?;
         }
         for listener in &request.listeners {
@@ -120,6 +139,25 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         check_supported_features(image, request, kraft_version)
     }
+}
+
+fn check_worker(
+    image: &MetadataImage,
+    request: &BrokerRegistrationRequest,
+) -> Result<(), ApiError> {
+    // Kafka's controllers would take it for a broker, and honour no lease.
+    if !image.features().has_tables() {
+        let message = format!("a worker needs the feature {}", Features::TABLES);
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+    }
+
+    let id = NodeId(request.broker_id);
+    let has_replicas = image.worker(id).is_none() && image.topics().broker_counts(id).replicas > 0;
+    if has_replicas || !request.log_dirs.is_empty() {
+        let message = format!("broker {id} has replicas or directories, so it cannot be a worker");
+        return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
+    }
+    Ok(())
 }
 
 /// Partitions name the directories of their replicas by id, so each id must mean one directory in

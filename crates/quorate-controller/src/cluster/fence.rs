@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
-use quorate_protocol::records::UnregisterBrokerRecord;
 use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
-use crate::records::{fence_broker_record, version_0_record};
+use crate::records::{fence_broker_record, unregister_broker_record};
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
 
 /// The progress of fencing a broker whose session has expired.
@@ -22,7 +21,7 @@ struct FencingProgress {
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Removes the broker from as many ISRs as this step allows, and fences it after the last one.
     /// Returns the cursor for the next step, if there are more. Does nothing if the broker is not
-    /// registered with `epoch`.
+    /// registered with `epoch`, or is a worker whose lease may still be valid.
     ///
     /// From the first step on, the broker is not elected. A broker that is alive does not stay
     /// fenced: its next heartbeat cancels the fencing, or unfences it.
@@ -33,7 +32,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         epoch: BrokerEpoch,
         from: IsrRemovalCursor,
     ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
-        if !has_broker_epoch(proposal.image(), id, epoch) {
+        if !has_broker_epoch(proposal.image(), id, epoch) || holds_lease(proposal, id) {
             return Ok(None);
         }
 
@@ -80,7 +79,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 
     /// Handles UnregisterBroker: removes the registration in steps, whether the broker is alive or
-    /// not.
+    /// not. A worker whose lease may still be valid is refused.
     pub fn handle_unregister_broker(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -97,17 +96,37 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             });
         };
 
+        // Every step checks this, because the worker may have returned since the last one.
+        if holds_lease(proposal, id) {
+            return Ok(UnregisterBrokerResponse {
+                error_code: ErrorCode::InvalidRequest,
+                error_message: Some(format!(
+                    "Worker {id} may still serve its shards under its lease; stop it, or wait until its session has ended."
+                )),
+                ..Default::default()
+            });
+        }
+
+        // The heartbeat of a worker that returns must be able to cancel the removal.
+        let is_worker = proposal.image().worker(id).is_some();
+        let reason =
+            if is_worker { IsrRemovalReason::Clean } else { IsrRemovalReason::Unregistered };
         let from = proposal.progress().copied().unwrap_or_default();
-        let reason = IsrRemovalReason::Unregistered;
         if let Some(cursor) = self.replication.remove_broker(proposal, id, reason, from)? {
             return Err(proposal.pause(cursor));
         }
 
-        proposal.push_metadata(version_0_record(UnregisterBrokerRecord {
-            broker_id: id.0,
-            broker_epoch: epoch.0,
-            ..Default::default()
-        }))?;
+        proposal.push_metadata(unregister_broker_record(id, epoch))?;
         Ok(UnregisterBrokerResponse { error_message: Some(String::new()), ..Default::default() })
     }
+}
+
+/// Whether the broker is a worker that may serve a shard from its memory now.
+fn holds_lease<C: ControllerContext>(proposal: &Proposal<'_, C>, id: NodeId) -> bool {
+    let image = proposal.image();
+    image.broker(id).is_some_and(|broker| {
+        broker.worker.as_ref().is_some_and(|worker| worker.has_lease)
+            && image.topics().broker_counts(id).leaders > 0
+            && proposal.managers().sessions.is_alive(id, broker.epoch, proposal.now())
+    })
 }

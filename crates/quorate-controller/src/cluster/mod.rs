@@ -18,6 +18,9 @@
 //! | any | its session expires | it leaves the ISRs; it is fenced | fenced |
 //! | any | it is unregistered | it leaves the ISRs and ELRs; the registration is removed | none |
 //!
+//! A *worker* is a broker that owns [shards](quorate_metadata::shards) and has no replicas. It loses its shards where a
+//! broker leaves the ISRs, and is unregistered at the end of its controlled shutdown.
+//!
 //! # Rules
 //!
 //! - **A broker's epoch is an offset of the log.** So every new process has a higher one, also
@@ -29,6 +32,8 @@
 //!   unfenced, and fences it again. In the other order a fenced broker would remain a leader.
 //! - **Brokers whose sessions have expired start to leave together.** Otherwise a partition would
 //!   move from one dead broker to the next.
+//! - **A worker with a lease is neither fenced nor unregistered while it has shards and a session.** It serves reads from
+//!   its memory until then.
 //! - **After an unclean shutdown a broker also leaves the ELRs.** It may have lost records that it
 //!   had acknowledged (KIP-966).
 //!
@@ -74,6 +79,7 @@ mod broker_registration;
 mod controller_registration;
 mod fence;
 mod listeners;
+mod worker_heartbeat;
 
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;

@@ -49,15 +49,26 @@ pub struct BrokerHeartbeatState {
     pub applied_offset: Option<Offset>,
     /// The last offset of the records that started the controlled shutdown.
     pub controlled_shutdown_offset: Option<Offset>,
+    /// The length of its session. That of a worker is in its registration.
+    timeout: Duration,
+    /// The end of the log that the last renewal of a worker's lease has named.
+    renewal_end: Option<Offset>,
 }
 
 impl BrokerHeartbeatState {
-    fn new(epoch: BrokerEpoch) -> BrokerHeartbeatState {
+    /// Whether it has a session that has not expired.
+    fn is_alive(&self, now: MonoTime) -> bool {
+        self.last_heartbeat.is_some_and(|at| now.since(at) <= self.timeout)
+    }
+
+    fn new(epoch: BrokerEpoch, timeout: Duration) -> BrokerHeartbeatState {
         BrokerHeartbeatState {
             broker_epoch: epoch,
             last_heartbeat: None,
             applied_offset: None,
             controlled_shutdown_offset: None,
+            timeout,
+            renewal_end: None,
         }
     }
 }
@@ -80,7 +91,8 @@ impl BrokerHeartbeatManager {
     ) -> BrokerHeartbeatManager {
         let mut brokers = BTreeMap::new();
         for broker in image.brokers() {
-            let mut state = BrokerHeartbeatState::new(broker.epoch);
+            let timeout = broker.worker.as_ref().map_or(config.timeout, |it| it.session_timeout);
+            let mut state = BrokerHeartbeatState::new(broker.epoch, timeout);
             if !broker.fenced {
                 state.last_heartbeat = Some(now);
             }
@@ -104,10 +116,11 @@ impl BrokerHeartbeatManager {
         received_at: MonoTime,
         applied: Option<Offset>,
     ) {
-        let state = self.brokers.entry(id).or_insert_with(|| BrokerHeartbeatState::new(epoch));
+        let new = BrokerHeartbeatState::new(epoch, self.config.timeout);
+        let state = self.brokers.entry(id).or_insert(new);
         if state.broker_epoch < epoch {
             // This registration is handled, but not appended yet.
-            *state = BrokerHeartbeatState::new(epoch);
+            *state = new;
         }
 
         // Heartbeats can be handled out of order, and an older one must not shorten the session.
@@ -127,8 +140,39 @@ impl BrokerHeartbeatManager {
             .and_then(|state| state.last_heartbeat);
         self.brokers.insert(
             id,
-            BrokerHeartbeatState { last_heartbeat, ..BrokerHeartbeatState::new(epoch) },
+            BrokerHeartbeatState {
+                last_heartbeat,
+                ..BrokerHeartbeatState::new(epoch, self.config.timeout)
+            },
         );
+    }
+
+    /// Sets the length of a worker's session, after its registration.
+    pub(crate) fn set_timeout(&mut self, id: NodeId, timeout: Duration) {
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.timeout = timeout;
+        }
+    }
+
+    /// Records that a worker's lease was renewed, and that it has to apply the log up to `log_end`.
+    pub(crate) fn record_renewal(&mut self, id: NodeId, log_end: Offset) {
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.renewal_end = Some(log_end);
+        }
+    }
+
+    /// Whether a worker whose last applied offset is `applied` has reached the end that its last renewal has named.
+    pub(crate) fn has_applied_last_renewal(&self, id: NodeId, applied: Option<Offset>) -> bool {
+        let end = self.get(id).and_then(|state| state.renewal_end);
+        end.is_none_or(|end| applied.is_some_and(|applied| applied >= end - 1))
+    }
+
+    /// Whether half of the session has passed without a heartbeat.
+    pub(crate) fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
+        let is_on_time = |state: &BrokerHeartbeatState| {
+            state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
+        };
+        !self.get(id).is_some_and(is_on_time)
     }
 
     /// Removes the broker.
@@ -138,11 +182,9 @@ impl BrokerHeartbeatManager {
 
     /// Records that the broker was fenced. An expired session ends, an active one continues.
     pub fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
-        let session_timeout = self.config.timeout;
         if let Some(state) = self.brokers.get_mut(&id) {
             state.controlled_shutdown_offset = None;
-            state.last_heartbeat =
-                state.last_heartbeat.filter(|at| now.since(*at) <= session_timeout);
+            state.last_heartbeat = state.last_heartbeat.filter(|_| state.is_alive(now));
         }
     }
 
@@ -171,10 +213,9 @@ impl BrokerHeartbeatManager {
 
     /// Whether that registration has sent a heartbeat within the session timeout.
     pub fn is_alive(&self, id: NodeId, epoch: BrokerEpoch, now: MonoTime) -> bool {
-        self.brokers.get(&id).is_some_and(|state| {
-            state.broker_epoch == epoch
-                && state.last_heartbeat.is_some_and(|at| now.since(at) <= self.config.timeout)
-        })
+        self.brokers
+            .get(&id)
+            .is_some_and(|state| state.broker_epoch == epoch && state.is_alive(now))
     }
 
     /// Call it before each check for expired sessions. If the last check is more than two check
@@ -183,8 +224,8 @@ impl BrokerHeartbeatManager {
     pub fn extend_sessions_after_stall(&mut self, now: MonoTime) {
         if now.since(self.last_expiry_check) > self.config.check_interval() * 2 {
             let grace = self.config.heartbeat_interval * 2;
-            let at_least = now - self.config.timeout.saturating_sub(grace);
             for state in self.brokers.values_mut() {
+                let at_least = now - state.timeout.saturating_sub(grace);
                 state.last_heartbeat = state.last_heartbeat.map(|at| at.max(at_least));
             }
         }
@@ -197,7 +238,7 @@ impl BrokerHeartbeatManager {
         now: MonoTime,
     ) -> impl Iterator<Item = (NodeId, BrokerEpoch)> + '_ {
         let is_expired = move |state: &BrokerHeartbeatState| {
-            state.last_heartbeat.is_some_and(|at| now.since(at) > self.config.timeout)
+            state.last_heartbeat.is_some() && !state.is_alive(now)
         };
         self.brokers
             .iter()
@@ -207,8 +248,10 @@ impl BrokerHeartbeatManager {
 
     /// The time until the next session can expire.
     pub fn next_session_expiry(&self, now: MonoTime) -> Option<Duration> {
-        let left = |at: MonoTime| self.config.timeout.saturating_sub(now.since(at));
-        self.brokers.values().filter_map(|state| state.last_heartbeat).map(left).min()
+        let left = |state: &BrokerHeartbeatState| {
+            Some(state.timeout.saturating_sub(now.since(state.last_heartbeat?)))
+        };
+        self.brokers.values().filter_map(left).min()
     }
 
     /// The time until the next check for expired sessions.

@@ -11,6 +11,7 @@ use quorate_types::{ErrorCode, TopicId};
 use super::ReplicationControlManager;
 use super::active_brokers::ActiveBrokers;
 use super::replica_assignment::{InitialReplicaStates, check_partition_count};
+use super::topics::manual_shards_error;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::records::partition_record;
@@ -23,6 +24,7 @@ struct AddedPartitions {
     count: i32,
     /// That of the topic's first partition.
     replication_factor: usize,
+    is_single_owner: bool,
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -56,7 +58,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                     partitions: added.count,
                     replication_factor: i16::try_from(added.replication_factor).unwrap_or(i16::MAX),
                 };
-                self.place_partitions(proposal, placer, &request.name, &BTreeMap::new(), spec)?
+                let (name, configs) = (&request.name, BTreeMap::new());
+                if added.is_single_owner {
+                    self.place_new_shards(proposal, placer, name, &configs, spec)?
+                } else {
+                    self.place_partitions(proposal, placer, name, &configs, spec)?
+                }
             }
         };
 
@@ -88,6 +95,17 @@ fn added_partitions(
     let topic = image.topics().by_name(&request.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let (_, first) = topic.partitions().next().ok_or(ErrorCode::UnknownTopicOrPartition)?;
 
+    let is_single_owner = topic.is_single_owner();
+    if is_single_owner && image.is_being_deleted(topic.id()) {
+        return Err(ApiError::new(
+            ErrorCode::UnknownTopicOrPartition,
+            "The topic is being deleted.",
+        ));
+    }
+    if is_single_owner && request.assignments.is_some() {
+        return Err(manual_shards_error());
+    }
+
     let start = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
     if request.count <= start {
         let message = if request.count == start {
@@ -118,6 +136,7 @@ fn added_partitions(
         topic: topic.id(),
         start,
         count,
-        replication_factor: first.replicas.len(),
+        replication_factor: if is_single_owner { 1 } else { first.replicas.len() },
+        is_single_owner,
     })
 }

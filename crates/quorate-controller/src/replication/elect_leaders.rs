@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId, Selection, SelectionPosition};
 use quorate_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -17,6 +18,7 @@ use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
 use super::leader_and_isr::{for_each_selected, push_partition_change};
 use super::multi_step_requests::handle_each_in_steps;
+use super::shards::is_single_owner;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 
@@ -173,6 +175,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let message = format!("No such partition as {name}-{}", id.index);
             return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message).into());
         };
+
+        if mode == Election::Unclean && is_single_owner(proposal.image(), id.topic) {
+            return self.retry_shard(proposal, id, ShardPhase::of(&partition));
+        }
 
         let is_needed = match mode {
             Election::Preferred => !partition.has_preferred_leader(),

@@ -127,7 +127,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         cursor: IsrRemovalCursor,
     ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
         let from = proposal.managers().isr_removals.resume_position(broker.id, cursor.position);
-        let Some(next) = self.remove_from_selected(proposal, selection, from, broker)? else {
+        let next = match proposal.image().worker(broker.id) {
+            Some(_) => self.take_shards(proposal, broker.id, from)?,
+            None => self.remove_from_selected(proposal, selection, from, broker)?,
+        };
+        let Some(next) = next else {
             return Ok(None);
         };
 
@@ -186,14 +190,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
-    /// The rules for the partitions of a topic; `None` if it does not exist.
+    /// The rules for the partitions of a topic; `None` if it does not exist, or if they are shards.
     pub(super) fn change_rules(
         &self,
         proposal: &Proposal<'_, C>,
         topic: TopicId,
     ) -> Option<PartitionChangeRules> {
         let image = proposal.image();
-        let topic = image.topics().by_id(topic)?;
+        let topic = image.topics().by_id(topic).filter(|topic| !topic.is_single_owner())?;
         let rules = self.controller.topic_rules(proposal.state(), topic.name());
 
         // An ISR could never reach a minimum above the replication factor.

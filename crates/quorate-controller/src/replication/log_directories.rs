@@ -87,7 +87,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let image = proposal.image();
         let topic = image.topics().by_id(id.topic).ok_or(ErrorCode::UnknownTopicId)?;
         let before = topic.partition(id.index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        if !before.has_replica(broker) {
+        if !before.has_replica(broker) || topic.is_single_owner() {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
 

@@ -6,6 +6,9 @@
 //! replicas, KIP-966) are those that have left an ISR below its minimum size. They still have all
 //! committed records, because the leader of such an ISR commits nothing.
 //!
+//! The partitions of a *single-owner topic* have no replicas. They are shards, which move between workers in
+//! [phases](quorate_metadata::shards::ShardPhase); the rest of this page is not about them.
+//!
 //! # The states of a replica
 //!
 //! | From | Event | To |
@@ -81,6 +84,7 @@ mod log_directories;
 mod multi_step_requests;
 mod reassign;
 mod replica_assignment;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -92,6 +96,7 @@ pub use leader_and_isr::IsrRemovalCursor;
 pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
+pub(crate) use shards::ShardLeaderState;
 pub use topics::{METADATA_TOPIC, TopicPlan, check_new_topic_name, new_topic_configs};
 
 use crate::context::ControllerContext;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
 use quorate_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
@@ -97,7 +98,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Moves one partition to the replicas of `target`, which may be more or fewer than it has.
-    /// Without replicas, its reassignment is cancelled.
+    /// Without replicas, its reassignment is cancelled. A shard moves to the one worker in `target`.
     ///
     /// # Errors
     /// If the partition does not exist, the replicas are invalid, or there is nothing to cancel.
@@ -129,6 +130,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let Some(before) = found.partition(id.index) else {
             return Err(unknown(format!("Unable to find partition {topic}:{}.", id.index)));
         };
+
+        if found.is_single_owner() {
+            let phase = ShardPhase::of(&before);
+            return self.shard_move_record(proposal, id, phase, target.replicas.as_deref());
+        }
 
         let rules = self.change_rules(proposal, id.topic).ok_or_else(unknown_topic)?;
         let active = ActiveBrokers::from_proposal(proposal);

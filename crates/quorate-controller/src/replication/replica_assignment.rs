@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
-use quorate_metadata::{MetadataImage, Topic};
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate_metadata::{LeaderRecovery, MetadataImage, Topic};
 use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
@@ -47,6 +48,13 @@ pub(super) fn check_replica_assignment(
                  registered."
             ));
         };
+
+        if broker.worker.is_some() {
+            return reject(format!(
+                "The manual partition assignment includes broker {node}, but that is a worker, which owns \
+                 only shards."
+            ));
+        }
 
         // The broker has no directory for a new replica (KAFKA-20832). It may keep one that it has:
         // otherwise no other replica of that partition could be moved on its own.
@@ -97,15 +105,13 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let (brokers, cordoned) = usable_brokers(ActiveBrokers::from_proposal(proposal));
 
         let (rng, state) = proposal.rng_and_state();
-        let described = TopicToPlace {
-            controller: self.controller,
-            state,
-            name: topic,
-            new_configs,
-            existing_topic: C::image(state).topics().by_name(topic),
-        };
+        let described = TopicToPlace::new(self.controller, state, topic, new_configs);
+        let has_workers = || C::image(state).brokers().any(|broker| broker.worker.is_some());
         let placed =
             placer.place(rng, &described, spec, &brokers).map_err(|error| match cordoned {
+                _ if has_workers() => reject(format!(
+                    "{error} Workers get only topics that are created with {SINGLE_OWNER_CONFIG}=true."
+                )),
                 0 => reject(error.to_string()),
                 _ => reject(format!(
                     "{error} {cordoned} broker(s) have all their log directories cordoned."
@@ -133,7 +139,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 /// cordoned.
 fn usable_brokers(active: ActiveBrokers<'_>) -> (Vec<UsableBroker>, usize) {
     let (mut usable, mut cordoned) = (Vec::new(), 0);
-    for broker in active.image.brokers() {
+    for broker in active.image.brokers().filter(|broker| broker.worker.is_none()) {
         // A fenced broker can get replicas, so that topics can be created while it restarts.
         if broker.in_controlled_shutdown && !broker.fenced {
             continue;
@@ -157,12 +163,24 @@ fn usable_brokers(active: ActiveBrokers<'_>) -> (Vec<UsableBroker>, usize) {
 }
 
 /// A topic as the placer sees it.
-struct TopicToPlace<'a, C: ControllerContext> {
+pub(super) struct TopicToPlace<'a, C: ControllerContext> {
     controller: &'a C,
     state: &'a C::State,
     name: &'a str,
     new_configs: &'a BTreeMap<String, String>,
     existing_topic: Option<Topic<'a>>,
+}
+
+impl<'a, C: ControllerContext> TopicToPlace<'a, C> {
+    pub(super) fn new(
+        controller: &'a C,
+        state: &'a C::State,
+        name: &'a str,
+        new_configs: &'a BTreeMap<String, String>,
+    ) -> TopicToPlace<'a, C> {
+        let existing_topic = C::image(state).topics().by_name(name);
+        TopicToPlace { controller, state, name, new_configs, existing_topic }
+    }
 }
 
 impl<C: ControllerContext> TopicDescriber for TopicToPlace<'_, C> {
@@ -218,6 +236,7 @@ impl<'a> InitialReplicaStates<'a> {
             replicas: node_ids_to_wire(replicas),
             directories: directory_ids_to_wire(&directories),
             isr,
+            leader_recovery: LeaderRecovery::Recovered,
         })
     }
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::MIN_INSYNC_REPLICAS;
+use quorate_config::{MIN_INSYNC_REPLICAS, java};
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
+use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
+use quorate_metadata::{ConfigResource, Features, MetadataImage, check_topic_name};
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_protocol::records::RemoveTopicRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
@@ -17,7 +17,8 @@ use super::replica_assignment::{InitialReplicaStates, check_partition_count};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::records::{
-    NewPartition, config_record, partition_record, topic_record, version_0_record,
+    NewPartition, config_record, partition_record, remove_topic_record, topic_record,
+    version_0_record,
 };
 
 /// The topic of the metadata log. No other topic can have its name.
@@ -29,6 +30,7 @@ pub struct TopicPlan {
     name: String,
     configs: BTreeMap<String, String>,
     partitions: Vec<NewPartition>,
+    is_single_owner: bool,
 }
 
 impl TopicPlan {
@@ -39,10 +41,13 @@ impl TopicPlan {
 
     /// The number of replicas of each partition.
     pub fn replication_factor(&self) -> usize {
+        if self.is_single_owner {
+            return 1;
+        }
         self.partitions.first().map_or(0, |partition| partition.replicas.len())
     }
 
-    /// The replicas of each partition, beginning with the preferred leader.
+    /// The replicas of each partition, beginning with the preferred leader. A shard has its first owner, or none.
     pub fn replicas(&self) -> Vec<Vec<NodeId>> {
         self.partitions.iter().map(|partition| node_ids_from_wire(&partition.replicas)).collect()
     }
@@ -51,6 +56,7 @@ impl TopicPlan {
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Creates a topic with its configuration and its partitions, and returns its id. `placer`
     /// chooses the replicas, unless `topic` lists them. The caller validates the configuration.
+    /// With [`SINGLE_OWNER_CONFIG`] the partitions are shards.
     ///
     /// To decide on the topic after its replicas are known, use [`plan_topic`](Self::plan_topic).
     ///
@@ -82,15 +88,20 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         placer: &dyn ReplicaPlacer,
     ) -> Result<TopicPlan, ApiError> {
         check_name_is_available(proposal.image(), &topic.name)?;
-        let configs = new_topic_configs(topic)?;
+        let mut configs = new_topic_configs(topic)?;
+        let is_single_owner = take_single_owner_config(&mut configs)?;
 
-        let partitions = if topic.assignments.is_empty() {
+        let partitions = if is_single_owner {
+            check_single_owner_topic(proposal.image(), topic)?;
+            let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic)? };
+            self.place_new_shards(proposal, placer, &topic.name, &configs, spec)?
+        } else if topic.assignments.is_empty() {
             let spec = self.placement_spec(topic)?;
             self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
         } else {
             manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?
         };
-        Ok(TopicPlan { name: topic.name.clone(), configs, partitions })
+        Ok(TopicPlan { name: topic.name.clone(), configs, partitions, is_single_owner })
     }
 
     /// Writes the topic, its configuration and its partitions, and returns its id.
@@ -103,7 +114,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         plan: TopicPlan,
     ) -> Result<TopicId, EarlyReturn> {
         let id = TopicId(proposal.rng().uuid());
-        proposal.push_metadata(topic_record(&plan.name, id))?;
+        proposal.push_metadata(topic_record(&plan.name, id, plan.is_single_owner))?;
 
         let resource = ConfigResource::topic(plan.name.as_str());
         for (key, value) in &plan.configs {
@@ -124,6 +135,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
+    /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards.
+    ///
     /// # Errors
     /// If it does not exist.
     pub fn delete_topic(
@@ -131,12 +144,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         id: TopicId,
     ) -> Result<(), ItemError> {
-        if proposal.image().topics().by_id(id).is_none() {
+        let Some(topic) = proposal.image().topics().by_id(id) else {
             return Err(ApiError::with_default_message(ErrorCode::UnknownTopicId).into());
-        }
+        };
 
-        let record = RemoveTopicRecord { topic_id: id.0, ..Default::default() };
-        Ok(proposal.push_metadata(version_0_record(record))?)
+        if !topic.is_single_owner() {
+            proposal.push_metadata(remove_topic_record(id))?;
+        } else if !proposal.image().is_being_deleted(id) {
+            proposal.push_metadata(version_0_record(deleted_topic_record(id)))?;
+        }
+        Ok(())
     }
 
     /// The numbers of partitions and replicas that a topic requests, with the defaults for −1.
@@ -187,8 +204,12 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
 
-    if image.topics().by_name(name).is_some() {
-        let message = format!("Topic '{name}' already exists.");
+    if let Some(topic) = image.topics().by_name(name) {
+        let message = if topic.is_single_owner() && image.is_being_deleted(topic.id()) {
+            format!("Topic '{name}' is being deleted; retry when its workers have done that.")
+        } else {
+            format!("Topic '{name}' already exists.")
+        };
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
     }
 
@@ -210,6 +231,37 @@ pub fn new_topic_configs(topic: &CreatableTopic) -> Result<BTreeMap<String, Stri
         configs.insert(entry.name.clone(), value.clone());
     }
     Ok(configs)
+}
+
+/// Removes [`SINGLE_OWNER_CONFIG`], and returns its value.
+fn take_single_owner_config(configs: &mut BTreeMap<String, String>) -> Result<bool, ApiError> {
+    let Some(value) = configs.remove(SINGLE_OWNER_CONFIG) else {
+        return Ok(false);
+    };
+    java::parse_boolean(&value).ok_or_else(|| {
+        let message = format!("{SINGLE_OWNER_CONFIG} must be true or false, not {value}.");
+        ApiError::new(ErrorCode::InvalidConfig, message)
+    })
+}
+
+fn check_single_owner_topic(image: &MetadataImage, topic: &CreatableTopic) -> Result<(), ApiError> {
+    if !image.features().has_tables() {
+        let message = format!("A single-owner topic needs the feature {}.", Features::TABLES);
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+    }
+    if !topic.assignments.is_empty() {
+        return Err(manual_shards_error());
+    }
+    if !matches!(topic.replication_factor, -1 | 1) {
+        let message = "A single-owner topic has the replication factor 1.";
+        return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+    }
+    Ok(())
+}
+
+pub(super) fn manual_shards_error() -> ApiError {
+    let message = "The placer chooses the workers of new shards; move them afterwards.";
+    ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
 }
 
 fn manually_assigned_partitions(

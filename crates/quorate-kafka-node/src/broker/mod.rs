@@ -15,12 +15,15 @@ mod session_timing;
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
+use quorate_broker::broker::FIRST_WORKER_HEARTBEAT_INTERVAL;
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
+use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::{
     Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, RequestTarget,
     clean_shutdown,
 };
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::disk::DiskJob;
@@ -61,6 +64,7 @@ pub struct BrokerNode {
     broker: Broker,
     clients: BrokerClients,
     forwarder: RequestForwarder,
+    registration_error: Option<ErrorCode>,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
     outputs: VecDeque<NodeOutput>,
@@ -77,7 +81,7 @@ impl BrokerNode {
         rng: Rng,
         now: Now,
     ) -> Result<BrokerNode, PersistentStateError> {
-        BrokerNode::create(config, None, recovered, rng, now)
+        BrokerNode::create(config, Broker::new, recovered, rng, now)
     }
 
     /// The same for a broker whose driver has a [`ReplicaStorage`](quorate_broker::replicas::ReplicaStorage).
@@ -92,12 +96,34 @@ impl BrokerNode {
         rng: Rng,
         now: Now,
     ) -> Result<BrokerNode, PersistentStateError> {
-        BrokerNode::create(config, Some(storage), recovered, rng, now)
+        let new_broker = |lifecycle, cache| Broker::with_storage(lifecycle, cache, storage);
+        BrokerNode::create(config, new_broker, recovered, rng, now)
+    }
+
+    /// The same for a worker, whose driver has a [`ShardRunner`](quorate_broker::shards::ShardRunner). The driver runs
+    /// its [calls](BrokerNode::poll_shard_call), and sets a [waker](BrokerNode::set_waker).
+    ///
+    /// # Errors
+    /// If the recovered state does not allow this node to take part safely.
+    pub fn for_worker(
+        mut config: BrokerNodeConfig,
+        worker: WorkerConfig,
+        clock: LeaseClock,
+        recovered: PersistentState,
+        rng: Rng,
+        now: Now,
+    ) -> Result<BrokerNode, PersistentStateError> {
+        config.lifecycle.heartbeat_interval = FIRST_WORKER_HEARTBEAT_INTERVAL;
+        // The topics that its clients create automatically can only be shards.
+        config.static_configs.insert(SINGLE_OWNER_CONFIG.to_owned(), "true".to_owned());
+
+        let new_broker = |lifecycle, cache| Broker::for_worker(lifecycle, cache, worker, clock);
+        BrokerNode::create(config, new_broker, recovered, rng, now)
     }
 
     fn create(
         mut config: BrokerNodeConfig,
-        storage: Option<ReplicaStorageConfig>,
+        new_broker: impl FnOnce(LifecycleConfig, MetadataCacheConfig) -> Broker,
         recovered: PersistentState,
         mut rng: Rng,
         now: Now,
@@ -114,10 +140,7 @@ impl BrokerNode {
         let observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
 
-        let mut broker = match storage {
-            Some(storage) => Broker::with_storage(lifecycle, config.cache, storage),
-            None => Broker::new(lifecycle, config.cache),
-        };
+        let mut broker = new_broker(lifecycle, config.cache);
         broker.handle(now.mono, BrokerInput::Start);
         let clients = BrokerClients::new(&broker, config.static_configs);
 
@@ -129,6 +152,7 @@ impl BrokerNode {
             broker,
             clients,
             forwarder,
+            registration_error: None,
             is_stopping: false,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -159,6 +183,21 @@ impl BrokerNode {
     /// The storage has done its job. Call [`drive`](Node::drive) afterwards.
     pub fn on_storage_job_done(&mut self, now: Now, result: StorageJobResult) {
         self.broker.on_storage_job_done(now.mono, result);
+    }
+
+    /// The next call of a worker's owner. Take all of them after [`drive`](Node::drive), and run them concurrently.
+    pub fn poll_shard_call(&mut self, now: Now) -> Option<ShardCall> {
+        self.broker.poll_shard_call(now.mono)
+    }
+
+    /// A call has ended. Call [`drive`](Node::drive) afterwards.
+    pub fn on_shard_call_done(&mut self, result: ShardCallResult) {
+        self.broker.on_shard_call_done(result);
+    }
+
+    /// The error of the last registration that was reported as rejected, until one succeeds.
+    pub fn registration_error(&self) -> Option<ErrorCode> {
+        self.registration_error
     }
 
     fn push_event(&mut self, event: NodeEvent) {
@@ -213,12 +252,17 @@ impl BrokerNode {
 
     fn process_lifecycle_output(&mut self, now: Now, output: LifecycleOutput) {
         match output {
+            LifecycleOutput::Registered { .. } => self.registration_error = None,
             LifecycleOutput::RegistrationRejected(error) => {
+                self.registration_error = Some(error);
                 let mut text = format!(
                     "the controller rejected the registration with {error}; the broker retries"
                 );
                 if error == ErrorCode::ClusterAuthorizationFailed {
                     text += ". It needs Write on the topic quorate:worker:ID with its own id, or ClusterAction";
+                } else if error == ErrorCode::UnsupportedVersion && self.broker.is_worker() {
+                    text += ". A worker needs a manager or quorate.shards.enable on all controllers, and a cluster \
+                             without Kafka's own nodes";
                 }
                 self.push_event(NodeEvent::Warning(text));
             }

@@ -16,6 +16,7 @@ use quorate_kafka::{Principal, RequestContext};
 use quorate_metadata::AclOperation;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Reader};
+use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{ErrorCode, MonoTime};
 
@@ -157,6 +158,18 @@ impl ControllerNode {
                 let partition_count = self.published_image.topics().partition_count();
                 let entries = ENTRIES_MAX + partition_count * WORKER_ENTRIES_PER_PARTITION;
                 RequestLimits { bytes: entries * WORKER_BYTES_PER_ENTRY, entries }
+            }
+
+            // The reports about shards are one entry.
+            ApiKey::BrokerHeartbeat
+                if frame_bytes > NODE_REQUEST_BYTES_MAX
+                    && self.published_image.features().has_tables()
+                    && !is_broker() =>
+            {
+                RequestLimits {
+                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::BYTES_MAX,
+                    entries: 1_000,
+                }
             }
 
             // The size comes first, so that the usual Fetch or heartbeat needs no lookup of ACLs.

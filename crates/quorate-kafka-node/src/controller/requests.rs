@@ -452,6 +452,11 @@ impl ControllerNode {
 
     fn submit_command(&mut self, id: CommandId, command: Command) {
         let (priority, expires) = (command.priority(), command.queue_deadline(self.config()));
+
+        // A successor starts the worker's session without knowing of this renewal. It must not be active yet.
+        if command.renews_lease() {
+            self.replica.require_confirmation(id);
+        }
         self.replica.submit(id, priority, command, expires);
     }
 

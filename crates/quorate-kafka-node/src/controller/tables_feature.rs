@@ -21,8 +21,9 @@ impl ControllerNode {
         match (self.published_image.features().has_tables(), self.config().supports_tables()) {
             // As the leader it would refuse all requests to the manager, and run none of its tasks.
             (true, false) => self.stop_with_fault(NodeFailure::Other(format!(
-                "this cluster has the tables of a manager (the feature {} is finalized), and this \
-                 controller has no manager; start the program that has it",
+                "this cluster has the tables of a manager or shards (the feature {} is finalized), and this \
+                 controller has no manager; start the program that has it, or set quorate.shards.enable if the \
+                 cluster has none",
                 Features::TABLES
             ))),
             (false, true) if self.is_active() && self.tables_upgrade.is_none() => {

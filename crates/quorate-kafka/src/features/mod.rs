@@ -7,6 +7,7 @@ mod update_features;
 pub use supported_features::{
     SUPPORTED_FEATURES, SupportedFeature, default_feature_levels, supported_features,
 };
+pub(crate) use tables_feature::TABLES_DISABLED;
 pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,

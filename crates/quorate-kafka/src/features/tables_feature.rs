@@ -1,9 +1,9 @@
-//! The feature that allows users' tables in the log, `quorate.tables.version`.
+//! The feature that allows users' tables, workers and single-owner topics in the log, `quorate.tables.version`.
 //!
 //! Kafka cannot read the record of a table, so all nodes must support the feature before the first one
 //! is written. The user does nothing for it:
 //!
-//! 1. A controller with a manager lists the feature in its registration. No other controller does.
+//! 1. A controller with a manager or with `quorate.shards.enable` lists the feature in its registration. No other controller does.
 //! 2. A broker of quorate that finds such a registration in the log lists it too. So a cluster without
 //!    a manager never mentions the feature.
 //! 3. The active controller finalizes it when every voter has registered, and all registered nodes
@@ -13,12 +13,16 @@
 //! Controllers that are not voters count too, because they may still follow the log. So the
 //! registration of a retired controller must be removed or replaced first.
 
+use quorate_controller::ApiError;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
-use quorate_types::NodeId;
+use quorate_types::{ErrorCode, NodeId};
 
 use super::{FeatureSupportError, check_feature_support};
 use crate::config::ControllerConfig;
+
+/// The error while the feature is not finalized yet.
+pub(crate) const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The reason why users' tables cannot be written yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,8 +36,8 @@ pub enum TablesDisabled {
     OldMetadataVersion(MetadataVersion),
     /// A registered node does not support tables.
     #[error(
-        "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager, \
-         and every broker must be one of quorate's; start or replace that node, or unregister it. \
+        "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager \
+         or with quorate.shards.enable, and every broker must be one of quorate's; start or replace that node, or unregister it. \
          Unregistering a controller needs metadata.version {unregistration}; with an older one, \
          start a controller with that id and the manager once",
         feature = Features::TABLES,
@@ -47,6 +51,17 @@ pub enum TablesDisabled {
         Features::TABLES
     )]
     NotFinalized,
+}
+
+/// The error for a client. In a new cluster the nodes are still registering, so most reasons let it try again.
+impl From<TablesDisabled> for ApiError {
+    fn from(reason: TablesDisabled) -> ApiError {
+        let code = match reason {
+            TablesDisabled::OldMetadataVersion(_) => ErrorCode::UnsupportedVersion,
+            _ => TABLES_DISABLED,
+        };
+        ApiError::new(code, reason.to_string())
+    }
 }
 
 /// Checks that entries of users' tables may be written. In a new cluster this fails until the

@@ -7,7 +7,11 @@ use std::time::Duration;
 use quorate_controller::ApiError;
 use quorate_controller::records::feature_level_record;
 use quorate_engine::{CommandError, EngineError, SingleNode};
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{Features, InvalidRecord, MetadataImage};
+use quorate_protocol::extensions::{
+    Extension, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
+};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate_types::{NodeId, Offset, Rng};
@@ -33,6 +37,9 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub struct ManagerHarness<M> {
     node: SingleNode<KafkaController>,
     principal: Principal,
+    /// The features that brokers support.
+    features: Vec<Feature>,
+    rng: Rng,
     manager: PhantomData<fn(M)>,
 }
 
@@ -61,25 +68,57 @@ impl<M: Manager> ManagerHarness<M> {
         let mut harness = ManagerHarness {
             node: SingleNode::new(KafkaController::new(config), 1),
             principal: Principal::anonymous(),
+            features,
+            rng: Rng::new(2),
             manager: PhantomData,
         };
 
-        let mut rng = Rng::new(2);
         for id in 1..=broker_count {
             let (name, host) = ("PLAINTEXT".to_owned(), format!("broker-{id}"));
-            let registration = BrokerRegistrationRequest {
-                broker_id: id,
-                cluster_id: CLUSTER_ID.to_owned(),
-                incarnation_id: rng.uuid(),
-                listeners: vec![Listener { name, host, port: 9092, ..Default::default() }],
-                features: features.clone(),
-                log_dirs: vec![rng.uuid()],
-                ..Default::default()
-            };
-            harness.execute(registration).expect("a registration runs no plugin");
-            harness.unfence_broker(NodeId(id));
+            let mut request = harness.registration_request(NodeId(id));
+            request.listeners = vec![Listener { name, host, port: 9092, ..Default::default() }];
+            request.log_dirs = vec![harness.rng.uuid()];
+            harness.register(request);
         }
         harness
+    }
+
+    /// Adds an active worker with these labels, which can own shards. Its address is `worker-ID`.
+    ///
+    /// It takes the steps of a handover only in [`run_workers`](Self::run_workers). To kill it, [fence](Self::fence_broker) it.
+    ///
+    /// # Panics
+    /// If a broker or worker has that id.
+    pub fn add_worker(&mut self, id: NodeId, labels: &[(&str, &str)]) {
+        let labels = labels.iter().map(|(name, value)| WorkerLabel {
+            name: (*name).to_owned(),
+            value: (*value).to_owned(),
+            ..Default::default()
+        });
+        let (address, labels) = (format!("worker-{id}"), labels.collect());
+
+        let mut request = self.registration_request(id);
+        WorkerRegistration { address, labels, ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+        self.register(request);
+    }
+
+    /// Lets the workers prepare, close, open and delete shards until none has anything left to do. No time passes, so
+    /// [advance](Self::advance_time) it by a second before and after, for what the controller does periodically, such as
+    /// deleting a topic.
+    pub fn run_workers(&mut self) {
+        loop {
+            let end = self.log_end();
+            let workers = self.image().brokers().filter(|it| it.worker.is_some() && !it.fenced);
+            for id in Vec::from_iter(workers.map(|worker| worker.id)) {
+                let reports = due_reports(self.image(), id);
+                self.send_heartbeat(id, false, reports);
+            }
+
+            if self.log_end() == end {
+                return;
+            }
+        }
     }
 
     /// Sends a request to the manager.
@@ -132,12 +171,12 @@ impl<M: Manager> ManagerHarness<M> {
         self.node.fail_over();
     }
 
-    /// Fences a broker as if it had failed. Its partitions get other leaders.
+    /// Fences a broker as if it had failed. Its partitions get other leaders, and its shards other owners.
     ///
     /// # Panics
     /// If there is no such broker.
     pub fn fence_broker(&mut self, id: NodeId) {
-        self.send_heartbeat(id, true);
+        self.send_heartbeat(id, true, Vec::new());
     }
 
     /// Unfences a broker. It does not rejoin the ISRs, since nothing is replicated here.
@@ -145,7 +184,7 @@ impl<M: Manager> ManagerHarness<M> {
     /// # Panics
     /// If there is no such broker.
     pub fn unfence_broker(&mut self, id: NodeId) {
-        self.send_heartbeat(id, false);
+        self.send_heartbeat(id, false, Vec::new());
     }
 
     /// The committed metadata.
@@ -163,16 +202,37 @@ impl<M: Manager> ManagerHarness<M> {
         self.node.errors()
     }
 
-    fn send_heartbeat(&mut self, id: NodeId, want_fence: bool) {
+    fn registration_request(&mut self, id: NodeId) -> BrokerRegistrationRequest {
+        BrokerRegistrationRequest {
+            broker_id: id.0,
+            cluster_id: CLUSTER_ID.to_owned(),
+            incarnation_id: self.rng.uuid(),
+            features: self.features.clone(),
+            ..Default::default()
+        }
+    }
+
+    fn register(&mut self, request: BrokerRegistrationRequest) {
+        let id = NodeId(request.broker_id);
+        assert!(self.image().broker(id).is_none(), "the id {id} is taken");
+
+        self.execute(request).expect("a registration runs no plugin");
+        self.unfence_broker(id);
+    }
+
+    fn send_heartbeat(&mut self, id: NodeId, want_fence: bool, reports: Vec<ShardReport>) {
         let broker = self.image().broker(id).unwrap_or_else(|| panic!("there is no broker {id}"));
-        let heartbeat = BrokerHeartbeatRequest {
+        let mut heartbeat = BrokerHeartbeatRequest {
             broker_id: id.0,
             broker_epoch: broker.epoch.0,
             current_metadata_offset: self.log_end().0 - 1,
             want_fence,
             ..Default::default()
         };
-        self.execute(heartbeat).expect("a heartbeat runs no plugin");
+        if broker.worker.is_some() {
+            ShardReports { reports, ..Default::default() }.add_to(&mut heartbeat.unknown_tags);
+        }
+        self.execute(heartbeat).expect("no plugin can fail a heartbeat");
     }
 
     fn execute(
@@ -187,6 +247,32 @@ impl<M: Manager> ManagerHarness<M> {
         };
         self.node.execute(Command { context, request })
     }
+}
+
+/// What a worker reports next if all its steps succeed.
+fn due_reports(image: &MetadataImage, worker: NodeId) -> Vec<ShardReport> {
+    let reports = image.topics().replicas_on(worker).filter_map(|(id, shard)| {
+        let is_owner = shard.leader == Some(worker);
+        let (kind, epoch) = match ShardPhase::of(&shard) {
+            ShardPhase::Opening { .. } => (ShardReport::OPENED, shard.leader_epoch.0),
+            ShardPhase::Preparing { .. } if !is_owner => {
+                (ShardReport::PREPARED, shard.partition_epoch.0)
+            }
+            ShardPhase::Closing { .. } if is_owner && image.is_being_deleted(id.topic) => {
+                (ShardReport::DELETED, shard.leader_epoch.0)
+            }
+            ShardPhase::Closing { .. } if is_owner => (ShardReport::CLOSED, shard.leader_epoch.0),
+            _ => return None,
+        };
+        Some(ShardReport {
+            topic_id: id.topic.0,
+            index: id.index,
+            kind,
+            epoch,
+            ..Default::default()
+        })
+    });
+    reports.take(ShardReports::REPORTS_MAX).collect()
 }
 
 impl<M> fmt::Debug for ManagerHarness<M> {

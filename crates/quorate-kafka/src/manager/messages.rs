@@ -8,12 +8,10 @@ use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::ErrorCode;
 
 use super::Manager;
+use crate::features::TABLES_DISABLED;
 
 /// The maximum size of an encoded request or response. It is handled in one piece, on the thread that Raft needs too.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-
-/// The error of a change of a table before the cluster has enabled tables.
-pub(super) const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The message for a request that may wait for `timeout` in the controller's queue. Clients use it.
 ///

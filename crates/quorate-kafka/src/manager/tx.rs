@@ -6,6 +6,7 @@ use std::fmt;
 use quorate_controller::records::version_0_record;
 use quorate_controller::replication::check_new_topic_name;
 use quorate_controller::{ApiError, ItemError};
+use quorate_metadata::shards::{RESERVED_TABLE_PREFIX, SINGLE_OWNER_CONFIG};
 use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
 use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
@@ -16,11 +17,10 @@ use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
-use super::messages::TABLES_DISABLED;
 use crate::authorizer::Principal;
 use crate::configs::{ConfigChange, ResourceExistence, check_config_changes};
 use crate::controller::{KafkaController, Proposal};
-use crate::features::{TablesDisabled, check_tables_enabled};
+use crate::features::check_tables_enabled;
 use crate::topics;
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
@@ -40,6 +40,14 @@ impl TopicSpec {
             replication_factor,
             ..Default::default()
         })
+    }
+
+    /// A topic with that many shards, each of which one worker owns at a time.
+    ///
+    /// It can be created while no worker runs. The placer of [`Tx::create_topic`] chooses the first owners, and that of
+    /// the [plugins](crate::Plugins::with_placer) all later ones.
+    pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
+        TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
 
     /// Sets one of Kafka's configurations or of [your own](crate::Plugins::with_topic_config).
@@ -191,14 +199,14 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        if let Err(reason) = check_tables_enabled(self.controller.config(), self.image()) {
-            let code = match reason {
-                TablesDisabled::OldMetadataVersion(_) => ErrorCode::UnsupportedVersion,
-                // The nodes of a new cluster are still registering, so the client should try again.
-                _ => TABLES_DISABLED,
-            };
-            return Err(ApiError::new(code, reason.to_string()));
+        if record.table.starts_with(RESERVED_TABLE_PREFIX) {
+            let message = format!(
+                "the table {} has a name that begins with {RESERVED_TABLE_PREFIX}; choose another",
+                record.table
+            );
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
         }
+        check_tables_enabled(self.controller.config(), self.image())?;
 
         // The log would refuse the batch only after all entries have taken memory.
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
@@ -306,7 +314,25 @@ impl Tx<'_> {
         replication.reassign_partition(&mut self.proposal, topic, &target).map_err(to_api_error)
     }
 
+    /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
+    /// nothing if the shard is there or on its way. The move is cancelled if `worker` fails to prepare.
+    ///
+    /// An unowned shard opens at once, also one that was set aside.
+    ///
+    /// # Errors
+    /// If there is no such shard, or `worker` is not an active worker. `REASSIGNMENT_IN_PROGRESS` while the shard closes
+    /// or opens for another worker.
+    pub fn move_shard(&mut self, topic: &str, shard: i32, worker: NodeId) -> Result<(), ApiError> {
+        if !self.topic(topic)?.is_single_owner() {
+            let message = format!("The topic '{topic}' is replicated; use Tx::reassign.");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+        self.reassign(topic, shard, &[worker])
+    }
+
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
+    ///
+    /// A single-owner topic stays, [marked](MetadataImage::is_being_deleted), until its owners have deleted its shards.
     ///
     /// # Errors
     /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.

@@ -20,6 +20,7 @@ use quorate_controller::replication::{
 };
 use quorate_controller::{ApiError, ItemError};
 use quorate_engine::EarlyReturn;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{AclOperation, ConfigResource};
 use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::create_topics::{
@@ -33,6 +34,7 @@ use crate::authorizer::ClientAuthorizer;
 use crate::command::RequestContext;
 use crate::configs::{self, ConfigChange};
 use crate::controller::{KafkaController, Proposal};
+use crate::features::check_tables_enabled;
 use crate::policy::{NewTopic, NewTopicReplicas, policy_error};
 use crate::security::ControllerMutationQuota;
 
@@ -177,11 +179,26 @@ pub(crate) fn plan_topic(
     placer: &dyn ReplicaPlacer,
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
+    if config.contains_key(SINGLE_OWNER_CONFIG) {
+        check_shards_enabled(controller, proposal)?;
+    }
     validate_topic_config(controller, proposal, &topic.name, &config)?;
 
     let plan = controller.replication().plan_topic(proposal, topic, placer)?;
     check_create_topic_policy(controller, topic, &config, &plan)?;
     Ok((plan, config))
+}
+
+fn check_shards_enabled(
+    controller: &KafkaController,
+    proposal: &Proposal<'_>,
+) -> Result<(), ApiError> {
+    if !controller.config().supports_tables() {
+        let message =
+            format!("{SINGLE_OWNER_CONFIG} needs quorate.shards.enable=true on all controllers.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(check_tables_enabled(controller.config(), proposal.state())?)
 }
 
 fn validate_topic_config(
@@ -191,7 +208,7 @@ fn validate_topic_config(
     config: &BTreeMap<String, String>,
 ) -> Result<(), ApiError> {
     let set = |(name, value): (&String, &String)| (name.clone(), ConfigChange::Set(value.clone()));
-    let changes = config.iter().map(set).collect();
+    let changes = config.iter().filter(|(name, _)| *name != SINGLE_OWNER_CONFIG).map(set).collect();
 
     let resource = ConfigResource::topic(topic);
     let existence = configs::ResourceExistence::NotChecked;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use im::OrdMap;
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::records::{
     self, BrokerRegistrationChangeRecord, RegisterBrokerRecord, RegisterControllerRecord,
     UnregisterBrokerRecord, UnregisterControllerRecord,
@@ -14,6 +15,7 @@ use quorate_types::{
 };
 
 use crate::change::{Change, diff_maps};
+use crate::shards::WorkerInfo;
 use crate::{InvalidRecordKind, MetadataVersion};
 
 /// The registered brokers and controllers.
@@ -230,6 +232,8 @@ pub struct BrokerRegistration {
     /// The cordoned log directories, which get no new replicas (KIP-1066), in ascending order.
     /// `None` below 4.3-IV0 and until the broker has reported them.
     pub cordoned_directories: Option<Vec<DirectoryId>>,
+    /// Set if it is a worker, which owns [shards](crate::shards) and has no replicas.
+    pub worker: Option<Arc<WorkerInfo>>,
     /// The offset of its last RegisterBroker record, which it must have applied to be unfenced.
     /// After loading a snapshot, the last offset of the snapshot.
     pub registration_offset: Offset,
@@ -289,13 +293,14 @@ impl BrokerRegistration {
             is_migrating_zk_broker: record.is_migrating_zk_broker,
             directories: sorted_directories(&record.log_dirs),
             cordoned_directories: record.cordoned_log_dirs.as_deref().map(sorted_directories),
+            worker: WorkerRegistration::find_in(&record.unknown_tags).map(|it| Arc::new(it.into())),
             registration_offset: at,
         })
     }
 
     /// The record for the current registration.
     pub(crate) fn to_record(&self, version: MetadataVersion) -> RegisterBrokerRecord {
-        RegisterBrokerRecord {
+        let mut record = RegisterBrokerRecord {
             broker_id: self.id.0,
             is_migrating_zk_broker: self.is_migrating_zk_broker
                 && version >= MetadataVersion::V3_4_IV0,
@@ -309,7 +314,11 @@ impl BrokerRegistration {
             log_dirs: directory_uuids(&self.directories),
             cordoned_log_dirs: self.cordoned_directories.as_deref().map(directory_uuids),
             ..Default::default()
+        };
+        if let Some(worker) = &self.worker {
+            WorkerRegistration::from(&**worker).add_to(&mut record.unknown_tags);
         }
+        record
     }
 }
 
@@ -327,6 +336,7 @@ impl PartialEq for BrokerRegistration {
             is_migrating_zk_broker: migrating_zk_broker,
             directories,
             cordoned_directories: cordoned,
+            worker,
             registration_offset: _,
         } = self;
 
@@ -341,6 +351,7 @@ impl PartialEq for BrokerRegistration {
             && *migrating_zk_broker == other.is_migrating_zk_broker
             && *directories == other.directories
             && *cordoned == other.cordoned_directories
+            && *worker == other.worker
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::extensions::{Extension, SingleOwnerTopic};
 use quorate_protocol::records::{MetadataRecord, TopicRecord, VersionedRecord};
 
 use super::UnwritableMetadataError;
@@ -208,7 +209,12 @@ impl Iterator for SnapshotRecords {
 }
 
 fn topic_record(topic: Topic<'_>) -> TopicRecord {
-    TopicRecord { name: topic.name().to_string(), topic_id: topic.id().0, ..Default::default() }
+    let (name, topic_id) = (topic.name().to_string(), topic.id().0);
+    let mut record = TopicRecord { name, topic_id, ..Default::default() };
+    if topic.is_single_owner() {
+        SingleOwnerTopic::default().add_to(&mut record.unknown_tags);
+    }
+    record
 }
 
 fn single_record<K, R>((key, record): (K, R)) -> (K, Vec<R>) {

@@ -68,6 +68,7 @@ struct TopicEntry {
     ordinal_count: u32,
     /// The number of partitions.
     partition_count: u32,
+    is_single_owner: bool,
 }
 
 /// A topic of an image.
@@ -292,6 +293,11 @@ impl<'a> Topic<'a> {
     /// The number of partitions.
     pub fn partition_count(self) -> usize {
         self.entry.partition_count as usize
+    }
+
+    /// Whether its partitions are [shards](crate::shards) with one owner, and not replicated.
+    pub fn is_single_owner(self) -> bool {
+        self.entry.is_single_owner
     }
 
     /// The partition with that index.

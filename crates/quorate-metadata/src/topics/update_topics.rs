@@ -18,6 +18,7 @@ impl Topics {
         &mut self,
         id: TopicId,
         name: &str,
+        is_single_owner: bool,
     ) -> Result<(), InvalidRecordKind> {
         if let Some(topic) = self.by_id(id) {
             let name = topic.name().clone();
@@ -38,7 +39,14 @@ impl Topics {
         self.indexes.add_name(&name);
         self.by_id.insert(id, slot);
         self.by_name.insert(name.clone(), slot);
-        let entry = TopicEntry { id, name, first_ordinal: 0, ordinal_count: 0, partition_count: 0 };
+        let entry = TopicEntry {
+            id,
+            name,
+            first_ordinal: 0,
+            ordinal_count: 0,
+            partition_count: 0,
+            is_single_owner,
+        };
         self.slots.set(slot, Some(entry));
         self.last_used_slot = slot;
         Ok(())
@@ -282,7 +290,7 @@ mod tests {
         ) {
             let id = PartitionId::new(TOPIC.into(), 0);
             let mut fast = Topics::default();
-            fast.create_topic(id.topic, "orders").unwrap();
+            fast.create_topic(id.topic, "orders", false).unwrap();
             fast.put_partition(id, &Partition::default()).unwrap();
             let first = PartitionChangeRecord { replicas: Some(replicas), ..changes[0].clone() };
             let mut whole = fast.clone();

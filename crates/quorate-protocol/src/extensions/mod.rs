@@ -13,6 +13,9 @@
 //! | 10005 | the responses of Raft with an error | [`LastRecoveryData`] |
 //! | 10006 | the request Envelope of a service | [`AttemptTimeout`] |
 //! | 10007 | the response to that Envelope | [`ForwardedResponse`] |
+//! | 10008 | the request BrokerRegistration, and its record | [`WorkerRegistration`] |
+//! | 10009 | the record of a topic | [`SingleOwnerTopic`] |
+//! | 10010 | BrokerHeartbeat | [`ShardReports`], [`LeaseRenewal`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
 //! the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -31,6 +34,7 @@
 mod health;
 mod quorum;
 mod service;
+mod shards;
 mod snapshot;
 
 pub use health::{
@@ -41,6 +45,10 @@ pub use quorum::{
     VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
+pub use shards::{
+    LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic, WorkerLabel,
+    WorkerRegistration,
+};
 pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,
     SnapshotRecoveries,

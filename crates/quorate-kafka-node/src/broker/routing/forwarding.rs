@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_node::connection_pool::OutboundError;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{EncodeError, Message, Reader, Sink, Writer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::messages::create_topics::CreatableTopicConfig;
 use quorate_protocol::messages::{
     ApiKey, CreateTopicsRequest, EnvelopeRequest, EnvelopeResponse, RequestHeader, Response,
     ResponseHeader, encode_request,
@@ -109,10 +111,17 @@ impl TopicCreation {
         router: &RequestRouter,
     ) -> Result<EnvelopeRequest, EncodeError> {
         let setting = |key: &str| router.static_configs.get(key).map_or("", String::as_str);
+        let single_owner =
+            router.static_configs.get(SINGLE_OWNER_CONFIG).map(|value| CreatableTopicConfig {
+                name: SINGLE_OWNER_CONFIG.to_owned(),
+                value: Some(value.clone()),
+                ..Default::default()
+            });
         let topics = self.topics.iter().map(|name| CreatableTopic {
             name: name.clone(),
             num_partitions: setting("num.partitions").parse().unwrap_or(-1),
             replication_factor: setting("default.replication.factor").parse().unwrap_or(-1),
+            configs: single_owner.iter().cloned().collect(),
             ..Default::default()
         });
         let request = CreateTopicsRequest {

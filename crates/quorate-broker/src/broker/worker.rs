@@ -1,0 +1,100 @@
+//! A broker that is a worker: it owns [shards](crate::shards), and has no replicas.
+
+use std::time::Duration;
+
+use quorate_metadata::Delta;
+use quorate_protocol::extensions::WorkerRegistration;
+use quorate_types::{MonoTime, Offset};
+
+use super::{Broker, BrokerOutput};
+use crate::cache::MetadataCacheConfig;
+use crate::lifecycle::{LifecycleConfig, LifecycleInput};
+use crate::shards::{LeaseClock, LocalShards, ShardCall, ShardCallResult, WorkerConfig};
+
+/// The heartbeat interval of a worker until it knows its session.
+pub const FIRST_WORKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A worker keeps its lease although several heartbeats are lost, or the controllers elect a new leader.
+const HEARTBEATS_PER_SESSION: u32 = 6;
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+impl Broker {
+    /// A worker that has not started. It has no directories, and its heartbeat interval follows from its session.
+    ///
+    /// The driver runs its [calls](Broker::poll_shard_call), and sets a [waker](Broker::set_waker).
+    pub fn for_worker(
+        mut lifecycle: LifecycleConfig,
+        cache: MetadataCacheConfig,
+        config: WorkerConfig,
+        clock: LeaseClock,
+    ) -> Broker {
+        lifecycle.worker = Some(WorkerRegistration::from(&config));
+        lifecycle.heartbeat_interval = FIRST_WORKER_HEARTBEAT_INTERVAL;
+        lifecycle.directories.clear();
+
+        let shards = LocalShards::new(lifecycle.node_id, config, clock);
+        Broker { shards: Some(shards), ..Broker::new(lifecycle, cache) }
+    }
+
+    /// Whether it was created [for a worker](Broker::for_worker).
+    pub fn is_worker(&self) -> bool {
+        self.shards.is_some()
+    }
+
+    /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
+    pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
+        self.shards.as_mut()?.poll_call(now)
+    }
+
+    /// A call has ended. Its report is sent at the next [`Tick`](super::BrokerInput::Tick), which is due at once, so
+    /// that the results of one round share a heartbeat.
+    pub fn on_shard_call_done(&mut self, result: ShardCallResult) {
+        if let Some(shards) = &mut self.shards {
+            shards.on_call_done(result);
+            self.has_shard_results = true;
+        }
+    }
+
+    pub(super) fn apply_delta_to_shards(&mut self, now: MonoTime, delta: &Delta, end: Offset) {
+        if let Some(shards) = &mut self.shards {
+            shards.apply_delta(delta, end);
+            self.on_shards_updated(now);
+        }
+    }
+
+    /// Tells the lifecycle what the worker has applied.
+    pub(super) fn on_shards_updated(&mut self, now: MonoTime) {
+        let Some(shards) = &self.shards else {
+            return;
+        };
+        let (end, registered_epoch) = shards.applied();
+        if end > Offset::ZERO {
+            self.lifecycle.handle(now, LifecycleInput::Published { end, registered_epoch });
+        }
+
+        if let Some(session_timeout) = shards.session_timeout() {
+            let interval = session_timeout / HEARTBEATS_PER_SESSION;
+            self.lifecycle.set_heartbeat_interval(
+                interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX),
+            );
+            if !std::mem::replace(&mut self.is_recovered, true) {
+                self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
+            }
+        }
+    }
+
+    /// Handles the timeouts of calls, and sends new reports.
+    pub(super) fn drive_shards(&mut self, now: MonoTime) {
+        let Some(shards) = &mut self.shards else {
+            return;
+        };
+        self.has_shard_results = false;
+
+        shards.tick(now);
+        self.outputs.extend(shards.take_warnings().into_iter().map(BrokerOutput::Warning));
+        if shards.take_new_reports() {
+            self.lifecycle.schedule_request_immediately(now);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! One call of a [`ShardOwner`](super::ShardOwner), on its way from the broker to the runner and back.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use parking_lot::Mutex;
+use quorate_metadata::PartitionId;
+
+use super::{CloseReason, Grant, ShardInfo};
+
+/// A call that is due. Pass it to [`ShardRunner::run`](super::ShardRunner::run).
+#[derive(Debug)]
+pub struct ShardCall {
+    pub(super) shard: ShardInfo,
+    pub(super) method: Method,
+    pub(super) cancellation: Cancellation,
+}
+
+/// The end of a call. Pass it to [`Broker::on_shard_call_done`](crate::Broker::on_shard_call_done).
+#[derive(Debug)]
+pub struct ShardCallResult {
+    pub(super) shard: PartitionId,
+    pub(super) result: Result<(), String>,
+}
+
+/// The method of the owner.
+#[derive(Debug, Clone)]
+pub(super) enum Method {
+    Prepare,
+    Discard,
+    Open(Grant),
+    Close(CloseReason),
+}
+
+/// Tells a running call to drop the owner's future.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Cancellation(Arc<Mutex<CancellationState>>);
+
+#[derive(Debug, Default)]
+struct CancellationState {
+    is_cancelled: bool,
+    waker: Option<Waker>,
+}
+
+impl Cancellation {
+    pub(super) fn cancel(&self) {
+        let waker = {
+            let mut state = self.0.lock();
+            state.is_cancelled = true;
+            state.waker.take()
+        };
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Whether the call is cancelled. If not, `waker` is woken when it is.
+    pub(super) fn poll(&self, waker: &Waker) -> bool {
+        let mut state = self.0.lock();
+        state.waker = Some(waker.clone());
+        state.is_cancelled
+    }
+}

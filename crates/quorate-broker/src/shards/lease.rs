@@ -1,0 +1,205 @@
+//! The lease of a worker, and the grants that depend on it.
+//!
+//! The leader epoch fences writes. Reads from memory reach no storage that could reject them, so they need a promise of
+//! the controller instead: it gives the worker's shards to nobody else before the session ends. The request path
+//! compares a deadline with the clock, because a frozen process runs no callback.
+//!
+//! 1. **A renewal counts from the sending of its heartbeat.** The session counts from the arrival, which is later. The
+//!    response can be delayed for any time.
+//! 2. **The lease is a tenth shorter than the session,** because the two clocks run at different rates.
+//! 3. **A renewal counts only when the log is applied up to the end that it names,** and the grants that were lost
+//!    there have ended. A fresh lease with an old image would revive them.
+//! 4. **An expired lease only suspends the grants.** After an outage of the controllers they are valid again.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_metadata::PartitionId;
+use quorate_types::{LeaderEpoch, MonoTime, Offset};
+
+/// The renewals that wait for the log. Each active controller adds at most one.
+const PENDING_RENEWALS_MAX: usize = 8;
+
+/// The clock of a lease. It must keep counting while the machine is suspended.
+pub type LeaseClock = Arc<dyn Fn() -> MonoTime + Send + Sync>;
+
+/// Why this worker must not serve a shard now. The client should look up the owner, and retry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotOwner {
+    /// The shard is not open on this worker, or its grant has ended.
+    #[error("the shard is not open on this worker")]
+    NotOpen,
+    /// The worker has not reached the controllers for almost a session. The shard may be valid here again later.
+    #[error("the worker's lease has expired, so another worker may own the shard")]
+    LeaseExpired,
+}
+
+/// A grant that its holder has given up.
+pub(super) struct Release {
+    pub(super) shard: PartitionId,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) reason: String,
+}
+
+/// What all grants of a worker share.
+struct SharedLease {
+    clock: LeaseClock,
+    /// A time of `clock`. The maximum for a worker without a lease.
+    deadline: AtomicU64,
+    releases: Mutex<(Vec<Release>, Option<Waker>)>,
+}
+
+/// The right to serve one shard. Two grants for a shard are never valid at once, if the worker has a lease.
+///
+/// Clones share the grant.
+#[derive(Clone)]
+pub struct Grant(Arc<GrantState>);
+
+struct GrantState {
+    shard: PartitionId,
+    epoch: LeaderEpoch,
+    has_ended: AtomicBool,
+    lease: Arc<SharedLease>,
+}
+
+impl Grant {
+    /// The fencing token. Every later grant for the shard has a larger one, so the storage must reject a write with a
+    /// smaller one than it has seen.
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.0.epoch
+    }
+
+    /// Checks that no other worker can own the shard yet. It reads the clock and two atomics.
+    ///
+    /// Call it **after** a read from memory, and before the response: the process can be frozen between any two
+    /// statements. It does not replace the [fence](Self::epoch) for writes.
+    ///
+    /// # Errors
+    /// If the grant has ended, or the lease has expired.
+    pub fn check(&self) -> Result<(), NotOwner> {
+        // A renewal is stored after the grants that were lost before it have ended. So the deadline is read first.
+        let deadline = MonoTime(self.0.lease.deadline.load(Ordering::Acquire));
+        if self.has_ended() {
+            return Err(NotOwner::NotOpen);
+        }
+        if (self.0.lease.clock)() >= deadline {
+            return Err(NotOwner::LeaseExpired);
+        }
+        Ok(())
+    }
+
+    /// Gives up a shard that this worker cannot serve any more, for example after a failed write. The grant ends, the
+    /// shard is closed as [lost](super::CloseReason::Lost), and the controller tries another worker.
+    pub fn release(&self, reason: impl fmt::Display) {
+        if self.0.has_ended.swap(true, Ordering::AcqRel) {
+            return;
+        }
+
+        let release =
+            Release { shard: self.0.shard, epoch: self.0.epoch, reason: reason.to_string() };
+        let mut releases = self.0.lease.releases.lock();
+        releases.0.push(release);
+        if let Some(waker) = &releases.1 {
+            waker.wake_by_ref();
+        }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.has_ended.load(Ordering::Acquire)
+    }
+
+    pub(super) fn end(&self) {
+        self.0.has_ended.store(true, Ordering::Release);
+    }
+}
+
+impl fmt::Debug for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let GrantState { shard, epoch, .. } = &*self.0;
+        f.debug_struct("Grant").field("shard", shard).field("epoch", epoch).finish_non_exhaustive()
+    }
+}
+
+/// A renewal that does not count yet.
+#[derive(Debug, Clone, Copy)]
+struct Renewal {
+    sent_at: MonoTime,
+    log_end: Offset,
+}
+
+/// The lease of a worker. See the [module](self).
+pub(super) struct Lease {
+    shared: Arc<SharedLease>,
+    is_required: bool,
+    pending_renewals: VecDeque<Renewal>,
+}
+
+impl Lease {
+    /// A lease that has expired, or one that never does unless it `is_required`.
+    pub(super) fn new(clock: LeaseClock, is_required: bool) -> Lease {
+        let deadline = AtomicU64::new(if is_required { 0 } else { u64::MAX });
+        let shared = Arc::new(SharedLease { clock, deadline, releases: Mutex::default() });
+        Lease { shared, is_required, pending_renewals: VecDeque::new() }
+    }
+
+    pub(super) fn now(&self) -> MonoTime {
+        (self.shared.clock)()
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        self.now() < MonoTime(self.shared.deadline.load(Ordering::Acquire))
+    }
+
+    pub(super) fn new_grant(&self, shard: PartitionId, epoch: LeaderEpoch) -> Grant {
+        let (has_ended, lease) = (AtomicBool::new(false), self.shared.clone());
+        Grant(Arc::new(GrantState { shard, epoch, has_ended, lease }))
+    }
+
+    /// The controller has renewed the lease for a heartbeat that was sent at `sent_at`.
+    pub(super) fn add_renewal(&mut self, sent_at: MonoTime, log_end: Offset) {
+        if self.pending_renewals.len() == PENDING_RENEWALS_MAX {
+            self.pending_renewals.pop_front();
+        }
+        self.pending_renewals.push_back(Renewal { sent_at, log_end });
+    }
+
+    /// Extends the lease by the renewals that name at most `applied_end`. The grants that were lost before it must have
+    /// ended.
+    pub(super) fn apply_renewals(&mut self, applied_end: Offset, session_timeout: Duration) {
+        let length = session_timeout - session_timeout / 10;
+        self.pending_renewals.retain(|renewal| {
+            if renewal.log_end > applied_end {
+                return true;
+            }
+            self.shared.deadline.fetch_max((renewal.sent_at + length).0, Ordering::AcqRel);
+            false
+        });
+    }
+
+    /// Ends the lease, because the session of a new registration does not cover it.
+    pub(super) fn reset(&mut self) {
+        self.pending_renewals.clear();
+        if self.is_required {
+            self.shared.deadline.store(0, Ordering::Release);
+        }
+    }
+
+    /// Sets the waker that [`Grant::release`] wakes.
+    pub(super) fn set_waker(&self, waker: Waker) {
+        self.shared.releases.lock().1 = Some(waker);
+    }
+
+    pub(super) fn has_releases(&self) -> bool {
+        !self.shared.releases.lock().0.is_empty()
+    }
+
+    pub(super) fn take_releases(&self) -> Vec<Release> {
+        std::mem::take(&mut self.shared.releases.lock().0)
+    }
+}

@@ -1,0 +1,294 @@
+//! One shard on a worker: what the metadata asks for, what the owner has done, and the next call.
+//!
+//! | The metadata says | The owner has | Call | Report |
+//! |---|---|---|---|
+//! | prepare | nothing | `prepare` | prepared, or prepare failed |
+//! | own | nothing, or has prepared | `open` | opened, or failed |
+//! | close | opened it | `close` | closed, deleted, or failed |
+//! | anything | opened it, with a grant that has ended | `close` as lost | failed, if the grant was released |
+//! | nothing | prepared | `discard` | |
+//!
+//! A grant always ends before the report that lets the controller give the shard to another worker.
+
+use std::sync::Arc;
+
+use quorate_metadata::Partition;
+use quorate_metadata::shards::ShardPhase;
+use quorate_protocol::extensions::ShardReport;
+use quorate_types::{LeaderEpoch, MonoTime, NodeId, PartitionEpoch};
+
+use super::call::{Cancellation, Method};
+use super::{CloseReason, Grant};
+
+/// What the metadata asks this worker to do with a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duty {
+    None,
+    Prepare(PartitionEpoch),
+    /// It has prepared, and waits for the owner to close.
+    Wait,
+    Own(LeaderEpoch),
+    Close(LeaderEpoch, CloseReason),
+}
+
+impl Duty {
+    /// The duty of `worker`. A shard that closes has the reason that `close_reason` returns for its target.
+    pub(super) fn of(
+        shard: &Partition,
+        worker: NodeId,
+        close_reason: impl FnOnce(Option<NodeId>) -> CloseReason,
+    ) -> Duty {
+        let phase = ShardPhase::of(shard);
+        match phase {
+            ShardPhase::Closing { owner, target } if owner == worker => {
+                Duty::Close(shard.leader_epoch, close_reason(target))
+            }
+            _ if phase.owner() == Some(worker) => Duty::Own(shard.leader_epoch),
+            ShardPhase::Preparing { target, .. } if target == worker => {
+                Duty::Prepare(shard.partition_epoch)
+            }
+            _ if phase.target() == Some(worker) => Duty::Wait,
+            _ => Duty::None,
+        }
+    }
+
+    /// The epoch of the grant that the metadata names.
+    fn grant_epoch(self) -> Option<LeaderEpoch> {
+        match self {
+            Duty::Own(epoch) | Duty::Close(epoch, _) => Some(epoch),
+            Duty::None | Duty::Prepare(_) | Duty::Wait => None,
+        }
+    }
+}
+
+/// The next call for a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Prepare(PartitionEpoch),
+    Discard,
+    Open(LeaderEpoch),
+    Close(CloseReason),
+}
+
+/// A call that has not returned.
+#[derive(Debug)]
+pub(super) struct RunningCall {
+    pub(super) step: Step,
+    pub(super) deadline: MonoTime,
+    pub(super) has_timed_out: bool,
+    pub(super) cancellation: Cancellation,
+}
+
+/// A report without its shard: the kind, the epoch, and the reason of a failure.
+pub(super) type Outcome = (i8, i32, String);
+
+#[derive(Debug)]
+pub(super) struct LocalShard {
+    pub(super) topic: Arc<str>,
+    duty: Duty,
+    /// From the start of `open` until it has failed, or `close` has returned.
+    grant: Option<Grant>,
+    /// Why the holder has given up the grant.
+    release_reason: Option<String>,
+    /// The move for which `prepare` was called, until `open` or `discard` is.
+    prepared_for: Option<PartitionEpoch>,
+    /// The duty whose last report is made. The metadata shows it until the controller has acted on that.
+    finished: Option<Duty>,
+    pub(super) call: Option<RunningCall>,
+}
+
+impl LocalShard {
+    pub(super) fn new(topic: Arc<str>) -> LocalShard {
+        LocalShard {
+            topic,
+            duty: Duty::None,
+            grant: None,
+            release_reason: None,
+            prepared_for: None,
+            finished: None,
+            call: None,
+        }
+    }
+
+    /// Whether the owner has nothing of this shard, or only a call that hangs.
+    pub(super) fn is_closed(&self) -> bool {
+        match &self.call {
+            Some(call) => call.has_timed_out,
+            None => self.grant.is_none() && self.prepared_for.is_none(),
+        }
+    }
+
+    /// Whether the entry can be dropped.
+    pub(super) fn is_unused(&self) -> bool {
+        self.duty == Duty::None && self.call.is_none() && self.is_closed()
+    }
+
+    pub(super) fn set_duty(&mut self, duty: Duty) {
+        self.duty = duty;
+
+        // Another leader epoch means that the shard was taken away, even if it has come back since.
+        if let Some(grant) = &self.grant
+            && duty.grant_epoch() != Some(grant.epoch())
+        {
+            grant.end();
+        }
+
+        // A warm-up must not delay the shard of a dead owner, and is wasted after a cancelled move.
+        if let Some(RunningCall { step: Step::Prepare(epoch), cancellation, .. }) = &self.call
+            && duty != Duty::Prepare(*epoch)
+        {
+            cancellation.cancel();
+        }
+    }
+
+    /// The worker stops, and takes no further part in moves.
+    pub(super) fn stop(&mut self) {
+        self.set_duty(match (self.duty, &self.grant) {
+            (Duty::Own(epoch), Some(_)) => Duty::Close(epoch, CloseReason::WorkerStops),
+            (Duty::Close(..), Some(_)) => self.duty,
+            _ => Duty::None,
+        });
+    }
+
+    /// The worker crashes.
+    pub(super) fn abandon(&self) {
+        if let Some(grant) = &self.grant {
+            grant.end();
+        }
+        if let Some(call) = &self.call {
+            call.cancellation.cancel();
+        }
+    }
+
+    /// The holder has given up the grant with that epoch.
+    pub(super) fn on_released(&mut self, epoch: LeaderEpoch, reason: String) {
+        if self.grant.as_ref().is_some_and(|grant| grant.epoch() == epoch) {
+            self.release_reason = Some(reason);
+        }
+    }
+
+    /// The next call, unless one is running.
+    pub(super) fn next_step(&self) -> Option<Step> {
+        if self.call.is_some() {
+            return None;
+        }
+
+        match (&self.grant, self.duty) {
+            (Some(grant), _) if grant.has_ended() => Some(Step::Close(CloseReason::Lost)),
+            (Some(_), Duty::Close(_, reason)) => Some(Step::Close(reason)),
+            (Some(_), _) => None,
+
+            // A worker opens also a shard that is to be closed at once, so that its owner can delete it.
+            (None, Duty::Own(epoch) | Duty::Close(epoch, _)) if !self.is_finished() => {
+                Some(Step::Open(epoch))
+            }
+            (None, Duty::Prepare(epoch)) if self.prepared_for.is_none() && !self.is_finished() => {
+                Some(Step::Prepare(epoch))
+            }
+            (None, Duty::Prepare(epoch)) if self.prepared_for == Some(epoch) => None,
+            (None, Duty::Wait) => None,
+            (None, _) => self.prepared_for.map(|_| Step::Discard),
+        }
+    }
+
+    /// Starts the next step. `new_grant` is called if that opens the shard.
+    pub(super) fn start_step(
+        &mut self,
+        step: Step,
+        deadline: MonoTime,
+        new_grant: impl FnOnce(LeaderEpoch) -> Grant,
+    ) -> (Method, Cancellation) {
+        self.prepared_for = None;
+        let method = match step {
+            Step::Prepare(epoch) => {
+                self.prepared_for = Some(epoch);
+                Method::Prepare
+            }
+            Step::Discard => Method::Discard,
+            Step::Open(epoch) => Method::Open(self.grant.insert(new_grant(epoch)).clone()),
+            Step::Close(reason) => Method::Close(reason),
+        };
+
+        let cancellation = Cancellation::default();
+        self.call = Some(RunningCall {
+            step,
+            deadline,
+            has_timed_out: false,
+            cancellation: cancellation.clone(),
+        });
+        (method, cancellation)
+    }
+
+    /// The call for `step` has returned. Returns what to report.
+    pub(super) fn on_returned(
+        &mut self,
+        step: Step,
+        result: Result<(), String>,
+    ) -> Option<Outcome> {
+        match (step, result) {
+            (Step::Discard, _) => None,
+            (Step::Prepare(epoch), _) if self.duty != Duty::Prepare(epoch) => None,
+            (Step::Prepare(_), Ok(())) => self.finish(ShardReport::PREPARED, String::new()),
+            (Step::Prepare(_), Err(reason)) => self.fail(reason),
+
+            (Step::Open(epoch), Ok(())) => {
+                let is_granted = self.grant.as_ref().is_some_and(|grant| !grant.has_ended());
+                is_granted.then(|| (ShardReport::OPENED, epoch.0, String::new()))
+            }
+            (Step::Open(_) | Step::Close(_), result) => {
+                let grant = self.grant.take()?;
+                grant.end();
+
+                let release_reason = self.release_reason.take();
+                if self.duty.grant_epoch() != Some(grant.epoch()) {
+                    return None;
+                }
+                match (step, result) {
+                    (Step::Close(CloseReason::Lost), _) => {
+                        self.fail(release_reason.unwrap_or_default())
+                    }
+                    (_, Err(reason)) => self.fail(reason),
+                    (Step::Close(CloseReason::Deleted), Ok(())) => {
+                        self.finish(ShardReport::DELETED, String::new())
+                    }
+                    (_, Ok(())) => self.finish(ShardReport::CLOSED, String::new()),
+                }
+            }
+        }
+    }
+
+    /// The running call has reached its deadline. Whatever the metadata asks for waits for that call, so it fails.
+    pub(super) fn on_timeout(&mut self, reason: String) -> Option<Outcome> {
+        self.abandon();
+        self.fail(reason)
+    }
+
+    fn fail(&mut self, reason: String) -> Option<Outcome> {
+        let is_owner = self.duty.grant_epoch().is_some();
+        self.finish(
+            if is_owner { ShardReport::FAILED } else { ShardReport::PREPARE_FAILED },
+            reason,
+        )
+    }
+
+    /// Makes the last report of the current duty, once.
+    fn finish(&mut self, kind: i8, reason: String) -> Option<Outcome> {
+        let epoch = match self.duty {
+            _ if self.is_finished() => return None,
+            Duty::None | Duty::Wait => return None,
+            Duty::Prepare(epoch) => epoch.0,
+            Duty::Own(epoch) | Duty::Close(epoch, _) => epoch.0,
+        };
+        self.finished = Some(self.duty);
+        Some((kind, epoch, reason))
+    }
+
+    /// Whether the last report of the current duty is made. To own and to close under one grant are one duty.
+    fn is_finished(&self) -> bool {
+        self.finished.is_some_and(|finished| {
+            finished == self.duty
+                || (finished.grant_epoch().is_some()
+                    && finished.grant_epoch() == self.duty.grant_epoch())
+        })
+    }
+}

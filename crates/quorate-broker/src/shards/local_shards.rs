@@ -1,0 +1,419 @@
+//! All shards of a worker: it turns changes of the metadata into calls, and their results into reports.
+//!
+//! A report is sent with the next heartbeat, and again until a response acknowledges it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::task::Waker;
+use std::time::Duration;
+
+use quorate_metadata::{Delta, ImageSection, MetadataImage, Partition, PartitionId};
+use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReport, ShardReports};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, Response};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+
+use super::lease::Lease;
+use super::local_shard::{Duty, LocalShard, Outcome, Step};
+use super::{CloseReason, LeaseClock, ShardCall, ShardCallResult, ShardInfo, WorkerConfig};
+use crate::outbound_requests::RequestNumber;
+
+/// The calls that share a limit.
+#[derive(Debug, Default)]
+struct CallQueue {
+    /// A shard can be here twice, or no longer need a call.
+    waiting: VecDeque<PartitionId>,
+    running_count: usize,
+}
+
+/// The heartbeat that waits for its response.
+#[derive(Debug, Clone, Copy)]
+struct SentHeartbeat {
+    id: RequestNumber,
+    /// By the clock of the lease.
+    sent_at: MonoTime,
+    /// It has the first reports of the queue.
+    report_count: usize,
+}
+
+/// The shards of a worker. See the [module](self).
+pub(crate) struct LocalShards {
+    worker: NodeId,
+    config: WorkerConfig,
+    epoch: Option<BrokerEpoch>,
+    image: MetadataImage,
+    image_end: Offset,
+    lease: Lease,
+    shards: BTreeMap<PartitionId, LocalShard>,
+    prepares: CallQueue,
+    other_calls: CallQueue,
+    /// The shards that are not opened while the lease has expired. They may have moved on long ago.
+    waiting_for_lease: Vec<PartitionId>,
+    deadlines: BTreeSet<(MonoTime, PartitionId)>,
+    reports: VecDeque<ShardReport>,
+    has_new_reports: bool,
+    heartbeat: Option<SentHeartbeat>,
+    is_stopped: bool,
+    warnings: Vec<String>,
+}
+
+impl LocalShards {
+    pub(crate) fn new(worker: NodeId, config: WorkerConfig, clock: LeaseClock) -> LocalShards {
+        LocalShards {
+            worker,
+            lease: Lease::new(clock, config.has_lease),
+            config,
+            epoch: None,
+            image: MetadataImage::default(),
+            image_end: Offset::ZERO,
+            shards: BTreeMap::new(),
+            prepares: CallQueue::default(),
+            other_calls: CallQueue::default(),
+            waiting_for_lease: Vec::new(),
+            deadlines: BTreeSet::new(),
+            reports: VecDeque::new(),
+            has_new_reports: false,
+            heartbeat: None,
+            is_stopped: false,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub(crate) fn set_waker(&self, waker: Waker) {
+        self.lease.set_waker(waker);
+    }
+
+    /// The end of the image, and the epoch that it has for this worker's id.
+    pub(crate) fn applied(&self) -> (Offset, Option<BrokerEpoch>) {
+        (self.image_end, self.image.broker(self.worker).map(|broker| broker.epoch))
+    }
+
+    /// The length of the session, if the image has the registration of this process. An older image is about an earlier
+    /// process with this id, whose grants are not this one's.
+    pub(crate) fn session_timeout(&self) -> Option<Duration> {
+        let own =
+            self.image.broker(self.worker).filter(|broker| Some(broker.epoch) == self.epoch)?;
+        Some(own.worker.as_ref()?.session_timeout)
+    }
+
+    pub(crate) fn on_registered(&mut self, epoch: BrokerEpoch) {
+        if self.epoch.replace(epoch) != Some(epoch) {
+            self.lease.reset();
+            self.heartbeat = None;
+            self.update_all_shards();
+        }
+    }
+
+    /// Applies a change of the metadata. The new image contains all records before `end`.
+    pub(crate) fn apply_delta(&mut self, delta: &Delta, end: Offset) {
+        let was_registered = self.session_timeout().is_some();
+        (self.image, self.image_end) = (delta.after().clone(), end);
+
+        if was_registered != self.session_timeout().is_some() {
+            self.update_all_shards();
+        } else if was_registered && delta.has_changed(ImageSection::Topics) {
+            for change in delta.partitions() {
+                let after = change.after.filter(|shard| shard.has_replica(self.worker));
+                self.update_shard(change.key, after.as_ref());
+            }
+        }
+
+        // The grants that this image has taken have ended by now.
+        self.apply_renewals();
+    }
+
+    /// Adds the first reports to a heartbeat that is sent now.
+    pub(crate) fn add_to_heartbeat(
+        &mut self,
+        id: RequestNumber,
+        request: &mut BrokerHeartbeatRequest,
+    ) {
+        let reports = Vec::from_iter(self.reports.iter().take(ShardReports::REPORTS_MAX).cloned());
+        self.heartbeat =
+            Some(SentHeartbeat { id, sent_at: self.lease.now(), report_count: reports.len() });
+        self.has_new_reports = false;
+
+        ShardReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
+    }
+
+    /// A request of the lifecycle has got a response.
+    pub(crate) fn on_response(&mut self, id: RequestNumber, response: &Response) {
+        let Response::BrokerHeartbeat(response) = response else {
+            return;
+        };
+        let Some(sent) = self.heartbeat.take_if(|sent| sent.id == id) else {
+            return;
+        };
+        if !response.error_code.is_none() {
+            return;
+        }
+
+        self.reports.drain(..sent.report_count);
+        self.has_new_reports = !self.reports.is_empty();
+
+        if let Some(renewal) = LeaseRenewal::find_in(&response.unknown_tags) {
+            self.lease.add_renewal(sent.sent_at, Offset(renewal.log_end));
+            self.apply_renewals();
+        }
+    }
+
+    /// Whether a heartbeat should be sent at once. It is true once for new reports.
+    pub(crate) fn take_new_reports(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_reports)
+    }
+
+    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    /// The next call that the limits allow.
+    pub(crate) fn poll_call(&mut self, now: MonoTime) -> Option<ShardCall> {
+        loop {
+            // A worker that falls behind with opening prepares no further shards, so that their owners keep serving.
+            let limit = self.config.concurrent_calls_max.max(1);
+            let is_prepare = self.other_calls.waiting.is_empty();
+            let queue = if is_prepare { &mut self.prepares } else { &mut self.other_calls };
+            if queue.running_count >= limit {
+                return None;
+            }
+
+            let id = queue.waiting.pop_front()?;
+            match self.shards.get(&id).and_then(LocalShard::next_step) {
+                // The other queue has it too.
+                Some(step) if is_prepare != matches!(step, Step::Prepare(_)) => {}
+                Some(Step::Open(_)) if !self.lease.is_valid() => self.waiting_for_lease.push(id),
+                Some(step) => return self.start_call(now, id, step),
+                None => {}
+            }
+        }
+    }
+
+    pub(crate) fn on_call_done(&mut self, ShardCallResult { shard: id, result }: ShardCallResult) {
+        // The grant may have been released just before, and the report needs the reason.
+        self.handle_releases();
+        let Some(call) = self.shards.get_mut(&id).and_then(|shard| shard.call.take()) else {
+            return;
+        };
+
+        self.deadlines.remove(&(call.deadline, id));
+        if !call.has_timed_out {
+            self.queue_of(call.step).running_count -= 1;
+        }
+
+        let result =
+            result.map_err(|error| format!("{} has failed: {error}", method_name(call.step)));
+        if let (Err(reason), Step::Discard | Step::Close(CloseReason::Lost)) = (&result, call.step)
+        {
+            self.warn(id, reason);
+        }
+        let outcome =
+            self.shards.get_mut(&id).and_then(|shard| shard.on_returned(call.step, result));
+        self.report(id, outcome);
+        self.schedule(id);
+    }
+
+    /// Handles released grants, and calls that take too long.
+    pub(crate) fn tick(&mut self, now: MonoTime) {
+        self.handle_releases();
+
+        while let Some(&(deadline, id)) = self.deadlines.first()
+            && deadline <= now
+        {
+            self.deadlines.pop_first();
+            self.on_timeout(now, id);
+        }
+    }
+
+    /// The latest time for the next [`tick`](Self::tick).
+    pub(crate) fn deadline(&self) -> Option<MonoTime> {
+        if self.lease.has_releases() {
+            return Some(MonoTime::ZERO);
+        }
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Closes all shards without the controller.
+    pub(crate) fn stop(&mut self) {
+        self.is_stopped = true;
+        for id in Vec::from_iter(self.shards.keys().copied()) {
+            self.shards.entry(id).and_modify(LocalShard::stop);
+            self.schedule(id);
+        }
+    }
+
+    /// Whether the owner has closed all shards, or has taken too long for that.
+    pub(crate) fn is_closed(&self) -> bool {
+        // The counts come first, because this is asked after each call.
+        self.prepares.running_count + self.other_calls.running_count == 0
+            && self.shards.values().all(LocalShard::is_closed)
+    }
+
+    fn update_all_shards(&mut self) {
+        let image = self.image.clone();
+        let mut shards: BTreeMap<_, _> = self.shards.keys().map(|id| (*id, None)).collect();
+        if self.session_timeout().is_some() {
+            shards.extend(
+                image.topics().replicas_on(self.worker).map(|(id, shard)| (id, Some(shard))),
+            );
+        }
+
+        for (id, shard) in shards {
+            self.update_shard(id, shard.as_ref());
+        }
+    }
+
+    /// `shard` is `None` if the metadata does not name this worker for it.
+    fn update_shard(&mut self, id: PartitionId, shard: Option<&Partition>) {
+        let close_reason = |target: Option<NodeId>| {
+            // Only the mark in the log counts. A topic that is absent may have been lost in a disaster recovery.
+            if self.image.is_being_deleted(id.topic) {
+                return CloseReason::Deleted;
+            }
+            let is_leaving =
+                self.image.broker(self.worker).is_some_and(|it| it.in_controlled_shutdown);
+            if is_leaving && target.is_none() {
+                CloseReason::WorkerStops
+            } else {
+                CloseReason::Moved
+            }
+        };
+        let duty = shard.map_or(Duty::None, |shard| Duty::of(shard, self.worker, close_reason));
+
+        if let Some(local) = self.shards.get_mut(&id) {
+            local.set_duty(duty);
+            if self.is_stopped {
+                local.stop();
+            }
+        } else if duty != Duty::None
+            && !self.is_stopped
+            && let Some(topic) = self.image.topics().by_id(id.topic)
+        {
+            self.shards.entry(id).or_insert(LocalShard::new(topic.name().clone())).set_duty(duty);
+        }
+        self.schedule(id);
+    }
+
+    fn apply_renewals(&mut self) {
+        let Some(session_timeout) = self.session_timeout() else {
+            return;
+        };
+
+        self.lease.apply_renewals(self.image_end, session_timeout);
+        if !self.waiting_for_lease.is_empty() && self.lease.is_valid() {
+            self.other_calls.waiting.extend(self.waiting_for_lease.drain(..));
+        }
+    }
+
+    fn handle_releases(&mut self) {
+        for release in self.lease.take_releases() {
+            if let Some(shard) = self.shards.get_mut(&release.shard) {
+                shard.on_released(release.epoch, format!("it was released: {}", release.reason));
+                self.schedule(release.shard);
+            }
+        }
+    }
+
+    /// Queues the next call of a shard that has changed, or forgets the shard.
+    fn schedule(&mut self, id: PartitionId) {
+        let Some(shard) = self.shards.get(&id) else {
+            return;
+        };
+
+        if shard.is_unused() {
+            self.shards.remove(&id);
+        } else if let Some(step) = shard.next_step() {
+            self.queue_of(step).waiting.push_back(id);
+        }
+    }
+
+    fn start_call(&mut self, now: MonoTime, id: PartitionId, step: Step) -> Option<ShardCall> {
+        let deadline = now + self.timeout_of(step);
+        self.deadlines.insert((deadline, id));
+        self.queue_of(step).running_count += 1;
+
+        let shard = self.shards.get_mut(&id)?;
+        let (method, cancellation) =
+            shard.start_step(step, deadline, |epoch| self.lease.new_grant(id, epoch));
+        let shard = ShardInfo { id, topic: shard.topic.clone(), image: self.image.clone() };
+        Some(ShardCall { shard, method, cancellation })
+    }
+
+    /// A call that blocks its thread cannot be dropped. So it keeps a deadline, at which later duties fail too.
+    fn on_timeout(&mut self, now: MonoTime, id: PartitionId) {
+        let Some(call) = self.shards.get_mut(&id).and_then(|shard| shard.call.as_mut()) else {
+            return;
+        };
+        call.deadline = now + self.config.call_timeout.max(Duration::from_millis(1));
+        self.deadlines.insert((call.deadline, id));
+
+        let step = call.step;
+        if !std::mem::replace(&mut call.has_timed_out, true) {
+            self.queue_of(step).running_count -= 1;
+        }
+
+        let reason =
+            format!("{} has not returned within {:?}", method_name(step), self.timeout_of(step));
+        let outcome = self.shards.get_mut(&id).and_then(|shard| shard.on_timeout(reason));
+        self.report(id, outcome);
+    }
+
+    fn report(&mut self, id: PartitionId, outcome: Option<Outcome>) {
+        let Some((kind, epoch, reason)) = outcome else {
+            return;
+        };
+        if !reason.is_empty() {
+            self.warn(id, &reason);
+        }
+
+        self.reports.push_back(ShardReport {
+            topic_id: id.topic.0,
+            index: id.index,
+            kind,
+            epoch,
+            reason: ShardReport::shorten_reason(&reason).to_owned(),
+            ..Default::default()
+        });
+        self.has_new_reports = true;
+    }
+
+    fn warn(&mut self, id: PartitionId, reason: &str) {
+        if let Some(shard) = self.shards.get(&id) {
+            self.warnings.push(format!("shard {}-{}: {reason}", shard.topic, id.index));
+        }
+    }
+
+    fn queue_of(&mut self, step: Step) -> &mut CallQueue {
+        match step {
+            Step::Prepare(_) => &mut self.prepares,
+            _ => &mut self.other_calls,
+        }
+    }
+
+    fn timeout_of(&self, step: Step) -> Duration {
+        match step {
+            Step::Prepare(_) => self.config.prepare_timeout,
+            _ => self.config.call_timeout,
+        }
+    }
+}
+
+/// Nobody follows the log any more, so no grant may stay valid, and no call may go on.
+impl Drop for LocalShards {
+    fn drop(&mut self) {
+        self.shards.values().for_each(LocalShard::abandon);
+    }
+}
+
+impl fmt::Debug for LocalShards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalShards").field("shards", &self.shards).finish_non_exhaustive()
+    }
+}
+
+fn method_name(step: Step) -> &'static str {
+    match step {
+        Step::Prepare(_) => "prepare",
+        Step::Discard => "discard",
+        Step::Open(_) => "open",
+        Step::Close(_) => "close",
+    }
+}

@@ -1,0 +1,1 @@
+//! The calls and the lease of a worker.

@@ -1,0 +1,111 @@
+//! The heartbeat of a worker. It also carries the worker's reports, and renews its lease.
+//!
+//! 1. The session is extended, if the worker follows the log.
+//! 2. The reports take their shards to the next phase.
+//! 3. A fenced worker is unfenced. One that leaves starts its next moves, and is unregistered after the last one.
+//! 4. The response renews the lease, and names the end of the log.
+//!
+//! # Rules
+//!
+//! - **The lease is renewed only together with the session,** which counts from a later time and is longer. The node
+//!   must send the response only after a majority has confirmed this controller. Then its successor has become active
+//!   after the heartbeat was sent, and the session that it starts outlasts the lease too.
+//! - **The renewal names the end of the log, with uncommitted records.** Fencing takes shards in steps, and a heartbeat
+//!   can cancel it. So a worker can have lost shards without ever being fenced, and must learn that first.
+//! - **A worker must have applied that end before its session is extended again.** One that does not follow the log would
+//!   never learn that it has to open or close a shard.
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::BrokerRegistration;
+use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReports};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
+
+use super::ClusterControlManager;
+use super::broker_heartbeat::has_same_registration;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::heartbeat::has_applied_registration;
+use crate::records::{controlled_shutdown_record, unfence_broker_record, unregister_broker_record};
+use crate::replication::IsrRemovalCursor;
+
+impl<C: ControllerContext> ClusterControlManager<'_, C> {
+    /// Handles the heartbeat of `worker`, whose broker epoch is current.
+    pub(super) fn handle_worker_heartbeat(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        worker: &BrokerRegistration,
+        request: &BrokerHeartbeatRequest,
+        received_at: MonoTime,
+    ) -> Result<BrokerHeartbeatResponse, EarlyReturn> {
+        let (id, epoch) = (worker.id, worker.epoch);
+        let reports = ShardReports::find_in(&request.unknown_tags).map(|it| it.reports);
+        let Some(reports) = reports.filter(|it| it.len() <= ShardReports::REPORTS_MAX) else {
+            let error_code = ErrorCode::InvalidRequest;
+            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+        };
+
+        let applied = Offset::from_wire(request.current_metadata_offset);
+        let is_caught_up = has_applied_registration(worker, request)
+            && proposal.managers().sessions.has_applied_last_renewal(id, applied);
+
+        // A fenced worker has no shards, and may take long to load the log.
+        if is_caught_up || worker.fenced {
+            proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+        }
+
+        if request.want_fence && !worker.fenced {
+            let from = proposal.progress::<IsrRemovalCursor>().copied().unwrap_or_default();
+            if let Some(cursor) = self.fence_broker(proposal, id, epoch, from)? {
+                return Err(proposal.pause(cursor));
+            }
+        } else if is_caught_up {
+            proposal.managers_mut().isr_removals.cancel_isr_removal(id);
+        }
+
+        // The record keeps the reports from giving it new shards.
+        if request.want_shut_down && !worker.in_controlled_shutdown {
+            proposal.push_metadata(controlled_shutdown_record(id, epoch))?;
+        }
+        self.replication.apply_shard_reports(proposal, id, &reports)?;
+
+        let mut response = BrokerHeartbeatResponse { is_caught_up, ..Default::default() };
+        if request.want_shut_down {
+            response.should_shut_down = self.continue_leaving(proposal, id, epoch)?;
+        } else if worker.fenced && is_caught_up && !request.want_fence {
+            proposal.push_metadata(unfence_broker_record(id, epoch))?;
+            self.replication.assign_first_shards(proposal)?;
+        }
+        response.is_fenced = proposal.image().broker(id).is_none_or(|worker| worker.fenced);
+
+        if is_caught_up && !response.is_fenced {
+            let log_end = proposal.next_offset();
+            proposal.managers_mut().sessions.record_renewal(id, log_end);
+            LeaseRenewal { log_end: log_end.0, ..Default::default() }
+                .add_to(&mut response.unknown_tags);
+        }
+
+        // The response acknowledges reports, so with any it waits until their effects are committed.
+        if reports.is_empty() {
+            proposal.respond_early_if(|stable, latest| {
+                has_same_registration(C::image(stable), C::image(latest), id)
+            });
+        }
+        Ok(response)
+    }
+
+    /// Returns whether the worker has handed over all its shards, and is unregistered.
+    fn continue_leaving(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: NodeId,
+        epoch: BrokerEpoch,
+    ) -> Result<bool, EarlyReturn> {
+        self.replication.drain_worker(proposal, id)?;
+        if proposal.image().topics().broker_counts(id).replicas > 0 {
+            return Ok(false);
+        }
+
+        proposal.push_metadata(unregister_broker_record(id, epoch))?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,371 @@
+//! Shards with one owner, as the metadata stores them.
+//!
+//! A shard is a partition of a [single-owner topic](crate::Topic::is_single_owner), and its owner is the leader. So
+//! images, deltas and snapshots need nothing new. The fields of the partition hold its [`ShardPhase`]:
+//!
+//! | Phase | Leader | Recovery | Replicas | ISR | Adding | Removing |
+//! |---|---|---|---|---|---|---|
+//! | unowned | none | recovering | | | | |
+//! | opening | A | recovering | A | A | | |
+//! | open | A | recovered | A | A | | |
+//! | preparing | A | recovered | A, B | A | B | A |
+//! | closing | A | recovered | A, B | A, B | B | A |
+//! | closing, without a target | A | recovered | A | A | | A |
+//! | deleted | none | recovered | | | | |
+//!
+//! What a partition has no field for is in [tables](crate::Tables) whose names begin with `quorate:`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::codec::{Message, Reader};
+use quorate_protocol::extensions::{ShardFailureData, WorkerLabel, WorkerRegistration};
+use quorate_protocol::records::{PartitionChangeRecord, TableEntryRecord};
+use quorate_types::{BrokerEpoch, NodeId, TopicId};
+
+use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
+
+/// A request creates a single-owner topic with this configuration, set to `true`. It is not stored as one, because it
+/// cannot change.
+pub const SINGLE_OWNER_CONFIG: &str = "quorate.single.owner";
+
+/// The names of quorate's own tables begin with this. A manager cannot write them.
+pub const RESERVED_TABLE_PREFIX: &str = "quorate:";
+
+/// An entry for each topic that is being deleted. The key is the topic's id.
+const DELETED_TOPICS: &str = "quorate:deleted-topics";
+
+/// An entry for each shard whose last attempt to open has failed. The key is the topic's id and the index.
+const SHARD_FAILURES: &str = "quorate:shard-failures";
+
+/// One entry with an empty key, from a disaster recovery until the leases from before it have ended.
+const RECOVERY: &str = "quorate:recovery";
+
+/// Where a shard is on its way from one owner to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShardPhase {
+    /// It waits for a worker.
+    Unowned,
+    /// The owner has a new grant, and does not serve yet.
+    Opening {
+        /// The owner.
+        owner: NodeId,
+    },
+    /// The owner serves it.
+    Open {
+        /// The owner.
+        owner: NodeId,
+    },
+    /// The owner serves it, while the target of a move warms up.
+    Preparing {
+        /// The owner.
+        owner: NodeId,
+        /// The next owner.
+        target: NodeId,
+    },
+    /// The owner stops serving, and flushes.
+    Closing {
+        /// The owner.
+        owner: NodeId,
+        /// The next owner, if one has prepared.
+        target: Option<NodeId>,
+    },
+    /// Its last owner has deleted its data. The topic is removed when that is true of all its shards.
+    Deleted,
+}
+
+impl ShardPhase {
+    /// The phase of a partition of a single-owner topic.
+    pub fn of(partition: &Partition) -> ShardPhase {
+        let is_recovering = partition.leader_recovery == LeaderRecovery::Recovering;
+        let Some(owner) = partition.leader else {
+            return if is_recovering { ShardPhase::Unowned } else { ShardPhase::Deleted };
+        };
+
+        match partition.adding.first().copied() {
+            _ if is_recovering => ShardPhase::Opening { owner },
+            _ if partition.removing.is_empty() => ShardPhase::Open { owner },
+            Some(target) if !partition.is_in_isr(target) => ShardPhase::Preparing { owner, target },
+            target => ShardPhase::Closing { owner, target },
+        }
+    }
+
+    /// The worker that has the grant.
+    pub fn owner(self) -> Option<NodeId> {
+        match self {
+            ShardPhase::Opening { owner }
+            | ShardPhase::Open { owner }
+            | ShardPhase::Preparing { owner, .. }
+            | ShardPhase::Closing { owner, .. } => Some(owner),
+            ShardPhase::Unowned | ShardPhase::Deleted => None,
+        }
+    }
+
+    /// The worker that the shard is moving to.
+    pub fn target(self) -> Option<NodeId> {
+        match self {
+            ShardPhase::Preparing { target, .. } => Some(target),
+            ShardPhase::Closing { target, .. } => target,
+            _ => None,
+        }
+    }
+
+    /// The owner, if requests should go to it now.
+    pub fn serving_owner(self) -> Option<NodeId> {
+        match self {
+            ShardPhase::Open { owner } | ShardPhase::Preparing { owner, .. } => Some(owner),
+            _ => None,
+        }
+    }
+
+    /// The record that puts a shard into this phase. It raises the leader epoch where a grant begins or ends.
+    #[doc(hidden)]
+    pub fn to_record(self, id: PartitionId, version: MetadataVersion) -> PartitionChangeRecord {
+        let owner = Vec::from_iter(self.owner().map(|owner| owner.0));
+        let target = Vec::from_iter(self.target().map(|target| target.0));
+        let replicas = [owner.as_slice(), &target].concat();
+
+        let mut record = PartitionChangeRecord {
+            topic_id: id.topic.0,
+            partition_id: id.index,
+            isr: Some(replicas.clone()),
+            replicas: Some(replicas),
+            adding_replicas: Some(target),
+            removing_replicas: Some(Vec::new()),
+            leader_recovery_state: LeaderRecovery::Recovered.to_wire(),
+            // A shard is in no directory.
+            directories: version.has_directories().then(Vec::new),
+            ..Default::default()
+        };
+        match self {
+            ShardPhase::Unowned | ShardPhase::Opening { .. } => {
+                record.leader = NodeId::to_wire(self.owner());
+                record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
+            }
+            ShardPhase::Open { .. } => {}
+            ShardPhase::Preparing { .. } => {
+                record.isr = Some(owner.clone());
+                record.removing_replicas = Some(owner);
+            }
+            ShardPhase::Closing { .. } => record.removing_replicas = Some(owner),
+            ShardPhase::Deleted => record.leader = NodeId::to_wire(None),
+        }
+        record
+    }
+}
+
+/// What the registration of a worker has beyond that of a broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WorkerInfo {
+    /// Where clients reach it, in the form that it has chosen; empty for nowhere.
+    pub address: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// The length of its session. Every controller honours it, whatever its own setting is.
+    pub session_timeout: Duration,
+    /// Whether it relies on a lease, so that it keeps its shards until its session ends.
+    pub has_lease: bool,
+    /// Whether it has drawn its id, so that its registration is removed when it is gone.
+    pub is_ephemeral: bool,
+}
+
+impl From<WorkerRegistration> for WorkerInfo {
+    fn from(worker: WorkerRegistration) -> WorkerInfo {
+        WorkerInfo {
+            address: worker.address,
+            labels: worker.labels.into_iter().map(|label| (label.name, label.value)).collect(),
+            session_timeout: duration_from_ms(worker.session_timeout_ms),
+            has_lease: worker.has_lease,
+            is_ephemeral: worker.is_ephemeral,
+        }
+    }
+}
+
+impl From<&WorkerInfo> for WorkerRegistration {
+    fn from(worker: &WorkerInfo) -> WorkerRegistration {
+        let labels = worker.labels.iter().map(|(name, value)| WorkerLabel {
+            name: name.clone(),
+            value: value.clone(),
+            ..Default::default()
+        });
+        WorkerRegistration {
+            session_timeout_ms: duration_to_ms(worker.session_timeout),
+            has_lease: worker.has_lease,
+            is_ephemeral: worker.is_ephemeral,
+            address: worker.address.clone(),
+            labels: labels.collect(),
+            ..Default::default()
+        }
+    }
+}
+
+/// Why a shard is not open. It is removed when the shard opens.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ShardFailure {
+    /// The attempts that have failed since the shard was last open.
+    pub failure_count: u32,
+    /// The owners whose session has ended while they opened it.
+    pub death_count: u32,
+    /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
+    pub is_suspect: bool,
+    /// Whether another owner has died with it as a suspect. It stays unowned until it is moved to a worker, or an
+    /// unclean election is requested for it.
+    pub is_set_aside: bool,
+    /// The worker of the last attempt, with the epoch of its registration. `None` if the placer has found none.
+    pub worker: Option<(NodeId, BrokerEpoch)>,
+    /// What has happened in the last attempt. It can be text from the worker's code.
+    pub reason: String,
+}
+
+impl ShardFailure {
+    fn decode(bytes: &Bytes) -> Option<ShardFailure> {
+        let data = ShardFailureData::decode(0, &mut Reader::new(bytes)).ok()?;
+        Some(ShardFailure {
+            failure_count: data.failure_count.unsigned_abs(),
+            death_count: data.death_count.unsigned_abs(),
+            is_suspect: data.is_suspect,
+            is_set_aside: data.is_set_aside,
+            worker: NodeId::from_wire(data.worker_id)
+                .map(|id| (id, BrokerEpoch(data.worker_epoch))),
+            reason: data.reason,
+        })
+    }
+
+    fn encode(&self) -> Bytes {
+        let data = ShardFailureData {
+            failure_count: self.failure_count.try_into().unwrap_or(i32::MAX),
+            death_count: self.death_count.try_into().unwrap_or(i32::MAX),
+            is_suspect: self.is_suspect,
+            is_set_aside: self.is_set_aside,
+            worker_id: NodeId::to_wire(self.worker.map(|(id, _)| id)),
+            worker_epoch: self.worker.map_or(-1, |(_, epoch)| epoch.0),
+            reason: self.reason.clone(),
+            ..Default::default()
+        };
+        data.to_bytes(0).unwrap_or_default()
+    }
+}
+
+/// Workers and shards.
+impl MetadataImage {
+    /// The broker with that id, if it is a worker.
+    pub fn worker(&self, id: NodeId) -> Option<&WorkerInfo> {
+        self.broker(id)?.worker.as_deref()
+    }
+
+    /// The phase of a shard; `None` if there is no such shard of a single-owner topic.
+    pub fn shard_phase(&self, topic: &str, index: i32) -> Option<ShardPhase> {
+        let topic = self.topics().by_name(topic).filter(|topic| topic.is_single_owner())?;
+        topic.partition(index).as_ref().map(ShardPhase::of)
+    }
+
+    /// Why a shard is not open, if an attempt has failed.
+    pub fn shard_failure(&self, shard: PartitionId) -> Option<ShardFailure> {
+        ShardFailure::decode(&self.tables().get(SHARD_FAILURES, &shard_key(shard))?.bytes)
+    }
+
+    /// Whether the owners of a single-owner topic's shards are deleting them.
+    pub fn is_being_deleted(&self, topic: TopicId) -> bool {
+        self.tables().get(DELETED_TOPICS, topic.0.as_bytes()).is_some()
+    }
+
+    /// The single-owner topics that are being deleted.
+    pub fn topics_being_deleted(&self) -> impl Iterator<Item = TopicId> {
+        self.tables().entries(DELETED_TOPICS).filter_map(|(_, value)| value.topic)
+    }
+
+    /// How long a new active controller gives no shard to a worker. It is set from a disaster recovery until the
+    /// leases from before it have ended.
+    pub fn recovery_lease_wait(&self) -> Option<Duration> {
+        let value = &self.tables().get(RECOVERY, &[])?.bytes;
+        Some(duration_from_ms(value.first_chunk().map_or(0, |ms| i64::from_be_bytes(*ms))))
+    }
+}
+
+/// The record that marks a single-owner topic as deleted.
+#[doc(hidden)]
+pub fn deleted_topic_record(topic: TopicId) -> TableEntryRecord {
+    TableEntryRecord {
+        table: DELETED_TOPICS.to_owned(),
+        topic_id: topic.0,
+        key: Bytes::copy_from_slice(topic.0.as_bytes()),
+        value: Some(Bytes::new()),
+        ..Default::default()
+    }
+}
+
+/// The record that sets or removes the failure of a shard.
+#[doc(hidden)]
+pub fn shard_failure_record(
+    shard: PartitionId,
+    failure: Option<&ShardFailure>,
+) -> TableEntryRecord {
+    TableEntryRecord {
+        table: SHARD_FAILURES.to_owned(),
+        topic_id: shard.topic.0,
+        key: shard_key(shard).into(),
+        value: failure.map(ShardFailure::encode),
+        ..Default::default()
+    }
+}
+
+/// The record that sets or removes the [wait after a recovery](MetadataImage::recovery_lease_wait).
+#[doc(hidden)]
+pub fn recovery_lease_wait_record(wait: Option<Duration>) -> TableEntryRecord {
+    TableEntryRecord {
+        table: RECOVERY.to_owned(),
+        value: wait.map(|wait| Bytes::copy_from_slice(&duration_to_ms(wait).to_be_bytes())),
+        ..Default::default()
+    }
+}
+
+fn shard_key(shard: PartitionId) -> Vec<u8> {
+    [&shard.topic.0.as_bytes()[..], &shard.index.to_be_bytes()].concat()
+}
+
+fn duration_from_ms(ms: i64) -> Duration {
+    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
+}
+
+fn duration_to_ms(duration: Duration) -> i64 {
+    duration.as_millis().try_into().unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn every_phase_is_read_back_from_its_record_after_any_other() {
+        let (owner, target) = (NodeId(1), NodeId(2));
+        let phases = [
+            ShardPhase::Open { owner },
+            ShardPhase::Preparing { owner, target },
+            ShardPhase::Closing { owner, target: Some(target) },
+            ShardPhase::Closing { owner, target: None },
+        ];
+        let with_new_epoch =
+            [ShardPhase::Unowned, ShardPhase::Opening { owner: target }, ShardPhase::Deleted];
+
+        let id = PartitionId::new(TopicId(Uuid::from_bytes([7; 16])), 0);
+        let change = |before: &Partition, phase: ShardPhase| {
+            before.merged(&phase.to_record(id, MetadataVersion::LATEST)).unwrap()
+        };
+        let opening = change(&Partition::default(), ShardPhase::Opening { owner });
+        for before in phases.map(|phase| change(&opening, phase)) {
+            for phase in phases.into_iter().chain(with_new_epoch) {
+                let after = change(&before, phase);
+                assert_eq!(ShardPhase::of(&after), phase);
+                assert!(after.has_preferred_leader(), "no election of a preferred leader is due");
+
+                let has_new_epoch = after.leader_epoch > before.leader_epoch;
+                assert_eq!(has_new_epoch, with_new_epoch.contains(&phase), "{phase:?}");
+            }
+        }
+    }
+}

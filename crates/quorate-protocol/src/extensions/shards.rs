@@ -1,0 +1,152 @@
+//! Workers and the shards of single-owner topics.
+
+use quorate_types::Uuid;
+
+use super::Extension;
+use crate::codec::{Fields, Message, UnknownTags};
+
+/// Marks a broker as a worker: it owns shards, and has no replicas. It is in the request BrokerRegistration and in its
+/// record.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct WorkerRegistration {
+    /// The length of the worker's session in milliseconds. The controller sets it, and ignores it in a request.
+    pub session_timeout_ms: i64,
+    /// Whether the worker relies on a lease.
+    pub has_lease: bool,
+    /// Whether no later process has this id, so that the registration is removed when the worker is gone.
+    pub is_ephemeral: bool,
+    /// Where clients reach the worker, in any form; empty for nowhere.
+    pub address: String,
+    /// The worker's labels.
+    pub labels: Vec<WorkerLabel>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for WorkerRegistration {
+    const TAG: u32 = 10_008;
+    const BYTES_MAX: usize = 16 * 1024;
+}
+
+/// A label of a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct WorkerLabel {
+    /// Its name, such as `zone`.
+    pub name: String,
+    /// Its value.
+    pub value: String,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// Marks the record of a topic whose partitions are shards with one owner.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct SingleOwnerTopic {
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for SingleOwnerTopic {
+    const TAG: u32 = 10_009;
+}
+
+/// What a worker has done with its shards, in the request BrokerHeartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ShardReports {
+    /// At most [`REPORTS_MAX`](Self::REPORTS_MAX) reports, in the order in which they were made.
+    pub reports: Vec<ShardReport>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl ShardReports {
+    /// The most reports in one heartbeat. The controller handles them in one step, while other heartbeats wait.
+    pub const REPORTS_MAX: usize = 256;
+}
+
+impl Extension for ShardReports {
+    const TAG: u32 = 10_010;
+    const BYTES_MAX: usize = ShardReports::REPORTS_MAX * (ShardReport::REASON_BYTES_MAX + 64);
+}
+
+/// The result of one step of a worker.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct ShardReport {
+    /// The shard's topic.
+    pub topic_id: Uuid,
+    /// The shard's index.
+    pub index: i32,
+    /// One of the constants of this type.
+    pub kind: i8,
+    /// The leader epoch of the owner's grant. The target of a move names the partition epoch instead.
+    pub epoch: i32,
+    /// Why the step has failed; else empty.
+    pub reason: String,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl ShardReport {
+    /// The owner serves the shard.
+    pub const OPENED: i8 = 0;
+    /// The owner has closed the shard, and its grant has ended.
+    pub const CLOSED: i8 = 1;
+    /// The same for a deleted topic: the owner has deleted the shard's data.
+    pub const DELETED: i8 = 2;
+    /// The owner could not open, serve or close the shard, and its grant has ended.
+    pub const FAILED: i8 = 3;
+    /// The target of a move is ready for the shard.
+    pub const PREPARED: i8 = 4;
+    /// The target of a move could not prepare for the shard.
+    pub const PREPARE_FAILED: i8 = 5;
+
+    /// The longest reason, in bytes.
+    pub const REASON_BYTES_MAX: usize = 192;
+
+    /// The start of `reason` that fits into a report.
+    pub fn shorten_reason(reason: &str) -> &str {
+        let end = (0..=Self::REASON_BYTES_MAX).rfind(|end| reason.is_char_boundary(*end));
+        &reason[..end.unwrap_or(0)]
+    }
+}
+
+/// Renews a worker's lease, in the response to BrokerHeartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct LeaseRenewal {
+    /// The end of the controller's log, with uncommitted records. The renewal counts when the worker has applied them.
+    pub log_end: i64,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for LeaseRenewal {
+    const TAG: u32 = 10_010;
+    const BYTES_MAX: usize = 1024;
+}
+
+/// Why a shard is not open. It is the value of an entry in the table `quorate:shard-failures`.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ShardFailureData {
+    /// The attempts that have failed since the shard was last open.
+    pub failure_count: i32,
+    /// The owners whose session has ended while they opened it.
+    pub death_count: i32,
+    /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
+    pub is_suspect: bool,
+    /// Whether another owner has died with it as a suspect, so that it gets no further one.
+    pub is_set_aside: bool,
+    /// The worker of the last attempt; -1 for none.
+    #[field(default = -1)]
+    pub worker_id: i32,
+    /// The broker epoch of that worker.
+    pub worker_epoch: i64,
+    /// What has happened in the last attempt.
+    pub reason: String,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
