@@ -108,7 +108,9 @@ fn run_with_disaster(seed: u64, options: DataRunOptions) -> data::DataRunReport 
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let options = DataRunOptions { steps: args.steps, trace: args.trace };
+    let mut options = DataRunOptions::default();
+    options.steps = args.steps;
+    options.trace = args.trace;
 
     let (mut histories, mut violations, mut unclean, mut acknowledged) = (0, 0, 0, 0);
     for seed in args.seed..args.seed.saturating_add(args.seeds) {

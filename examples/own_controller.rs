@@ -33,10 +33,8 @@ use quorate::types::{KRaftVersion, MonoTime, NodeId, Offset, TopicId, Uuid};
 
 const CLUSTER_ID: &str = "search";
 const METADATA_VERSION: MetadataVersion = MetadataVersion::DEFAULT;
-const SESSIONS: BrokerSessionConfig = BrokerSessionConfig {
-    timeout: Duration::from_secs(3),
-    heartbeat_interval: Duration::from_secs(1),
-};
+const SESSIONS: BrokerSessionConfig =
+    BrokerSessionConfig::new(Duration::from_secs(3), Duration::from_secs(1));
 
 struct SearchController;
 

@@ -6,13 +6,12 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use quorate::ClientSecurity;
 use quorate::broker::replicas::EmptyStorage;
-use quorate::client::{Client, ConnectionConfig};
+use quorate::client::Client;
 use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
-use quorate::tls::{ClientTls, KeyStore, TlsOptions, trust_from_pem};
 use quorate::types::NodeId;
 use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
 
@@ -36,31 +35,21 @@ impl Manager for Router {
 struct Process {
     controllers: String,
     key_file: String,
-    client_tls: ClientTls,
+    security: ClientSecurity,
 }
 
 impl Process {
     fn new(name: &str, controllers: String) -> anyhow::Result<Process> {
         let key_file = format!("tls/{name}.pem");
-        let key = KeyStore::from_pem(&fs::read(&key_file)?)?;
-        let trust = trust_from_pem(&fs::read(AUTHORITY_FILE)?)?;
-
-        let client_tls = ClientTls::new(Some(&key), Some(&trust), true, &TlsOptions::default())?;
-        Ok(Process { controllers, key_file, client_tls })
-    }
-
-    fn security(&self) -> ClientSecurity {
-        ClientSecurity { tls: Some(self.client_tls.clone()), credentials: None }
-    }
-
-    fn connection_config(&self) -> ConnectionConfig {
-        ConnectionConfig { tls: Some(self.client_tls.client_config()), ..Default::default() }
+        let (authority, key) = (fs::read(AUTHORITY_FILE)?, fs::read(&key_file)?);
+        let security = ClientSecurity::from_pem(&authority, Some(&key))?;
+        Ok(Process { controllers, key_file, security })
     }
 
     async fn run_controller(&self, id: i32) -> anyhow::Result<()> {
         // A new cluster has no ACLs, so the controllers and the first administrator are super users.
-        let super_users = ["CN=controller", "CN=admin"].map(Principal::user).into();
-        let authorizer = AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false };
+        let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
+        let authorizer = AuthorizerConfig::new(super_users);
         let plugins =
             Plugins::default().with_manager(Router).with_manager_acl_topic("quorate:manager");
 
@@ -79,7 +68,7 @@ impl Process {
         let directory = format!("data/worker-{id}");
         let worker = BrokerSpec::new(NodeId(id), directory, &self.controllers)?
             .with_storage(EmptyStorage)
-            .with_client_security(self.security())
+            .with_client_security(self.security.clone())
             .with_heartbeat_interval(Duration::from_millis(500))
             .start()
             .await?;
@@ -89,7 +78,8 @@ impl Process {
     }
 
     async fn watch(&self) -> anyhow::Result<()> {
-        let spec = ObserverSpec::new(&self.controllers)?.with_client_security(self.security());
+        let spec =
+            ObserverSpec::new(&self.controllers)?.with_client_security(self.security.clone());
         let mut observer = spec.start().await?;
         while let Some(update) = observer.recv().await {
             for change in update?.delta.table(ROUTES) {
@@ -101,8 +91,10 @@ impl Process {
     }
 
     async fn set_route(&self, service: String, address: String) -> anyhow::Result<()> {
-        let client =
-            ManagerClient::<Router>::with_config(&self.controllers, self.connection_config())?;
+        let client = ManagerClient::<Router>::with_config(
+            &self.controllers,
+            self.security.connection_config(),
+        )?;
         Ok(client.call(&(service, address)).await?)
     }
 
@@ -126,7 +118,7 @@ impl Process {
         let request = CreateAclsRequest { creations: vec![acl], ..Default::default() };
 
         // The controllers may still be starting.
-        let client = Client::connect_lazily(&self.controllers, self.connection_config())?;
+        let client = Client::connect_lazily(&self.controllers, self.security.connection_config())?;
         let response = client
             .send_with_retries(&request, |response| {
                 response.results.iter().any(|result| result.error_code == ErrorCode::NotController)

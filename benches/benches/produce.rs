@@ -30,8 +30,7 @@ use quorate_protocol::messages::{
     ApiKey, CreateTopicsRequest, ProduceRequest, Request, RequestHeader, encode_request,
 };
 use quorate_types::{
-    Address, BrokerEpoch, DirectoryId, Endpoint, MonoTime, NodeId, Offset, VersionRange, Voter,
-    WallTime,
+    Address, BrokerEpoch, Endpoint, MonoTime, NodeId, Offset, VersionRange, Voter, WallTime,
 };
 use tokio::sync::mpsc;
 
@@ -82,9 +81,7 @@ async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, Sha
     let mut brokers = Vec::new();
     for node in [1, 2, 3].map(NodeId) {
         let path = parent.join(node.to_string());
-        let directory = DirectoryId(quorate_runtime::os_seeded_rng().uuid());
-        let cluster_id = CLUSTER_ID.into();
-        let format = FormatOptions { path, cluster_id, node, directory, initial_voters: None };
+        let format = FormatOptions::new(path, CLUSTER_ID, node);
         format.format(WallTime(0))?;
 
         let bootstrap = vec![Address::new("127.0.0.1", port)];
@@ -93,10 +90,9 @@ async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, Sha
             .with_storage(Leaderships(sender.clone()))
             .with_served_api(ApiKey::Produce, 3..=12);
         spec.replica_lag_time_max = Duration::from_secs(3600);
-        spec.router.authorizer = Some(AuthorizerConfig {
-            super_users: BTreeSet::new(),
-            allow_everyone_if_no_acl_found: true,
-        });
+        let mut authorizer = AuthorizerConfig::default();
+        authorizer.allow_everyone_if_no_acl_found = true;
+        spec.router.authorizer = Some(authorizer);
         if let Some(socket) = controller_socket.take() {
             let own = endpoint("CONTROLLER", port);
             let mut controller =

@@ -1,6 +1,6 @@
 //! The latency of a request to a service, compared with the latency of creating a topic.
 //!
-//! Three controllers and the three replicas of a lock service run in this process, with loopback sockets and files in
+//! Three controllers and the three nodes of a lock service run in this process, with loopback sockets and files in
 //! a temporary directory. Creates and acquires are measured in turn, so both see the same load on the machine. Both
 //! are sent to the leader on a connection that stays open.
 //!
@@ -120,17 +120,17 @@ fn main() -> anyhow::Result<()> {
     let heartbeats = quorum.start_heartbeats();
 
     cluster.runtime.block_on(async {
-        let mut replicas = Vec::new();
+        let mut nodes = Vec::new();
         let addresses: Vec<String> = (1..=3)
             .map(|id| Ok(format!("{id}@{}", bind_free_port().local_addr()?)))
             .collect::<anyhow::Result<_>>()?;
         let peers: Peers = addresses.join(",").parse()?;
         for id in 1..=3 {
-            let directory = dir.path().join(format!("replica-{id}"));
-            let replica = ServiceSpec::new(Locks, NodeId(id), directory, &peers).start().await?;
-            replicas.push(Arc::new(replica));
+            let directory = dir.path().join(format!("node-{id}"));
+            let node = ServiceSpec::new(Locks, NodeId(id), directory, &peers).start().await?;
+            nodes.push(Arc::new(node));
         }
-        measure(&args, &active, &replicas).await
+        measure(&args, &active, &nodes).await
     })?;
     drop(heartbeats);
     for controller in controllers {
@@ -139,15 +139,11 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn measure(
-    args: &Args,
-    active: &str,
-    replicas: &[Arc<Service<Locks>>],
-) -> anyhow::Result<()> {
+async fn measure(args: &Args, active: &str, nodes: &[Arc<Service<Locks>>]) -> anyhow::Result<()> {
     let controller = Connection::open(active, &ConnectionConfig::with_timeout(TIMEOUT)).await?;
-    acquire(&replicas[0], 0).await?;
-    let leader = metric(&replicas[0], "kafka_server_raftmetrics_current_leader ").await? as usize;
-    let (leader, follower) = (&replicas[leader - 1], &replicas[leader % 3]);
+    acquire(&nodes[0], 0).await?;
+    let leader = metric(&nodes[0], "kafka_server_raftmetrics_current_leader ").await? as usize;
+    let (leader, follower) = (&nodes[leader - 1], &nodes[leader % 3]);
 
     let (mut creates, mut acquires) = (Vec::new(), Vec::new());
     let (mut forwarded, mut reads) = (Vec::new(), Vec::new());
@@ -181,7 +177,7 @@ async fn measure(
     let round_trips = round_trips / (rounds * MEASUREMENTS_PER_ROUND) as f64;
     println!("create at the active controller    {creates}");
     println!("acquire at the leader              {acquires}");
-    println!("acquire at another replica         {forwarded}");
+    println!("acquire at another node         {forwarded}");
     println!("acquire at the leader / create     {ratio:.2}");
     println!("linearizable read                  {reads}");
     println!("{READERS} linearizable reads at once      {shared_reads}");
@@ -194,7 +190,7 @@ async fn measure(
     }
 }
 
-/// Creates a topic with one partition and three replicas.
+/// Creates a topic with one partition and three nodes.
 async fn create_topic(controller: &Connection, number: usize) -> anyhow::Result<Duration> {
     let request = create_topics_request(&format!("topic-{number:06}"), 1, 3, false);
     let start = Instant::now();
@@ -205,25 +201,22 @@ async fn create_topic(controller: &Connection, number: usize) -> anyhow::Result<
     Ok(took)
 }
 
-async fn acquire(replica: &Service<Locks>, number: usize) -> anyhow::Result<Duration> {
+async fn acquire(node: &Service<Locks>, number: usize) -> anyhow::Result<Duration> {
     let request = (format!("lock-{number:06}"), "alice".to_owned(), 60_000);
     let start = Instant::now();
-    let response = replica.submit(request).await?;
+    let response = node.submit(request).await?;
     let took = start.elapsed();
     ensure!(response.is_ok(), "{response:?}");
     Ok(took)
 }
 
 /// Reads the state several times at once. Returns the time until all reads have ended.
-async fn read_concurrently(
-    replica: &Arc<Service<Locks>>,
-    readers: usize,
-) -> anyhow::Result<Duration> {
+async fn read_concurrently(node: &Arc<Service<Locks>>, readers: usize) -> anyhow::Result<Duration> {
     let start = Instant::now();
     let mut reads = JoinSet::new();
     for _ in 0..readers {
-        let replica = Arc::clone(replica);
-        reads.spawn(async move { replica.read().await.map(|_| ()) });
+        let node = Arc::clone(node);
+        reads.spawn(async move { node.read().await.map(|_| ()) });
     }
     while let Some(read) = reads.join_next().await {
         read??;
@@ -231,9 +224,9 @@ async fn read_concurrently(
     Ok(start.elapsed())
 }
 
-/// A metric of a replica.
-async fn metric(replica: &Service<Locks>, name: &str) -> anyhow::Result<f64> {
-    let metrics = replica.metrics().await.context("the replica has stopped")?;
+/// A metric of a node.
+async fn metric(node: &Service<Locks>, name: &str) -> anyhow::Result<f64> {
+    let metrics = node.metrics().await.context("the node has stopped")?;
     let line = metrics.lines().find_map(|line| line.strip_prefix(name));
     Ok(line.with_context(|| format!("no metric {name}"))?.parse()?)
 }

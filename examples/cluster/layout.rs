@@ -210,13 +210,10 @@ impl Layout {
         let brokers = self.brokers.iter().map(|node| (node, None));
 
         for (node, initial_voters) in controllers.chain(brokers) {
-            let options = FormatOptions {
-                path: node.log_dir.clone(),
-                cluster_id: self.cluster_id.clone(),
-                node: node.id,
-                directory: node.directory_id,
-                initial_voters,
-            };
+            let mut options =
+                FormatOptions::new(node.log_dir.clone(), self.cluster_id.clone(), node.id);
+            options.directory = node.directory_id;
+            options.initial_voters = initial_voters;
             options.format(now)?;
         }
         Ok(())

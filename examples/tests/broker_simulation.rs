@@ -10,7 +10,7 @@ use quorate::storage::vfs::{Crash, MemVfs, replace_file};
 use quorate::types::Rng;
 use quorate_sim::kafka::SourceDisk;
 use quorate_sim::kafka::test_cluster::{STORAGE_DIRECTORY, TestCluster, broker};
-use quorate_sim::violation::{CheckResult, InvariantViolation};
+use quorate_sim::{CheckResult, InvariantViolation};
 
 use super::*;
 
@@ -36,7 +36,10 @@ fn histories_with_data_violate_no_invariant() {
 #[test]
 fn no_record_is_lost_in_a_disaster() {
     for seed in 1..=Disaster::ALL.len() as u64 {
-        let report = run_with_disaster(seed, DataRunOptions { steps: 2, trace: false });
+        let mut options = DataRunOptions::default();
+        options.steps = 2;
+        options.trace = false;
+        let report = run_with_disaster(seed, options);
         assert!(report.violation.is_none(), "{report}");
     }
 }

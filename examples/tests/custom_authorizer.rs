@@ -63,7 +63,8 @@ fn wait_for<T>(attempt: impl Fn() -> Option<T>) -> T {
 
 fn log_in(port: u16, user: &str) -> Connection {
     let credentials = Some(Credentials::new(Mechanism::Plain, user, "secret"));
-    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(TIMEOUT) };
+    let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+    config.credentials = credentials;
     wait_for(|| Connection::open(&format!("localhost:{port}"), &config).ok())
 }
 

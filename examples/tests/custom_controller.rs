@@ -19,8 +19,8 @@ use quorate_node::io::Address;
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
-use quorate_runtime::{Clock, os_seeded_rng};
-use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId};
+use quorate_runtime::Clock;
+use quorate_types::{Endpoint, ErrorCode, NodeId};
 
 use common::{TIMEOUT, connect, free_base_port, program, send_create_topic};
 
@@ -63,13 +63,8 @@ fn start_broker(
 ) -> (RunningNode, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let options = FormatOptions {
-        path: directory.join(format!("broker-{id}")),
-        cluster_id: CLUSTER_ID.into(),
-        node: NodeId(id),
-        directory: DirectoryId(os_seeded_rng().uuid()),
-        initial_voters: None,
-    };
+    let options =
+        FormatOptions::new(directory.join(format!("broker-{id}")), CLUSTER_ID, NodeId(id));
     options.format(Clock::new().now().wall).unwrap();
 
     let endpoint =

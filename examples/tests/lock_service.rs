@@ -15,19 +15,19 @@ use common::program;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node, which is killed when this is dropped.
-struct Replica(Child);
+struct Node(Child);
 
-impl Drop for Replica {
+impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn start(data: &Path, id: usize) -> Replica {
+fn start(data: &Path, id: usize) -> Node {
     let mut command = Command::new(program("lock_service"));
     command.args(["serve", &id.to_string()]).arg(data.join(id.to_string()));
-    Replica(command.stdout(Stdio::null()).spawn().expect("the program starts"))
+    Node(command.stdout(Stdio::null()).spawn().expect("the program starts"))
 }
 
 /// Runs a request; returns the exit code and the response.
@@ -50,20 +50,20 @@ fn acquire(lock: &str) -> Duration {
 }
 
 #[test]
-fn locks_survive_the_kill_of_one_replica_and_of_all() {
+fn locks_survive_the_kill_of_one_node_and_of_all() {
     let data = tempfile::tempdir().expect("a directory");
-    let mut replicas: Vec<Replica> = (1..=3).map(|id| start(data.path(), id)).collect();
+    let mut nodes: Vec<Node> = (1..=3).map(|id| start(data.path(), id)).collect();
     acquire("first");
     // One of the three is the leader.
     for id in 1..=3 {
-        drop(replicas.remove(0));
+        drop(nodes.remove(0));
         let after = acquire(&format!("after-{id}"));
-        println!("replica {id} was killed; the next lock was acquired after {after:?}");
-        replicas.push(start(data.path(), id));
+        println!("node {id} was killed; the next lock was acquired after {after:?}");
+        nodes.push(start(data.path(), id));
         acquire(&format!("with-{id}"));
     }
-    drop(replicas);
-    let _replicas: Vec<Replica> = (1..=3).map(|id| start(data.path(), id)).collect();
+    drop(nodes);
+    let _nodes: Vec<Node> = (1..=3).map(|id| start(data.path(), id)).collect();
     acquire("last");
     let (_, locks) = request(&["list"]);
     for lock in ["first", "after-1", "with-1", "after-2", "with-2", "after-3", "with-3", "last"] {

@@ -90,8 +90,8 @@ fn client_frames(mechanism: Mechanism, framing: Framing, messages: &[&[u8]]) -> 
 
 fn check_server(mechanism: Mechanism, frames: Vec<Bytes>) {
     let users = BTreeMap::from([(USER.to_owned(), Secret::new(PASSWORD))]);
-    let mechanisms = BTreeMap::from([(mechanism, MechanismConfig { users, ..Default::default() })]);
-    let config = SaslConfig { mechanisms, ..Default::default() };
+    let mechanisms = BTreeMap::from([(mechanism, MechanismConfig::new(users))]);
+    let config = SaslConfig::new(mechanisms);
     let (mut scram_users, mut nonces) = (SCRAM_USERS.clone(), Nonces::new([0; 32]));
 
     let mut server = SaslServer::new();

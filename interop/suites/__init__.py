@@ -7,7 +7,7 @@ from .clients import ClientsSuite
 from .containers import ContainersSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
-from .histories import HistoriesSuite
+from .diverged_logs import DivergedLogsSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .monitoring import MonitoringSuite
@@ -24,7 +24,7 @@ from .torture import TortureSuite
 from .verdicts import VerdictsSuite
 
 SUITES = [
-    BrokerSuite, MixedSuite, HistoriesSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
+    BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite,

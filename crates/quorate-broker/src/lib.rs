@@ -64,6 +64,7 @@
 //! assert_eq!(broker.epoch(), Some(BrokerEpoch(7)));
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod broker;
 pub mod cache;

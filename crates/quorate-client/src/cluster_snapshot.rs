@@ -65,6 +65,7 @@ pub struct ClusterSnapshot {
 
 /// Why the metadata does not contain a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum MissingMetadata {
     /// The topic does not exist, or its metadata was not requested yet.
     #[error("the topic does not exist")]

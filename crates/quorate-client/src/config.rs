@@ -6,6 +6,7 @@ use quorate_types::Address;
 
 /// The configuration of a client. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClientMetadataConfig {
     /// `bootstrap.servers`: the servers to use while no broker is known.
     pub bootstrap_servers: Vec<Address>,

@@ -130,6 +130,7 @@ impl ConnectionProtocol {
     }
 
     /// The versions of all APIs that the server supports, by their keys. Empty before the first connection.
+    #[doc(hidden)]
     pub fn all_versions(&self) -> &BTreeMap<i16, VersionRange> {
         &self.versions
     }

@@ -81,6 +81,7 @@
 //! assert_eq!((leader.id, leader.address.port), (NodeId(4), 9094));
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod backoff;
 mod cluster_snapshot;

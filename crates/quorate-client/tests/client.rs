@@ -74,10 +74,8 @@ fn respond(stream: &mut TcpStream, advertised: SocketAddr) {
 }
 
 fn connect(servers: &str) -> Result<Client, ClientError> {
-    let config = ConnectionConfig {
-        connect_timeout: Duration::from_millis(300),
-        ..ConnectionConfig::with_timeout(Duration::from_secs(4))
-    };
+    let mut config = ConnectionConfig::with_timeout(Duration::from_secs(4));
+    config.connect_timeout = Duration::from_millis(300);
     Client::connect_with(servers, config)
 }
 

@@ -180,10 +180,8 @@ fn the_timeout_of_a_request_closes_the_connection_also_if_its_caller_has_given_u
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let config = ConnectionConfig {
-            request_timeout: Duration::from_millis(500),
-            ..ConnectionConfig::with_timeout(Duration::from_secs(20))
-        };
+        let mut config = ConnectionConfig::with_timeout(Duration::from_secs(20));
+        config.request_timeout = Duration::from_millis(500);
         let connection = quorate_client::Connection::open(&address, &config).await.unwrap();
         let request = DescribeClusterRequest::default();
         let _ = timeout(Duration::from_millis(10), connection.send(&request)).await;

@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` instead.
+//!
 //! Kafka's configuration keys: one table of types, defaults and validators.
 //!
 //! [`config_key`] finds the [`ConfigKey`] of a name in a [`Scope`]. The same definition checks a value in a

@@ -31,6 +31,7 @@ impl ApiError {
     }
 
     /// An error with Kafka's default message for the code.
+    #[doc(hidden)]
     pub fn with_default_message(code: ErrorCode) -> ApiError {
         ApiError::new(code, code.message())
     }
@@ -99,6 +100,7 @@ impl From<EarlyReturn> for ItemError {
 ///
 /// # Errors
 /// The [`EarlyReturn`], which the caller passes on with `?`.
+#[doc(hidden)]
 pub fn error_code_and_message(
     result: Result<(), ItemError>,
 ) -> Result<(ErrorCode, Option<String>), EarlyReturn> {

@@ -58,6 +58,7 @@
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod cluster;
 #[cfg(feature = "conformance")]

@@ -12,6 +12,7 @@ use quorate_protocol::records::{
 use quorate_types::{BrokerEpoch, DirectoryId, NodeId, TopicId, Uuid};
 
 /// A record of a type that has only version 0.
+#[doc(hidden)]
 pub fn version_0_record(data: impl Into<MetadataRecord>) -> VersionedRecord {
     VersionedRecord::new(0, data)
 }

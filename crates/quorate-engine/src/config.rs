@@ -4,6 +4,7 @@ use std::time::Duration;
 
 /// The limits of an engine. The defaults are Kafka's where Kafka has them.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EngineConfig {
     /// Records in one batch, and so in one atomic command.
     pub batch_records_max: usize,

@@ -111,6 +111,7 @@
 //! 4. After each of these call [`Engine::poll`] until it returns `None`, and execute each output before the
 //!    next.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod applied_state;
 mod command_queue;

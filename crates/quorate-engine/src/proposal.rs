@@ -102,6 +102,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     }
 
     /// The same proposal with a shorter lifetime, for a type that wraps it.
+    #[doc(hidden)]
     pub fn reborrow(&mut self) -> Proposal<'_, C> {
         let context = &mut self.context;
         let context = ProposalContext {
@@ -151,6 +152,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     }
 
     /// How many more records fit in the batch of an atomic proposal.
+    #[doc(hidden)]
     pub fn remaining_batch_records(&self) -> usize {
         self.context.batch_records_max.saturating_sub(self.result.records.len())
     }
@@ -223,6 +225,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     }
 
     /// The random generator, together with the state.
+    #[doc(hidden)]
     pub fn rng_and_state(&mut self) -> (&mut Rng, &C::State) {
         (self.context.rng, self.context.state.latest_state())
     }

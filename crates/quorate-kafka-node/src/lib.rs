@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` instead.
+//!
 //! Kafka's controllers and brokers as whole nodes without I/O.
 //!
 //! Each is one plain struct that implements [`Node`](quorate_node::io::Node). `quorate_node` has everything

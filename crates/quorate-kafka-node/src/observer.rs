@@ -173,7 +173,7 @@ impl ObserverNode {
                 CommittedRead::Snapshot { id, chunk } => self.load_snapshot(id, chunk),
             };
             if let Err(error) = loaded {
-                self.stop_node(Some(NodeFailure::other(error)));
+                self.stop_node(Some(NodeFailure::CannotApply(error.to_string())));
                 break;
             }
             any = true;

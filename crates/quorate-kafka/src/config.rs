@@ -17,6 +17,7 @@ use crate::topics::ProtectedTopics;
 
 /// The settings of one controller. They do not change while it runs.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ControllerConfig {
     /// `node.id`
     pub node_id: NodeId,
@@ -117,15 +118,13 @@ impl ControllerConfig {
     }
 
     pub(crate) fn session_config(&self) -> BrokerSessionConfig {
-        BrokerSessionConfig {
-            timeout: self.broker_session_timeout,
-            heartbeat_interval: self.broker_heartbeat_interval,
-        }
+        BrokerSessionConfig::new(self.broker_session_timeout, self.broker_heartbeat_interval)
     }
 }
 
 /// The settings of delegation tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DelegationTokenConfig {
     /// `delegation.token.secret.key`: the key from which the secrets of tokens are derived.
     pub secret_key: Secret,

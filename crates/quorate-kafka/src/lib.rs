@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` instead.
+//!
 //! Kafka's quorum controller, which turns requests into metadata records.
 //!
 //! [`KafkaController`] is a [`CommandHandler`](quorate_engine::CommandHandler) of the engine. Its state is
@@ -53,6 +55,7 @@
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod authorizer;
 mod bootstrap;

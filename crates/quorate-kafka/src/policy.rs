@@ -8,6 +8,7 @@ use quorate_types::{ErrorCode, NodeId};
 
 /// A topic that a request creates. It has passed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NewTopic<'a> {
     /// Its name.
     pub name: &'a str,

@@ -44,7 +44,8 @@ pub struct StoredMetadata {
 }
 
 impl StoredMetadata {
-    /// Reads a log directory, or the directory of the metadata log within it.
+    /// Reads a log directory, or the directory of the metadata log within it. For a backup, pass `vfs` and `dir` of its
+    /// `LogSource`.
     ///
     /// Nothing is locked, repaired or changed, so a node may be running on the directory. The last records
     /// may not be committed yet.

@@ -12,6 +12,7 @@ use crate::{Features, PartitionId};
 /// stops. A broker skips it, counts it, and writes no more snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{record_name} at offset {offset} does not fit: {reason}")]
+#[non_exhaustive]
 pub struct InvalidRecord {
     /// The name of the record.
     pub record_name: &'static str,

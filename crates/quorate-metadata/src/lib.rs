@@ -50,6 +50,7 @@
 //! # Ok::<(), quorate_metadata::InvalidRecord>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod apply;
 pub mod authorizer;

@@ -180,6 +180,7 @@ impl MetadataVersion {
     }
 
     /// Whether a downgrade between the two levels loses data.
+    #[doc(hidden)]
     pub fn records_differ(self, other: MetadataVersion) -> bool {
         let (low, high) = (self.min(other), self.max(other));
         Self::RECORDS_CHANGED.iter().any(|level| low.0 < *level && *level <= high.0)
@@ -205,6 +206,7 @@ impl fmt::Display for MetadataVersion {
     MetadataVersion::MINIMUM.0,
     MetadataVersion::LATEST.0
 )]
+#[non_exhaustive]
 pub struct UnknownMetadataVersion {
     /// The text.
     pub text: String,

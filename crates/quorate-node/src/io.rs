@@ -6,7 +6,6 @@
 //! [background](DiskJob::is_background), which have an order of their own.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use quorate_types::{Epoch, MonoTime, WallTime};
 use crate::disk::{DiskDone, DiskJob};
 use crate::events::NodeEvent;
 use crate::metrics::EventLoopMetrics;
-use crate::quorum::HistoryConflict;
+use crate::quorum::Divergence;
 
 /// Identifies a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -201,13 +200,13 @@ pub enum NodeFailure {
          of acknowledged changes; to give them up and follow that leader, start this node with \
          a new directory"
     )]
-    HistoryConflict {
+    DivergedLog {
         /// The address of the leader.
         leader: Address,
         /// Its epoch.
         leader_epoch: Epoch,
         /// The evidence.
-        conflict: HistoryConflict,
+        conflict: Divergence,
     },
     /// A peer belongs to a quorum that has replaced the one of this controller. A restart does not help.
     #[error(
@@ -224,16 +223,18 @@ pub enum NodeFailure {
         /// The end of the log of this controller.
         end: OffsetAndEpoch,
     },
-    /// Any other error, such as a failed write or a committed record that cannot be applied.
+    /// A file cannot be written, synced or read. Free or replace the disk, and start the node again.
+    #[error("{0}")]
+    Disk(String),
+    /// A committed record or a snapshot cannot be applied. Start a version of the program that can apply it.
+    #[error("{0}")]
+    CannotApply(String),
+    /// The configuration of the node does not fit its cluster or its directory. The text says what to correct.
+    #[error("{0}")]
+    InvalidConfig(String),
+    /// Any other error.
     #[error("{0}")]
     Other(String),
-}
-
-impl NodeFailure {
-    /// A failure with the text of any error.
-    pub fn other(error: impl fmt::Display) -> NodeFailure {
-        NodeFailure::Other(error.to_string())
-    }
 }
 
 /// The current time on both clocks.

@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service` instead.
+//!
 //! One node of a replicated service, without I/O and for any state machine.
 //!
 //! A node is one plain struct that receives frames, disk results and the time, and returns frames, disk

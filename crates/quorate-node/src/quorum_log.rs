@@ -324,11 +324,10 @@ mod tests {
             let voters = VoterSet::of_ids([1]);
             let state = startup::initial_raft_state(&recovered, Some(voters), true).unwrap();
 
+            let mut raft = Config::new(ReplicaKey::new(NodeId(1), None));
+            raft.max_unflushed_appends = 20;
             let config = QuorumConfig {
-                raft: Config {
-                    max_unflushed_appends: 20,
-                    ..Config::new(ReplicaKey::new(NodeId(1), None))
-                },
+                raft,
                 cluster_id: "cluster".to_owned(),
                 listener: "CONTROLLER".to_owned(),
                 bootstrap_servers: Vec::new(),

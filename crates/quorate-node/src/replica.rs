@@ -427,7 +427,7 @@ impl<C: Codec> Replica<C> {
         };
 
         if let Err(error) = applied {
-            self.events.push_back(ReplicaEvent::Fatal(NodeFailure::other(error)));
+            self.events.push_back(ReplicaEvent::Fatal(NodeFailure::CannotApply(error.to_string())));
         }
         true
     }

@@ -40,6 +40,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// When snapshots are written and deleted. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SnapshotConfig {
     /// `metadata.log.max.record.bytes.between.snapshots`; 0 for never.
     pub max_bytes_between_snapshots: u64,

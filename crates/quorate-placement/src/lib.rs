@@ -42,6 +42,7 @@
 //! assert_eq!(violation.property, PlacerProperty::RackSpread);
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "conformance")]
 pub mod conformance;

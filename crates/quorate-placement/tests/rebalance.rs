@@ -63,15 +63,21 @@ fn with_replicas(
 }
 
 fn by(measure: Measure) -> RebalanceOptions<'static> {
-    RebalanceOptions { measure, ..Default::default() }
+    let mut options = RebalanceOptions::default();
+    options.measure = measure;
+    options
 }
 
 fn to(receivers: &[NodeId]) -> RebalanceOptions<'_> {
-    RebalanceOptions { receivers: Some(receivers), ..Default::default() }
+    let mut options = RebalanceOptions::default();
+    options.receivers = Some(receivers);
+    options
 }
 
 fn each_topic(measure: Measure) -> RebalanceOptions<'static> {
-    RebalanceOptions { goal: Goal::EachTopic, ..by(measure) }
+    let mut options = by(measure);
+    options.goal = Goal::EachTopic;
+    options
 }
 
 /// The numbers of replicas and of preferred leaders of brokers 1, 2 and 3.
@@ -238,7 +244,8 @@ fn each_topic_of_a_random_cluster_is_spread_and_planning_again_changes_nothing()
 fn draining_alone_moves_only_the_replicas_of_the_removed_broker() {
     let mut partitions = topic_partitions(0, 10, 1, &[1]);
     partitions.extend(topic_partitions(1, 2, 2, &[1, 2]));
-    let options = RebalanceOptions { goal: Goal::DrainOnly, ..to(&[NodeId(3), NodeId(4)]) };
+    let mut options = to(&[NodeId(3), NodeId(4)]);
+    options.goal = Goal::DrainOnly;
     let planned = rebalance(&brokers([1, 3, 4], 0), &partitions, options).unwrap();
     assert_eq!(moved_replica_count(&partitions, &planned), 2);
     assert_eq!(counts(&planned), [[12, 0, 1], [11, 0, 1]]);

@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate-protocol` instead.
+//!
 //! The derive macros of quorate-protocol: `Message`, `Fields` and `ToJson`.
 //!
 //! They implement Kafka's wire format for plain structs with their fields in wire order. Attributes

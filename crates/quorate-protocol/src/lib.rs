@@ -58,6 +58,7 @@
 //! `Default` sets every field to Kafka's default, with one exception: nullable strings and byte
 //! strings are null, where some of Kafka's are empty.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 // The generated code refers to this crate by its external name, also inside it.
 extern crate self as quorate_protocol;

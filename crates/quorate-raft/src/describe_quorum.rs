@@ -68,6 +68,7 @@ impl<P> Raft<P> {
     }
 
     /// Whether configured voters are ignored because the log has a voter set.
+    #[doc(hidden)]
     pub fn ignores_static_voters(&self) -> bool {
         self.voter_set_history.has_static_voters()
             && self.voter_set_history.last_voters_offset().is_some()

@@ -241,12 +241,14 @@ impl<P> Raft<P> {
     }
 
     /// The epoch of the record before `end`, if the log contains it or a snapshot ends with it.
+    #[doc(hidden)]
     pub fn epoch_before(&self, end: Offset) -> Option<Epoch> {
         let snapshot = self.log.earliest_snapshot().filter(|id| id.offset == end);
         self.log.epoch_before(end).or(snapshot.map(|id| id.epoch))
     }
 
     /// The offset to which this log is truncated if a leader responds that it diverges at `theirs`.
+    #[doc(hidden)]
     pub fn truncation_point(&self, theirs: OffsetAndEpoch) -> Offset {
         self.log.truncation_point(theirs)
     }

@@ -221,15 +221,13 @@ impl BootstrapDirectory<'_> {
     }
 
     fn format_empty(&self, now: Now) -> Result<(), StorageError> {
-        let spec = FormatSpec {
-            cluster_id: empty_cluster_id(self.kind),
-            node: self.node,
-            directory: DirectoryId(os_seeded_rng().uuid()),
-            features: self.features.clone(),
-            records: Vec::new(),
-            initial_voters: None,
-            at: now.wall,
-        };
+        let mut spec = FormatSpec::new(
+            empty_cluster_id(self.kind),
+            self.node,
+            DirectoryId(os_seeded_rng().uuid()),
+            now.wall,
+        );
+        spec.features = self.features.clone();
         format(&*self.vfs, self.path, &spec)?;
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_client::ConnectionConfig;
 use quorate_client::connect_tcp;
 use quorate_node::io::{Address, ConnId, NodeInput};
 use quorate_sasl::Credentials;
@@ -13,6 +14,8 @@ use tokio::sync::Semaphore;
 
 use crate::connection::{ConnectionContext, ConnectionStream, set_nodelay};
 use crate::tls::{ClientTls, is_tls_error};
+#[cfg(feature = "tls")]
+use crate::tls::{KeyStore, TlsError, TlsOptions, trust_from_pem};
 
 /// The maximum number of simultaneous lookups of host names. Each occupies a thread until the
 /// system's resolver returns, which may be long after the timeout.
@@ -23,11 +26,49 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How connections to other nodes are encrypted and authenticated. By default they are neither.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct ClientSecurity {
     /// The TLS configuration, if the nodes use TLS.
     pub tls: Option<ClientTls>,
     /// The credentials, if the nodes require SASL.
     pub credentials: Option<Credentials>,
+}
+
+impl ClientSecurity {
+    /// TLS with servers whose certificates `authority` has signed for their host names. `key` has the client's private
+    /// key and its certificates, if the servers require them. Both are PEM texts.
+    ///
+    /// # Errors
+    /// If a text is invalid, or the key does not match its certificate.
+    #[cfg(feature = "tls")]
+    pub fn from_pem(authority: &[u8], key: Option<&[u8]>) -> Result<ClientSecurity, TlsError> {
+        let (trust, key) = (trust_from_pem(authority)?, key.map(KeyStore::from_pem).transpose()?);
+        let tls = ClientTls::new(key.as_ref(), Some(&trust), true, &TlsOptions::default())?;
+        Ok(ClientSecurity::default().with_tls(tls))
+    }
+
+    /// Encrypts the connections.
+    #[must_use]
+    pub fn with_tls(self, tls: ClientTls) -> ClientSecurity {
+        ClientSecurity { tls: Some(tls), ..self }
+    }
+
+    /// Logs in with SASL.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Credentials) -> ClientSecurity {
+        ClientSecurity { credentials: Some(credentials), ..self }
+    }
+
+    /// The configuration of a client with this security and the current certificates.
+    pub fn connection_config(&self) -> ConnectionConfig {
+        let mut config = ConnectionConfig::default();
+        config.credentials = self.credentials.clone();
+        #[cfg(feature = "tls")]
+        {
+            config.tls = self.tls.as_ref().map(ClientTls::client_config);
+        }
+        config
+    }
 }
 
 #[derive(Clone)]

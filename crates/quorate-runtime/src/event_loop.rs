@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now, is_urgent_request};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now, is_urgent_request};
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -33,7 +33,7 @@ const IDLE_WAIT: Duration = Duration::from_secs(3600);
 pub(crate) enum ExitReason {
     Stopped,
     /// The node cannot continue, for this reason.
-    Failed(String),
+    Failed(NodeFailure),
     Crashed,
 }
 
@@ -230,14 +230,14 @@ impl<N: Node> EventLoop<N> {
                         if job.is_background() { &self.background_jobs } else { &self.disk_jobs };
                     if thread.send(job).is_err() {
                         let reason = "a disk thread has ended unexpectedly";
-                        return Some(ExitReason::Failed(reason.into()));
+                        return Some(ExitReason::Failed(NodeFailure::Other(reason.into())));
                     }
                 }
 
                 NodeOutput::Stopped { fault: None } => return Some(ExitReason::Stopped),
                 NodeOutput::Stopped { fault: Some(fault) } => {
                     (self.on_event)(NodeEvent::Warning(fault.to_string()).into());
-                    return Some(ExitReason::Failed(fault.to_string()));
+                    return Some(ExitReason::Failed(fault));
                 }
             }
         }

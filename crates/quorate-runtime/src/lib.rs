@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service` instead.
+//!
 //! The runtime of quorate nodes: threads, sockets, files, timers.
 //!
 //! It passes bytes and time to any [`Node`](quorate_node::io::Node) and makes no decision of a node. The
@@ -89,6 +91,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod acceptor;
 mod backup_output;

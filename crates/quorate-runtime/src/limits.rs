@@ -6,6 +6,7 @@ use std::time::Duration;
 
 /// Limits of a node's connections.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Limits {
     /// The largest frame that is accepted, in bytes (Kafka: `socket.request.max.bytes`). It is never more
     /// than half of [`max_memory_bytes`](Limits::max_memory_bytes).
@@ -70,6 +71,7 @@ impl Default for Limits {
 
 /// Limits on the number and the rate of accepted connections. Unlimited by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConnectionQuotaConfig {
     /// Connections of all listeners (Kafka: `max.connections`).
     pub max_connections: usize,
@@ -85,6 +87,7 @@ pub struct ConnectionQuotaConfig {
 
 /// Limits on the number and the rate of accepted connections of one listener. Unlimited by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ListenerQuotas {
     /// Connections (Kafka: `listener.name.<listener>.max.connections`).
     pub max_connections: usize,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
 use quorate_node::disk::DiskWorker;
-use quorate_node::io::{MessageHandler, Node, NodeInput};
+use quorate_node::io::{MessageHandler, Node, NodeFailure, NodeInput};
 use quorate_node::metrics::NodeMetrics;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -128,7 +128,7 @@ pub(crate) struct EventLoopEnded;
 pub enum NodeError {
     /// The node could not continue, for example because its disk was full.
     #[error("the node has failed: {0}")]
-    Failed(String),
+    Failed(NodeFailure),
     /// A thread of the node panicked, which is a bug in quorate.
     #[error("a thread of the node panicked, which is a bug in quorate")]
     Panicked,
@@ -139,6 +139,14 @@ pub enum NodeError {
         DISK_CLOSE_TIMEOUT.as_millis()
     )]
     DiskTimeout,
+}
+
+impl NodeError {
+    /// A failure that has no variant of its own.
+    #[doc(hidden)]
+    pub fn other(reason: impl ToString) -> NodeError {
+        NodeError::Failed(NodeFailure::Other(reason.to_string()))
+    }
 }
 
 /// A running node with metrics of type `M`. Dropping it stops the node as in a crash.

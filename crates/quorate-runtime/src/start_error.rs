@@ -58,6 +58,9 @@ pub enum StartError {
     /// The file with the node's vote is lost.
     #[error(transparent)]
     VoteLost(#[from] VoteLost),
+    /// `bootstrap.checkpoint` cannot be read, or a cluster cannot begin with its records. Format the directory again.
+    #[error(transparent)]
+    BootstrapRecords(Box<dyn Error + Send + Sync>),
     /// The log does not fit the node's configuration.
     #[error("{path}: {error}")]
     Raft {
@@ -85,6 +88,7 @@ pub enum StartError {
 
 impl StartError {
     /// Raft cannot start with the log in this directory.
+    #[doc(hidden)]
     pub fn from_raft_error(directory: &Path, error: impl Display) -> StartError {
         StartError::Raft { path: directory.display().to_string(), error: error.to_string() }
     }
@@ -95,6 +99,7 @@ impl StartError {
     }
 
     /// An error that only this kind of node has.
+    #[doc(hidden)]
     pub fn other(error: impl Into<Box<dyn Error + Send + Sync>>) -> StartError {
         StartError::Other(error.into())
     }
@@ -202,14 +207,5 @@ pub enum DirectoryError {
         found: String,
         /// The name of this service.
         expected: String,
-    },
-    /// The directory has no id of a deployment, because an earlier version has written it.
-    #[error(
-        "{directory} was written by an earlier version, in which deployments had no ids; stop all replicas, call \
-         backup_from_directory, and restore the backup into new directories"
-    )]
-    EarlierVersion {
-        /// The directory.
-        directory: PathBuf,
     },
 }

@@ -75,7 +75,8 @@ struct Server {
 impl Server {
     fn start(requires_sasl: bool) -> Server {
         let tokio = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let limits = Limits { max_memory_bytes: MEMORY_BYTES, ..Limits::default() };
+        let mut limits = Limits::default();
+        limits.max_memory_bytes = MEMORY_BYTES;
         let runtime = RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits };
         let (log, _) =
             MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), LogConfig::default())

@@ -1,3 +1,5 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` instead.
+//!
 //! SASL authentication in Kafka's protocol (KIP-12, KIP-84, KIP-152, KIP-368): PLAIN and SCRAM, client and server.
 //!
 //! - [`client::SaslClient`] logs in on a connection.
@@ -93,6 +95,7 @@ fn is_same_password(expected: &Secret, password: &str) -> bool {
 
 /// The SASL configuration of a listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SaslConfig {
     /// The enabled mechanisms (`sasl.enabled.mechanisms`).
     pub mechanisms: BTreeMap<Mechanism, MechanismConfig>,
@@ -100,13 +103,28 @@ pub struct SaslConfig {
     pub failure_delay: Duration,
 }
 
+impl SaslConfig {
+    /// A listener that accepts these mechanisms.
+    pub fn new(mechanisms: impl IntoIterator<Item = (Mechanism, MechanismConfig)>) -> SaslConfig {
+        SaslConfig { mechanisms: mechanisms.into_iter().collect(), ..SaslConfig::default() }
+    }
+}
+
 /// The configuration of a mechanism on one listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MechanismConfig {
     /// The users of PLAIN with their passwords. Those of SCRAM are in the metadata.
     pub users: BTreeMap<String, Secret>,
     /// The lifetime of a session (`connections.max.reauth.ms`); `None` if sessions do not expire.
     pub session_lifetime: Option<Duration>,
+}
+
+impl MechanismConfig {
+    /// A mechanism with these names and passwords, whose sessions do not expire.
+    pub fn new(users: impl IntoIterator<Item = (String, Secret)>) -> MechanismConfig {
+        MechanismConfig { users: users.into_iter().collect(), session_lifetime: None }
+    }
 }
 
 /// The credentials of this node on outbound connections.

@@ -61,7 +61,7 @@ pub enum BackupError {
 }
 
 /// Writes the state of the running node that uses `directory`.
-pub(crate) fn backup_running_replica<S: StateMachine>(
+pub(crate) fn backup_running_node<S: StateMachine>(
     full: FullState<S>,
     end: OffsetAndEpoch,
     directory: &Path,
@@ -107,7 +107,7 @@ fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     if before == now {
         let offset = earlier.find_conflict(new).or_else(|| new.find_conflict(earlier))?;
         return Some(format!(
-            "the log of the service has diverged from it at offset {offset}, so its replicas were started from old copies"
+            "the log of the service has diverged from it at offset {offset}, so its nodes were started from old copies"
         ));
     }
 

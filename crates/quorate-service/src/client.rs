@@ -77,13 +77,13 @@ pub enum RequestError {
     #[error("the service failed on this request; the log of the leader has the reason")]
     Failed,
     /// This node did not receive the latest changes in time. Read from another one.
-    #[error("this replica did not receive the latest changes in time")]
-    ReplicaBehind,
+    #[error("this node did not receive the latest changes in time")]
+    NodeBehind,
     /// The leader has rejected the change of the voters. The request had no effect.
     #[error("the leader has rejected the change: {0}")]
     Rejected(String),
     /// One side cannot read the messages of the other: they run different versions of the service.
-    #[error("the client and the replica have different versions of the service: {0}")]
+    #[error("the client and the node have different versions of the service: {0}")]
     Incompatible(String),
 }
 
@@ -100,12 +100,11 @@ type AttemptResult = Option<Result<Bytes, RequestError>>;
 
 /// The configuration of connections without TLS.
 pub(crate) fn connection_config() -> ConnectionConfig {
-    ConnectionConfig {
-        client_id: "quorate-service".to_owned(),
-        // Each attempt has its own time limit.
-        request_timeout: Duration::MAX,
-        ..ConnectionConfig::with_timeout(ATTEMPT_TIMEOUT)
-    }
+    let mut config = ConnectionConfig::with_timeout(ATTEMPT_TIMEOUT);
+    config.client_id = "quorate-service".to_owned();
+    // Each attempt has its own time limit.
+    config.request_timeout = Duration::MAX;
+    config
 }
 
 impl<S> Clone for Client<S> {
@@ -224,33 +223,33 @@ impl<S: StateMachine> Client<S> {
         attempts: &Mutex<RequestAttempts>,
         deadline: Instant,
     ) -> Option<Result<Bytes, RequestError>> {
-        let replica_count = self.connections.addresses.len();
+        let node_count = self.connections.addresses.len();
         // The wait for a permit may have used a part of the timeout. The last node gets two shares of the rest.
         let mut now = Instant::now();
         let time_left = deadline.saturating_duration_since(now);
-        let shares = u32::try_from(replica_count + 1).unwrap_or(u32::MAX);
-        let next_replica_delay = (time_left / shares).min(ATTEMPT_TIMEOUT);
+        let shares = u32::try_from(node_count + 1).unwrap_or(u32::MAX);
+        let next_node_delay = (time_left / shares).min(ATTEMPT_TIMEOUT);
 
-        let first = self.connections.first_replica();
-        let mut next_replica = first.index;
+        let first = self.connections.first_node();
+        let mut next_node = first.index;
         let mut open_attempts: Vec<OpenAttempt<_>> = Vec::new();
         loop {
-            let is_free = |replica: &usize| open_attempts.iter().all(|it| it.replica != *replica);
-            let mut replicas = (0..replica_count).map(|skip| (next_replica + skip) % replica_count);
-            if let Some(replica) = replicas.find(is_free) {
+            let is_free = |node: &usize| open_attempts.iter().all(|it| it.node != *node);
+            let mut nodes = (0..node_count).map(|skip| (next_node + skip) % node_count);
+            if let Some(node) = nodes.find(is_free) {
                 let time_limit = attempts.lock().attempt_timeout();
-                let result = Box::pin(self.send_attempt(replica, attempts));
-                open_attempts.push(OpenAttempt { replica, began: now, time_limit, result });
-                next_replica = replica + 1;
+                let result = Box::pin(self.send_attempt(node, attempts));
+                open_attempts.push(OpenAttempt { node, began: now, time_limit, result });
+                next_node = node + 1;
             }
 
             // One timer serves all time limits, because timers are a large part of the cost of a request.
             let expiries = open_attempts.iter().map(OpenAttempt::expires_at);
-            let wait_end = expiries.fold(deadline.min(now + next_replica_delay), Instant::min);
+            let wait_end = expiries.fold(deadline.min(now + next_node_delay), Instant::min);
             let ended = timeout_at(wait_end, remove_first_ended(&mut open_attempts)).await;
             let failed = match ended {
                 Ok((attempt, Some(response))) => {
-                    first.on_response(attempt.replica);
+                    first.on_response(attempt.node);
                     return Some(response);
                 }
                 Ok((attempt, None)) => Some(attempt),
@@ -273,18 +272,14 @@ impl<S: StateMachine> Client<S> {
     }
 
     /// Sends the request to one node. An attempt that fails ends after the backoff.
-    async fn send_attempt(
-        &self,
-        replica: usize,
-        attempts: &Mutex<RequestAttempts>,
-    ) -> AttemptResult {
-        let connection = self.connections.connection(replica);
+    async fn send_attempt(&self, node: usize, attempts: &Mutex<RequestAttempts>) -> AttemptResult {
+        let connection = self.connections.connection(node);
         let send = async {
             let connection = connection.open().await?;
             let (attempt, request) = attempts.lock().next_attempt();
             let response = connection.send(&request).await.ok()?;
             if is_forwarded(&response) {
-                self.connections.on_request_forwarded(replica);
+                self.connections.on_request_forwarded(node);
             }
             attempts.lock().on_response(attempt, response).transpose()
         };
@@ -302,7 +297,7 @@ impl<S: StateMachine> Client<S> {
 
 /// An attempt that has not ended. Dropping it gives it up.
 struct OpenAttempt<F> {
-    replica: usize,
+    node: usize,
     began: Instant,
     time_limit: Duration,
     result: Pin<Box<F>>,
@@ -361,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_attempt_at_a_silent_replica_doubles_the_time_limit_once() {
+    async fn an_attempt_at_a_silent_node_doubles_the_time_limit_once() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = Client::<Nothing>::new(&silent.local_addr().unwrap().to_string());
 
@@ -374,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_has_waited_tries_every_replica_in_the_time_that_is_left() {
+    async fn a_request_that_has_waited_tries_every_node_in_the_time_that_is_left() {
         let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = silent.each_ref().map(|it| it.local_addr().unwrap().to_string());
         let client = Client::<Nothing>::new(&addresses.join(","));

@@ -31,7 +31,7 @@ pub(crate) struct ClientConnections {
     /// One for each address.
     connections: Vec<Mutex<SharedConnection>>,
     /// The index of the node at which the next request starts.
-    first_replica: AtomicUsize,
+    first_node: AtomicUsize,
     forwarded_request_count: AtomicUsize,
     /// One for each request in flight. It is never closed.
     pub(crate) request_permits: Semaphore,
@@ -43,7 +43,7 @@ impl ClientConnections {
         ClientConnections {
             connections: addresses.iter().map(|_| Mutex::default()).collect(),
             addresses,
-            first_replica: AtomicUsize::new(0),
+            first_node: AtomicUsize::new(0),
             forwarded_request_count: AtomicUsize::new(0),
             request_permits: Semaphore::new(IN_FLIGHT_REQUESTS_MAX),
             config,
@@ -51,19 +51,19 @@ impl ClientConnections {
     }
 
     /// The node at which a request starts.
-    pub(crate) fn first_replica(&self) -> FirstReplica<'_> {
-        let index = self.first_replica.load(Ordering::Relaxed);
-        FirstReplica { connections: self, index, next_index: (index + 1) % self.addresses.len() }
+    pub(crate) fn first_node(&self) -> FirstNode<'_> {
+        let index = self.first_node.load(Ordering::Relaxed);
+        FirstNode { connections: self, index, next_index: (index + 1) % self.addresses.len() }
     }
 
     /// The connection to a node, for one attempt.
-    pub(crate) fn connection(&self, replica: usize) -> ConnectionInUse<'_> {
-        let mut current = self.connections[replica].lock();
+    pub(crate) fn connection(&self, node: usize) -> ConnectionInUse<'_> {
+        let mut current = self.connections[node].lock();
         if current.get().is_some_and(|connection| !connection.is_usable()) {
             *current = SharedConnection::default();
         }
         let connection = Arc::clone(&current);
-        ConnectionInUse { connections: self, replica, connection, is_kept: false }
+        ConnectionInUse { connections: self, node, connection, is_kept: false }
     }
 
     /// Counts a request that this node has forwarded, and from time to time asks the others whether they lead.
@@ -72,20 +72,20 @@ impl ClientConnections {
         if !count.is_multiple_of(FORWARDED_REQUESTS_PER_SEARCH) {
             return;
         }
-        for replica in (0..self.addresses.len()).filter(|replica| *replica != follower) {
-            tokio::spawn(timeout(ATTEMPT_TIMEOUT, Arc::clone(self).switch_if_leader(replica)));
+        for node in (0..self.addresses.len()).filter(|node| *node != follower) {
+            tokio::spawn(timeout(ATTEMPT_TIMEOUT, Arc::clone(self).switch_if_leader(node)));
         }
     }
 
     /// Lets requests start at this node if it confirms a read itself.
-    async fn switch_if_leader(self: Arc<Self>, replica: usize) -> Option<()> {
-        let connection = self.connection(replica);
+    async fn switch_if_leader(self: Arc<Self>, node: usize) -> Option<()> {
+        let connection = self.connection(node);
         let read = request_envelope(ClientRequest::Read.encode());
         let response = connection.open().await?.send(&read).await.ok()?;
         connection.keep();
 
         if response.error_code == ErrorCode::None && !is_forwarded(&response) {
-            self.first_replica.store(replica, Ordering::Relaxed);
+            self.first_node.store(node, Ordering::Relaxed);
         }
         Some(())
     }
@@ -93,26 +93,26 @@ impl ClientConnections {
 
 /// The node at which a request has started. Later requests start at the one that has responded, or at the next one
 /// if none has.
-pub(crate) struct FirstReplica<'a> {
+pub(crate) struct FirstNode<'a> {
     connections: &'a ClientConnections,
     pub(crate) index: usize,
     next_index: usize,
 }
 
-impl FirstReplica<'_> {
-    pub(crate) fn on_response(mut self, replica: usize) {
-        self.next_index = replica;
+impl FirstNode<'_> {
+    pub(crate) fn on_response(mut self, node: usize) {
+        self.next_index = node;
     }
 }
 
-impl Drop for FirstReplica<'_> {
+impl Drop for FirstNode<'_> {
     fn drop(&mut self) {
         if self.next_index == self.index {
             return;
         }
 
         // Another request may have moved on already. Many requests that fail together must not return to the start.
-        let first = &self.connections.first_replica;
+        let first = &self.connections.first_node;
         let relaxed = Ordering::Relaxed;
         let _ = first.compare_exchange(self.index, self.next_index, relaxed, relaxed);
     }
@@ -122,7 +122,7 @@ impl Drop for FirstReplica<'_> {
 /// having closed it, and a load balancer may lead to another node. Other attempts that use it continue.
 pub(crate) struct ConnectionInUse<'a> {
     connections: &'a ClientConnections,
-    replica: usize,
+    node: usize,
     connection: SharedConnection,
     is_kept: bool,
 }
@@ -133,7 +133,7 @@ impl ConnectionInUse<'_> {
         let ClientConnections { addresses, config, .. } = self.connections;
 
         // The future that connects is large. Without a box, every request would allocate and move room for it.
-        let open = || Box::pin(Connection::open(&addresses[self.replica], config));
+        let open = || Box::pin(Connection::open(&addresses[self.node], config));
         self.connection.get_or_try_init(open).await.ok()
     }
 
@@ -147,7 +147,7 @@ impl Drop for ConnectionInUse<'_> {
         if self.is_kept {
             return;
         }
-        let mut current = self.connections.connections[self.replica].lock();
+        let mut current = self.connections.connections[self.node].lock();
         if Arc::ptr_eq(&current, &self.connection) {
             *current = SharedConnection::default();
         }

@@ -201,7 +201,7 @@ impl RequestAttempts {
             ErrorCode::MessageTooLarge => Err(RequestError::TooLarge),
             RESPONSE_LOST => Err(RequestError::ResponseLost),
             ErrorCode::InvalidRequest => {
-                let reason = "the replica cannot read the request".to_owned();
+                let reason = "the node cannot read the request".to_owned();
                 Err(RequestError::Incompatible(reason))
             }
             _ => Err(RequestError::Failed),
@@ -224,9 +224,9 @@ pub(crate) enum RequestOrigin {
     /// A client.
     Client,
     /// The process of a node.
-    Replica,
+    Node,
     /// A node that forwards the request of a client or of its own process.
-    Forwarded { is_from_replica: bool },
+    Forwarded { is_from_node: bool },
 }
 
 impl RequestOrigin {
@@ -237,10 +237,10 @@ impl RequestOrigin {
     ) -> Option<RequestOrigin> {
         match (envelope.request_principal.as_deref(), is_peer_listener) {
             (None, false) => Some(RequestOrigin::Client),
-            (None, true) => Some(RequestOrigin::Replica),
+            (None, true) => Some(RequestOrigin::Node),
             (Some(principal), true) => {
                 let (sender, _) = split_principal(principal)?;
-                Some(RequestOrigin::Forwarded { is_from_replica: sender == "replica" })
+                Some(RequestOrigin::Forwarded { is_from_node: sender == "node" })
             }
             (Some(_), false) => None,
         }
@@ -250,8 +250,8 @@ impl RequestOrigin {
     pub(crate) fn can_change_voters(self) -> bool {
         match self {
             RequestOrigin::Client => false,
-            RequestOrigin::Replica => true,
-            RequestOrigin::Forwarded { is_from_replica: is_trusted } => is_trusted,
+            RequestOrigin::Node => true,
+            RequestOrigin::Forwarded { is_from_node: is_trusted } => is_trusted,
         }
     }
 
@@ -263,7 +263,7 @@ impl RequestOrigin {
     ) -> Option<EnvelopeRequest> {
         let sender = match self {
             RequestOrigin::Client => "client",
-            RequestOrigin::Replica => "replica",
+            RequestOrigin::Node => "node",
             RequestOrigin::Forwarded { .. } => return None,
         };
         Some(EnvelopeRequest {

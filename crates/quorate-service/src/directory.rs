@@ -8,7 +8,6 @@
 //! | `NAME.restored~CHECKSUM` | has the data of that backup, and belongs to no deployment yet |
 //! | `NAME.RANDOM` | belongs to the deployment with this id |
 //! | `NAME.RANDOM~CHECKSUM` | the same for a deployment that has begun with that backup |
-//! | `NAME` | was written by an earlier version, in which deployments had no ids |
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,15 +24,21 @@ use crate::state_machine::StateMachine;
 ///
 /// # Errors
 /// If it belongs to another service. Opening a log repairs it, so that log must not be opened.
-pub(crate) fn replica_directory<'a, S: StateMachine>(
+pub(crate) fn node_directory<'a, S: StateMachine>(
     vfs: Arc<dyn Vfs>,
     path: &'a Path,
     id: NodeId,
     peers: &Peers,
     mode: StartMode,
 ) -> Result<BootstrapDirectory<'a>, StartError> {
-    if let Some(cluster_id) = read_cluster_id(&*vfs, path)? {
-        check_service::<S>(path, &cluster_id)?;
+    if let Some(cluster_id) = read_cluster_id(&*vfs, path)?
+        && !is_of_service::<S>(&cluster_id)
+    {
+        return Err(StartError::Directory(DirectoryError::OtherService {
+            directory: path.to_owned(),
+            found: service_name(&cluster_id).to_owned(),
+            expected: S::name().to_owned(),
+        }));
     }
     Ok(BootstrapDirectory {
         vfs,
@@ -60,36 +65,12 @@ pub(crate) fn is_restored_from(cluster_id: &str, checksum: u32) -> bool {
     cluster_id.ends_with(&format!("~{checksum:08x}"))
 }
 
-/// Whether a `cluster.id` is one of this service, of any version.
+/// Whether a `cluster.id` is one of this service.
 pub(crate) fn is_of_service<S: StateMachine>(cluster_id: &str) -> bool {
-    cluster_id == S::name() || split_cluster_id(cluster_id).0 == S::name()
+    service_name(cluster_id) == S::name()
 }
 
-/// The name of the service in a `cluster.id`.
+/// The name of the service in a `cluster.id`. The id of a Kafka cluster is returned whole.
 pub(crate) fn service_name(cluster_id: &str) -> &str {
-    split_cluster_id(cluster_id).0
-}
-
-/// The name of the service, and the rest.
-fn split_cluster_id(cluster_id: &str) -> (&str, &str) {
-    cluster_id.rsplit_once('.').unwrap_or((cluster_id, ""))
-}
-
-/// Checks that a `cluster.id` is one of this service and this version.
-fn check_service<S: StateMachine>(
-    directory: &Path,
-    cluster_id: &str,
-) -> Result<(), DirectoryError> {
-    let directory = directory.to_owned();
-    if cluster_id == S::name() {
-        return Err(DirectoryError::EarlierVersion { directory });
-    }
-    match split_cluster_id(cluster_id) {
-        (name, _) if name == S::name() => Ok(()),
-        (name, _) => Err(DirectoryError::OtherService {
-            directory,
-            found: name.to_owned(),
-            expected: S::name().to_owned(),
-        }),
-    }
+    cluster_id.rsplit_once('.').map_or(cluster_id, |(name, _)| name)
 }

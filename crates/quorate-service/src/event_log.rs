@@ -16,7 +16,7 @@ const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the function that logs an event. A task of the current tokio runtime logs the numbers of the suppressed ones
 /// until the function is dropped.
-pub(crate) fn start(replica: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send {
+pub(crate) fn start(node: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send {
     let limiter = Arc::new(Mutex::new(EventRateLimiter::new(EventKind::of_node_event)));
 
     let weak_limiter = Arc::downgrade(&limiter);
@@ -25,10 +25,7 @@ pub(crate) fn start(replica: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Se
             let suppressed = limiter.lock().take_suppressed_events(clock.mono());
             for (last, count) in suppressed {
                 let (seconds, last) = (RATE_LIMIT_INTERVAL.as_secs(), event_text(&last));
-                tracing::info!(
-                    replica = replica.0,
-                    "{count} more within {seconds} s, the last: {last}"
-                );
+                tracing::info!(node = node.0, "{count} more within {seconds} s, the last: {last}");
             }
             tokio::time::sleep(SUPPRESSED_EVENTS_INTERVAL).await;
         }
@@ -37,19 +34,19 @@ pub(crate) fn start(replica: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Se
     move |event| {
         let passed = limiter.lock().pass_or_suppress(clock.mono(), event);
         if let Some(event) = passed {
-            log_event(replica, &event);
+            log_event(node, &event);
         }
     }
 }
 
-fn log_event(replica: NodeId, event: &NodeEvent) {
+fn log_event(node: NodeId, event: &NodeEvent) {
     let text = event_text(event);
     match event {
-        NodeEvent::Fault(_) => tracing::error!(replica = replica.0, "{text}"),
+        NodeEvent::Fault(_) => tracing::error!(node = node.0, "{text}"),
         NodeEvent::Warning(_) | NodeEvent::PeerLost { .. } => {
-            tracing::warn!(replica = replica.0, "{text}")
+            tracing::warn!(node = node.0, "{text}")
         }
-        _ => tracing::info!(replica = replica.0, "{text}"),
+        _ => tracing::info!(node = node.0, "{text}"),
     }
 }
 

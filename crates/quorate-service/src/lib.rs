@@ -41,7 +41,7 @@
 //! # let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
 //! # let peers = format!("1@127.0.0.1:{port}");
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // Usually there are three replicas, such as "1@a:7101,2@b:7101,3@c:7101", which bootstrap the service together.
+//! // Usually there are three nodes, such as "1@a:7101,2@b:7101,3@c:7101", which bootstrap the service together.
 //! // A single one has to be told to.
 //! let peers: Peers = peers.parse()?;
 //! let spec = ServiceSpec::new(Counter, NodeId(1), directory.path(), &peers);
@@ -68,6 +68,7 @@
 //! port of a node in [`Peers`] can then read and change its log, so let only the nodes do that. Clients have
 //! an address of their own ([`Service::listen`]), which accepts nothing but requests to the service.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod backup;
 mod client;
@@ -82,10 +83,10 @@ mod event_log;
 mod forwarder;
 mod leadership;
 mod listeners;
+mod member;
 mod peers;
-mod replica_node;
-mod running_replica;
 mod service;
+mod service_node;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod spec;
@@ -102,7 +103,11 @@ pub use im::OrdMap;
 pub use leadership::Leadership;
 pub use peers::{InvalidPeers, Peers};
 pub use quorate_engine::EarlyReturn;
+#[doc(inline)]
 pub use quorate_node::bootstrap::StartMode;
+#[doc(inline)]
+pub use quorate_node::io::NodeFailure;
+#[doc(inline)]
 pub use quorate_runtime::{DirectoryError, NodeError, StartError};
 pub use quorate_types::{NodeId, OffsetAndEpoch};
 pub use service::{Service, Watch};

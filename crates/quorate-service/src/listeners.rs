@@ -7,7 +7,7 @@ use quorate_node::io::Address;
 use quorate_runtime::{SocketOptions, StartError, bind_listener};
 
 /// Opens the listener of the node that has the address `advertised` in the peers.
-pub(crate) fn bind_replica_listener(
+pub(crate) fn bind_peer_listener(
     configured: Option<&str>,
     advertised: &Address,
 ) -> Result<TcpListener, StartError> {
@@ -64,9 +64,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_with_a_host_name_listens_with_both_families() {
+    fn a_node_with_a_host_name_listens_with_both_families() {
         for (advertised, host) in [
-            ("replica-1.example.org", ""),
+            ("node-1.example.org", ""),
             ("2001:db8::1", ""),
             ("192.0.2.1", "0.0.0.0"),
             ("localhost", "localhost"),

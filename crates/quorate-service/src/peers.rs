@@ -9,7 +9,7 @@ use quorate_runtime::StartError;
 use quorate_types::{Endpoint, NodeId};
 
 /// The name of the listener for the other nodes.
-pub(crate) const REPLICA_LISTENER_NAME: &str = "REPLICAS";
+pub(crate) const PEER_LISTENER_NAME: &str = "PEERS";
 
 /// The nodes that start a service, written as `1@host:7101,2@host:7102,3@host:7103`.
 ///
@@ -26,14 +26,13 @@ pub struct Peers(BTreeMap<NodeId, Address>);
 
 /// The list of nodes is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a replica; write ID@HOST:PORT, separated by commas")]
+#[error("{0:?} is not a node; write ID@HOST:PORT, separated by commas")]
 pub struct InvalidPeers(String);
 
 impl Peers {
     /// The address of the node with this id, or an error if it is not in the list.
-    pub(crate) fn replica(&self, id: NodeId) -> Result<Address, StartError> {
-        let missing =
-            || StartError::invalid_config(format!("{self} does not contain replica {id}"));
+    pub(crate) fn address_of(&self, id: NodeId) -> Result<Address, StartError> {
+        let missing = || StartError::invalid_config(format!("{self} does not contain node {id}"));
         self.0.get(&id).cloned().ok_or_else(missing)
     }
 
@@ -47,12 +46,8 @@ impl Peers {
 }
 
 /// The address as an endpoint of the listener for nodes.
-pub(crate) fn replica_endpoint(address: &Address) -> Endpoint {
-    Endpoint {
-        name: REPLICA_LISTENER_NAME.to_owned(),
-        host: address.host.clone(),
-        port: address.port,
-    }
+pub(crate) fn peer_endpoint(address: &Address) -> Endpoint {
+    Endpoint { name: PEER_LISTENER_NAME.to_owned(), host: address.host.clone(), port: address.port }
 }
 
 impl FromStr for Peers {

@@ -70,7 +70,7 @@ pub struct Service<S: StateMachine> {
 #[derive(Clone)]
 pub(crate) struct ConnectionSecurity {
     /// For accepted connections of other nodes.
-    pub(crate) replica_listener_tls: Option<ServerTls>,
+    pub(crate) peer_listener_tls: Option<ServerTls>,
     /// For connections to other nodes.
     pub(crate) outbound_tls: Option<ClientTls>,
     /// For accepted connections of clients.
@@ -82,7 +82,7 @@ pub(crate) struct ConnectionSecurity {
 impl ConnectionSecurity {
     pub(crate) fn plaintext() -> ConnectionSecurity {
         ConnectionSecurity {
-            replica_listener_tls: None,
+            peer_listener_tls: None,
             outbound_tls: None,
             client_listener_tls: None,
             local_client_config: connection_config(),
@@ -133,7 +133,7 @@ impl<S: StateMachine> Service<S> {
         let outcome = tokio::time::timeout(READ_TIMEOUT, caught_up).await;
         match outcome {
             Ok(Ok(committed)) => Ok(read(&committed)),
-            _ => Err(RequestError::ReplicaBehind),
+            _ => Err(RequestError::NodeBehind),
         }
     }
 
@@ -150,8 +150,7 @@ impl<S: StateMachine> Service<S> {
             |committed: &CommittedState<S>| (committed.version.to_full_state(), committed.end);
         let (full, end) = self.read_linearizable_state(read).await?;
         let (path, directory) = (path.as_ref().to_owned(), self.directory.clone());
-        let write =
-            move || backup::backup_running_replica(full, end, &directory, &path).map(|()| end);
+        let write = move || backup::backup_running_node(full, end, &directory, &path).map(|()| end);
         let written = tokio::task::spawn_blocking(write).await;
         written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }
@@ -266,13 +265,13 @@ impl<S: StateMachine> Watch<S> {
 pub(crate) fn event_text(event: &NodeEvent) -> String {
     match event {
         NodeEvent::QuorumLeader { epoch, leader: Some(leader) } => {
-            format!("replica {leader} leads in epoch {epoch}")
+            format!("node {leader} leads in epoch {epoch}")
         }
         NodeEvent::QuorumLeader { epoch, leader: None } => {
             format!("there is no leader in epoch {epoch}")
         }
-        NodeEvent::Active { epoch } => format!("this replica handles requests in epoch {epoch}"),
-        NodeEvent::Inactive => "this replica does not lead any more".to_owned(),
+        NodeEvent::Active { epoch } => format!("this node handles requests in epoch {epoch}"),
+        NodeEvent::Inactive => "this node does not lead any more".to_owned(),
         event => event.to_string(),
     }
 }

@@ -4,7 +4,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_client::ConnectionConfig;
 use quorate_node::bootstrap::StartMode;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
@@ -25,12 +24,12 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX};
-use crate::directory::{new_cluster_id, replica_directory};
+use crate::directory::{new_cluster_id, node_directory};
 use crate::leadership::Leadership;
-use crate::peers::{self, Peers, REPLICA_LISTENER_NAME};
-use crate::replica_node::ReplicaParts;
-use crate::running_replica::NodeConfig;
+use crate::member::NodeConfig;
+use crate::peers::{self, PEER_LISTENER_NAME, Peers};
 use crate::service::{CommittedState, ConnectionSecurity, Service};
+use crate::service_node::ServiceParts;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::StateMachine;
 use crate::{event_log, listeners};
@@ -122,18 +121,16 @@ impl<S: StateMachine> ServiceSpec<S> {
 
     fn start_threads(self) -> Result<Service<S>, StartError> {
         let (id, path, mode) = (self.node, &self.directory, self.start_mode);
-        let address = self.peers.replica(id)?;
-        let socket = listeners::bind_replica_listener(self.bind_address.as_deref(), &address)?;
+        let address = self.peers.address_of(id)?;
+        let socket = listeners::bind_peer_listener(self.bind_address.as_deref(), &address)?;
         #[cfg(feature = "http")]
         let http = self.http_address.as_deref().map(start_http_server).transpose()?;
         let security = self.security;
-        let client_config = ConnectionConfig {
-            socket_address: Some(listeners::local_address(&socket)?),
-            ..security.local_client_config
-        };
+        let mut client_config = security.local_client_config;
+        client_config.socket_address = Some(listeners::local_address(&socket)?);
 
         let (clock, mut rng) = (Clock::new(), os_seeded_rng());
-        let directory = replica_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
+        let directory = node_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
         let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status);
         let (files, discovery) = directory.open(LogConfig::default(), cluster_id, clock.now())?;
         let state = startup::initial_raft_state(&files.recovered_state, None, true)?;
@@ -149,7 +146,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             dropper: StateDropper::in_background(),
             on_handled: None,
         };
-        let node = ReplicaParts { config, state, can_be_joined: mode != StartMode::Standalone }
+        let node = ServiceParts { config, state, can_be_joined: mode != StartMode::Standalone }
             .into_node(discovery, clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;
 
@@ -158,8 +155,8 @@ impl<S: StateMachine> ServiceSpec<S> {
         let worker = DiskWorker::new(files.log);
         let sockets = Sockets {
             listeners: vec![ListenerSocket {
-                tls: security.replica_listener_tls,
-                ..ListenerSocket::plaintext(REPLICA_LISTENER_NAME, socket)
+                tls: security.peer_listener_tls,
+                ..ListenerSocket::plaintext(PEER_LISTENER_NAME, socket)
             }],
             outbound_tls: security.outbound_tls,
         };
@@ -193,32 +190,29 @@ fn start_http_server(address: &str) -> Result<HttpServer, StartError> {
 
 /// The limits of a node's connections.
 fn limits() -> Limits {
-    Limits {
-        // All tasks of a client share one connection.
-        max_in_flight_per_connection: IN_FLIGHT_REQUESTS_MAX,
-        // A connection that exceeds the memory is closed, and the responses to its retried requests are written to the
-        // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
-        initial_response_bytes: Some(2 * 1024 * 1024),
-        max_memory_bytes: IN_FLIGHT_REQUESTS_MAX * 256 * 1024,
-        max_frame_bytes: 32 * 1024 * 1024,
-        ..Limits::default()
-    }
+    let mut limits = Limits::default();
+    // All tasks of a client share one connection.
+    limits.max_in_flight_per_connection = IN_FLIGHT_REQUESTS_MAX;
+    // A connection that exceeds the memory is closed, and the responses to its retried requests are written to the
+    // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
+    limits.initial_response_bytes = Some(2 * 1024 * 1024);
+    limits.max_memory_bytes = IN_FLIGHT_REQUESTS_MAX * 256 * 1024;
+    limits.max_frame_bytes = 32 * 1024 * 1024;
+    limits
 }
 
 pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers) -> QuorumConfig {
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.expansion_factor = SNAPSHOT_EXPANSION_FACTOR;
+    let mut raft = Config::new(local);
+    raft.endpoints = vec![peers::peer_endpoint(address)];
+    raft.auto_join = true;
     QuorumConfig {
-        raft: Config {
-            endpoints: vec![peers::replica_endpoint(address)],
-            auto_join: true,
-            ..Config::new(local)
-        },
+        raft,
         cluster_id: String::new(),
-        listener: REPLICA_LISTENER_NAME.to_owned(),
+        listener: PEER_LISTENER_NAME.to_owned(),
         bootstrap_servers: peers.addresses().cloned().collect(),
         batch_cache_bytes: BATCH_CACHE_BYTES,
-        snapshots: SnapshotConfig {
-            expansion_factor: SNAPSHOT_EXPANSION_FACTOR,
-            ..SnapshotConfig::default()
-        },
+        snapshots,
     }
 }

@@ -21,17 +21,17 @@ pub struct Tls {
 
 impl Tls {
     /// The node presents the certificate in `key` to others and to clients. It must be valid for the node's
-    /// host name. `replica_authority` has signed the certificates of all nodes. Both are PEM texts; `key` contains
+    /// host name. `node_authority` has signed the certificates of all nodes. Both are PEM texts; `key` contains
     /// a private key and its certificates.
     ///
     /// # Errors
     /// If a text cannot be read, or the key does not belong to the certificate.
-    pub fn new(key: &[u8], replica_authority: &[u8]) -> Result<Tls, TlsError> {
-        let (key, trust) = (KeyStore::from_pem(key)?, trust_from_pem(replica_authority)?);
+    pub fn new(key: &[u8], node_authority: &[u8]) -> Result<Tls, TlsError> {
+        let (key, trust) = (KeyStore::from_pem(key)?, trust_from_pem(node_authority)?);
         let options = TlsOptions::default();
         let outbound = ClientTls::new(Some(&key), Some(&trust), true, &options)?;
         let security = ConnectionSecurity {
-            replica_listener_tls: Some(ServerTls::new(
+            peer_listener_tls: Some(ServerTls::new(
                 &key,
                 Some(&trust),
                 ClientAuth::Required,
@@ -71,5 +71,7 @@ impl<S: StateMachine> Client<S> {
 }
 
 fn tls_connection_config(tls: &ClientTls) -> ConnectionConfig {
-    ConnectionConfig { tls: Some(tls.client_config()), ..connection_config() }
+    let mut config = connection_config();
+    config.tls = Some(tls.client_config());
+    config
 }

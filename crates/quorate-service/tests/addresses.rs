@@ -8,33 +8,33 @@ use quorate_service::prelude::*;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use common::{Words, free_port, peers, read_words, start_replica};
+use common::{Words, free_port, peers, read_words, start_node};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_and_clients_connect_with_ipv6() {
+async fn nodes_and_clients_connect_with_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
         return eprintln!("this machine has no IPv6");
     }
     let directory = TempDir::new().unwrap();
     let peers: Peers = peers(1..=3).to_string().replace("127.0.0.1", "[::1]").parse().unwrap();
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        replicas.push(start_replica(&directory, id, &peers).await);
+        nodes.push(start_node(&directory, id, &peers).await);
     }
 
     let port = free_port();
-    replicas[0].listen(&format!(":{port}")).unwrap();
+    nodes[0].listen(&format!(":{port}")).unwrap();
     for host in ["[::1]", "127.0.0.1"] {
         Client::<Words>::new(&format!("{host}:{port}")).submit(host.into()).await.unwrap();
     }
-    assert_eq!(read_words(&replicas[2]).await, ["[::1]", "127.0.0.1"]);
+    assert_eq!(read_words(&nodes[2]).await, ["[::1]", "127.0.0.1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_with_a_host_name_accepts_both_families() {
+async fn a_node_with_a_host_name_accepts_both_families() {
     let (directory, port) = (TempDir::new().unwrap(), free_port());
-    let peers = format!("1@replica.invalid:{port}").parse().unwrap();
-    let _replica = start_replica(&directory, 1, &peers).await;
+    let peers = format!("1@node.invalid:{port}").parse().unwrap();
+    let _node = start_node(&directory, 1, &peers).await;
 
     TcpStream::connect(("127.0.0.1", port)).unwrap();
     if TcpListener::bind("[::1]:0").is_ok() {
@@ -43,9 +43,9 @@ async fn a_replica_with_a_host_name_accepts_both_families() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_listens_on_its_bind_address_and_needs_no_route_to_its_own_name() {
+async fn a_node_listens_on_its_bind_address_and_needs_no_route_to_its_own_name() {
     let directory = TempDir::new().unwrap();
-    let peers: Peers = "1@replica.invalid:7101".parse().unwrap();
+    let peers: Peers = "1@node.invalid:7101".parse().unwrap();
     let start = async |address: &str| {
         let spec = ServiceSpec::new(Words, NodeId(1), directory.path(), &peers);
         spec.with_start_mode(StartMode::Standalone).with_bind_address(address).start().await
@@ -55,8 +55,8 @@ async fn a_replica_listens_on_its_bind_address_and_needs_no_route_to_its_own_nam
     assert!(error.contains("write HOST:PORT"), "{error}");
 
     let address = format!("127.0.0.1:{}", free_port());
-    let replica = start(&address).await.unwrap();
-    replica.submit("from within".into()).await.unwrap();
+    let node = start(&address).await.unwrap();
+    node.submit("from within".into()).await.unwrap();
     Client::<Words>::new(&address).submit("from outside".into()).await.unwrap();
 }
 
@@ -77,7 +77,7 @@ async fn wait_for_response(port: u16, path: &str, code: u16, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_is_live_without_its_peers_and_ready_only_with_them() {
+async fn a_node_is_live_without_its_peers_and_ready_only_with_them() {
     let (directory, peers, port) = (TempDir::new().unwrap(), peers(1..=2), free_port());
     let spec = ServiceSpec::new(Words, NodeId(1), directory.path().join("1"), &peers);
     let first = spec.with_http_address(&format!("127.0.0.1:{port}")).start();
@@ -85,7 +85,7 @@ async fn a_replica_is_live_without_its_peers_and_ready_only_with_them() {
     wait_for_response(port, "/readyz", 503, "no live leader").await;
     wait_for_response(port, "/livez", 200, "").await;
 
-    let second = start_replica(&directory, 2, &peers).await;
+    let second = start_node(&directory, 2, &peers).await;
     wait_for_response(port, "/readyz", 200, "").await;
     wait_for_response(port, "/metrics", 200, "\nkafka_server_raftmetrics_number_of_voters 2\n")
         .await;

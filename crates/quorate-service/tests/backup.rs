@@ -11,7 +11,7 @@ use quorate_service::prelude::*;
 use quorate_service::{BackupError, ServiceRequestId, backup_from_directory, restore};
 use tempfile::TempDir;
 
-use common::{Response, Words, peers, read_words, start_replica};
+use common::{Response, Words, peers, read_words, start_node};
 
 /// All files below a directory.
 fn read_files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -27,23 +27,23 @@ fn read_files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<Service<Words>> {
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        replicas.push(start_replica(directory, id, peers).await);
+        nodes.push(start_node(directory, id, peers).await);
     }
-    replicas
+    nodes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_restored_from_the_only_replica_that_is_left() {
+async fn a_service_is_restored_from_the_only_node_that_is_left() {
     let old = TempDir::new().unwrap();
-    let replicas = start_all(&old, &peers(1..=3)).await;
+    let nodes = start_all(&old, &peers(1..=3)).await;
     let id = ServiceRequestId::random();
-    let first = replicas[0].submit_with_id(id, "first".into()).await;
-    replicas[1].submit("second".into()).await.unwrap();
-    let (_, offset) = replicas[2].read().await.unwrap();
+    let first = nodes[0].submit_with_id(id, "first".into()).await;
+    nodes[1].submit("second".into()).await.unwrap();
+    let (_, offset) = nodes[2].read().await.unwrap();
     // The third node has everything, because it could read it.
-    drop(replicas);
+    drop(nodes);
     fs::remove_dir_all(old.path().join("1")).unwrap();
     fs::remove_dir_all(old.path().join("2")).unwrap();
 
@@ -58,32 +58,32 @@ async fn a_service_is_restored_from_the_only_replica_that_is_left() {
         restore::<Words>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();
     }
     let addresses = peers(1..=3);
-    let replicas = start_all(&new, &addresses).await;
-    assert_eq!(read_words(&replicas[0]).await, ["first", "second"]);
+    let nodes = start_all(&new, &addresses).await;
+    assert_eq!(read_words(&nodes[0]).await, ["first", "second"]);
     // A retried request changes nothing, and offsets continue.
-    assert_eq!(replicas[1].submit_with_id(id, "first".into()).await, first);
-    let third = replicas[2].submit("third".into()).await;
+    assert_eq!(nodes[1].submit_with_id(id, "first".into()).await, first);
+    let third = nodes[2].submit("third".into()).await;
     assert_eq!(third, Ok(Response::Added { count: 3 }));
-    assert!(replicas[0].read().await.unwrap().1 > end.offset.0);
+    assert!(nodes[0].read().await.unwrap().1 > end.offset.0);
 
     // Its nodes restart, and can be replaced.
-    drop(replicas);
-    let mut replicas = start_all(&new, &addresses).await;
-    assert_eq!(read_words(&replicas[2]).await, ["first", "second", "third"]);
-    drop(replicas.remove(0));
+    drop(nodes);
+    let mut nodes = start_all(&new, &addresses).await;
+    assert_eq!(read_words(&nodes[2]).await, ["first", "second", "third"]);
+    drop(nodes.remove(0));
     fs::remove_dir_all(new.path().join("1")).unwrap();
-    let replaced = start_replica(&new, 1, &addresses).await;
+    let replaced = start_node(&new, 1, &addresses).await;
     assert_eq!(read_words(&replaced).await, ["first", "second", "third"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_a_running_service_has_everything_that_was_acknowledged() {
     let old = TempDir::new().unwrap();
-    let replicas = start_all(&old, &peers(1..=3)).await;
+    let nodes = start_all(&old, &peers(1..=3)).await;
     let backup = old.path().join("words.backup");
-    for (index, replica) in replicas.iter().enumerate() {
-        replicas[0].submit(format!("word {index}")).await.unwrap();
-        replica.backup(&backup).await.unwrap();
+    for (index, node) in nodes.iter().enumerate() {
+        nodes[0].submit(format!("word {index}")).await.unwrap();
+        node.backup(&backup).await.unwrap();
         let copy = TempDir::new().unwrap();
         restore::<Words>(&backup, NodeId(1), copy.path()).unwrap();
         let alone = peers(1..=1);
@@ -98,24 +98,24 @@ async fn a_backup_of_a_running_service_has_everything_that_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_majority_of_empty_replicas_elects_no_leader_beside_a_restored_one() {
+async fn a_majority_of_empty_nodes_elects_no_leader_beside_a_restored_one() {
     let (old, new) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let replica = start_replica(&old, 1, &peers(1..=1)).await;
-    replica.submit("kept".into()).await.unwrap();
+    let node = start_node(&old, 1, &peers(1..=1)).await;
+    node.submit("kept".into()).await.unwrap();
     let backup = old.path().join("words.backup");
-    replica.backup(&backup).await.unwrap();
+    node.backup(&backup).await.unwrap();
 
     restore::<Words>(&backup, NodeId(1), new.path().join("1")).unwrap();
     let addresses = peers(1..=3);
-    let mut replicas = start_all(&new, &addresses).await;
+    let mut nodes = start_all(&new, &addresses).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(replicas[1].local_state(), None, "there is no leader");
-    drop(replicas.remove(1));
+    assert_eq!(nodes[1].local_state(), None, "there is no leader");
+    drop(nodes.remove(1));
     fs::remove_dir_all(new.path().join("2")).unwrap();
     restore::<Words>(&backup, NodeId(2), new.path().join("2")).unwrap();
-    replicas.push(start_replica(&new, 2, &addresses).await);
-    for replica in &replicas {
-        assert_eq!(read_words(replica).await, ["kept"]);
+    nodes.push(start_node(&new, 2, &addresses).await);
+    for node in &nodes {
+        assert_eq!(read_words(node).await, ["kept"]);
     }
 }
 
@@ -124,17 +124,17 @@ async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
     let [old, empty, restored] = [(); 3].map(|()| TempDir::new().unwrap());
     let (backup, link) = (old.path().join("words.backup"), old.path().join("link"));
     std::os::unix::fs::symlink(&backup, &link).unwrap();
-    let replica = start_replica(&old, 1, &peers(1..=1)).await;
-    replica.submit("kept".into()).await.unwrap();
-    replica.backup(&link).await.unwrap();
+    let node = start_node(&old, 1, &peers(1..=1)).await;
+    node.submit("kept".into()).await.unwrap();
+    node.backup(&link).await.unwrap();
     let good = fs::read(&backup).unwrap();
 
     // The log of a new deployment grows beyond the old one.
-    let replica = start_replica(&empty, 1, &peers(1..=1)).await;
+    let node = start_node(&empty, 1, &peers(1..=1)).await;
     for number in 0..10 {
-        replica.submit(number.to_string()).await.unwrap();
+        node.submit(number.to_string()).await.unwrap();
     }
-    let error = replica.backup(&backup).await.unwrap_err();
+    let error = node.backup(&backup).await.unwrap_err();
     assert!(error.to_string().contains("was not restored from it"), "{error}");
     assert_eq!(fs::read(&backup).unwrap(), good);
 
@@ -142,8 +142,8 @@ async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
     for id in 1..=3 {
         restore::<Words>(&backup, NodeId(id), restored.path().join(id.to_string())).unwrap();
     }
-    for replica in &start_all(&restored, &addresses).await {
-        replica.backup(&backup).await.unwrap();
+    for node in &start_all(&restored, &addresses).await {
+        node.backup(&backup).await.unwrap();
     }
 }
 
@@ -151,27 +151,27 @@ async fn only_the_same_or_a_restored_deployment_replaces_a_backup() {
 async fn a_service_that_was_started_from_an_old_copy_does_not_replace_a_backup() {
     let (directory, addresses) = (TempDir::new().unwrap(), peers(1..=1));
     let (data, backup) = (directory.path().join("1"), directory.path().join("words.backup"));
-    let replica = start_replica(&directory, 1, &addresses).await;
-    replica.submit("first".into()).await.unwrap();
-    replica.backup(&backup).await.unwrap();
-    drop(replica);
+    let node = start_node(&directory, 1, &addresses).await;
+    node.submit("first".into()).await.unwrap();
+    node.backup(&backup).await.unwrap();
+    drop(node);
     let old_copy = read_files(&data);
 
-    let replica = start_replica(&directory, 1, &addresses).await;
-    replica.submit("only in the backup".into()).await.unwrap();
-    replica.backup(&backup).await.unwrap();
+    let node = start_node(&directory, 1, &addresses).await;
+    node.submit("only in the backup".into()).await.unwrap();
+    node.backup(&backup).await.unwrap();
     let good = fs::read(&backup).unwrap();
-    drop(replica);
+    drop(node);
 
     // The copy uses the same epoch again, and its log grows beyond the backup.
     read_files(&data).keys().for_each(|path| fs::remove_file(path).unwrap());
     old_copy.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-    let replica = start_replica(&directory, 1, &addresses).await;
+    let node = start_node(&directory, 1, &addresses).await;
     for number in 0..10 {
-        replica.submit(number.to_string()).await.unwrap();
+        node.submit(number.to_string()).await.unwrap();
     }
-    let running = replica.backup(&backup).await;
-    drop(replica);
+    let running = node.backup(&backup).await;
+    drop(node);
     for result in [running, backup_from_directory::<Words>(&data, &backup)] {
         assert!(result.unwrap_err().to_string().contains("has diverged from it"));
     }
@@ -203,11 +203,11 @@ impl StateMachine for Numbers {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_backup_or_directory_is_rejected_and_nothing_is_lost() {
     let old = TempDir::new().unwrap();
-    let replica = start_replica(&old, 1, &peers(1..=1)).await;
-    replica.submit("kept".into()).await.unwrap();
+    let node = start_node(&old, 1, &peers(1..=1)).await;
+    node.submit("kept".into()).await.unwrap();
     let backup = old.path().join("words.backup");
-    replica.backup(&backup).await.unwrap();
-    drop(replica);
+    node.backup(&backup).await.unwrap();
+    drop(node);
     let used = old.path().join("1");
     let before = read_files(&used);
 

@@ -16,7 +16,7 @@ use quorate_service::{DirectoryError, StartError, backup_from_directory, restore
 use quorate_types::ErrorCode;
 use tempfile::TempDir;
 
-use common::{Words, bootstrap_alone, peers, read_words, start_replica};
+use common::{Words, bootstrap_alone, peers, read_words, start_node};
 
 /// The warnings of all nodes in this process.
 static WARNINGS: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -65,17 +65,17 @@ fn cluster_id(directory: &Path) -> String {
 }
 
 async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<Service<Words>> {
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        replicas.push(start_replica(directory, id, peers).await);
+        nodes.push(start_node(directory, id, peers).await);
     }
-    replicas
+    nodes
 }
 
-async fn wait_for_voters(replica: &Service<Words>, count: usize) {
+async fn wait_for_voters(node: &Service<Words>, count: usize) {
     let metric = format!("raftmetrics_number_of_voters {count}");
     let joined = async {
-        while !replica.metrics().await.unwrap().contains(&metric) {
+        while !node.metrics().await.unwrap().contains(&metric) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -95,7 +95,7 @@ fn directory_error<T>(result: Result<T, StartError>) -> DirectoryError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_began_alone_does_not_bootstrap_again_with_an_emptied_directory() {
+async fn a_node_that_began_alone_does_not_bootstrap_again_with_an_emptied_directory() {
     let (directory, all) = (TempDir::new().unwrap(), peers(1..=3));
     let (alone, files) = (select(&all, &[1]), directory.path().join("1"));
     bootstrap_alone(Words, &alone, &files).await;
@@ -105,8 +105,8 @@ async fn a_replica_that_began_alone_does_not_bootstrap_again_with_an_emptied_dir
         let files = directory.path().join(id.to_string());
         others.push(join(id, &files, &select(&all, &[1, id as usize])).await.unwrap());
     }
-    for replica in &others {
-        wait_for_voters(replica, 3).await;
+    for node in &others {
+        wait_for_voters(node, 3).await;
     }
     first.submit("alice".into()).await.unwrap();
     drop(first);
@@ -125,13 +125,13 @@ async fn a_replica_that_began_alone_does_not_bootstrap_again_with_an_emptied_dir
     // The error says to add the others to the peers.
     let first = ServiceSpec::new(Words, NodeId(1), &files, &all).start().await.unwrap();
     first.submit("bob".into()).await.unwrap();
-    for replica in others.iter().chain([&first]) {
-        assert_eq!(read_words(replica).await, ["alice", "bob"]);
+    for node in others.iter().chain([&first]) {
+        assert_eq!(read_words(node).await, ["alice", "bob"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_standalone_replica_has_no_peers_and_cannot_be_joined() {
+async fn a_standalone_node_has_no_peers_and_cannot_be_joined() {
     record_warnings();
     let (directory, all) = (TempDir::new().unwrap(), peers(1..=2));
     let (first_files, second_files) = (directory.path().join("1"), directory.path().join("2"));
@@ -141,7 +141,7 @@ async fn a_standalone_replica_has_no_peers_and_cannot_be_joined() {
     assert!(matches!(refused, Err(StartError::InvalidConfig { .. })));
     assert!(!first_files.exists(), "a refusal changes nothing");
 
-    let _first = start_replica(&directory, 1, &select(&all, &[1])).await;
+    let _first = start_node(&directory, 1, &select(&all, &[1])).await;
     let _second = join(2, &second_files, &all).await.unwrap();
     wait_for_warning(&["runs standalone", &select(&all, &[1]).to_string()[2..]]).await;
     assert_eq!(cluster_id(&second_files), "Words.empty");
@@ -150,7 +150,7 @@ async fn a_standalone_replica_has_no_peers_and_cannot_be_joined() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_other_voters_cannot_run_standalone() {
     let (directory, all) = (TempDir::new().unwrap(), peers(1..=2));
-    let start = |id| start_replica(&directory, id, &all);
+    let start = |id| start_node(&directory, id, &all);
     let (first, second) = tokio::join!(start(1), start(2));
     first.submit("shared".into()).await.unwrap();
     drop((first, second));
@@ -161,14 +161,14 @@ async fn a_node_with_other_voters_cannot_run_standalone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_replica_neither_bootstraps_alone_by_itself_nor_joins() {
+async fn a_restored_node_neither_bootstraps_alone_by_itself_nor_joins() {
     let (old, new, all) = (TempDir::new().unwrap(), TempDir::new().unwrap(), peers(1..=2));
     let alone = select(&all, &[1]);
     let backup = old.path().join("backup");
-    let replica = start_replica(&old, 1, &alone).await;
-    replica.submit("kept".into()).await.unwrap();
-    replica.backup(&backup).await.unwrap();
-    drop(replica);
+    let node = start_node(&old, 1, &alone).await;
+    node.submit("kept".into()).await.unwrap();
+    node.backup(&backup).await.unwrap();
+    drop(node);
     let (first_files, second_files) = (new.path().join("1"), new.path().join("2"));
     restore::<Words>(&backup, NodeId(1), &first_files).unwrap();
     restore::<Words>(&backup, NodeId(2), &second_files).unwrap();
@@ -188,30 +188,30 @@ async fn a_restored_replica_neither_bootstraps_alone_by_itself_nor_joins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_process_that_advertises_the_address_of_a_replica_does_not_displace_it() {
+async fn a_second_process_that_advertises_the_address_of_a_node_does_not_displace_it() {
     record_warnings();
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-    let mut replicas = start_all(&directory, &peers).await;
-    replicas[2].read().await.unwrap();
-    drop(replicas.pop());
+    let mut nodes = start_all(&directory, &peers).await;
+    nodes[2].read().await.unwrap();
+    drop(nodes.pop());
 
     // It runs on another machine, and removes the entry of the node that is down.
     let files = directory.path().join("second");
     let spec = ServiceSpec::new(Words, NodeId(3), files, &peers);
     let _second = spec.with_bind_address("127.0.0.1:0").start().await.unwrap();
-    wait_for_voters(&replicas[0], 2).await;
+    wait_for_voters(&nodes[0], 2).await;
 
-    let _third = start_replica(&directory, 3, &peers).await;
+    let _third = start_node(&directory, 3, &peers).await;
     wait_for_warning(&["another process", &select(&peers, &[3]).to_string()[2..]]).await;
     tokio::time::sleep(Duration::from_secs(6)).await;
-    wait_for_voters(&replicas[0], 3).await;
-    let (_, offset) = replicas[0].read().await.unwrap();
+    wait_for_voters(&nodes[0], 3).await;
+    let (_, offset) = nodes[0].read().await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(replicas[0].read().await.unwrap().1, offset, "the voters still change");
+    assert_eq!(nodes[0].read().await.unwrap().1, offset, "the voters still change");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_of_another_deployment_at_a_known_address_is_rejected() {
+async fn a_node_of_another_deployment_at_a_known_address_is_rejected() {
     record_warnings();
     let (a_files, b_files) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (a_peers, b_peers) = (peers(1..=3), peers(1..=3));
@@ -225,7 +225,7 @@ async fn a_replica_of_another_deployment_at_a_known_address_is_rejected() {
     drop((a.pop(), b.pop()));
 
     let moved = format!("{},{}", select(&b_peers, &[1, 2]), select(&a_peers, &[3]));
-    let moved = start_replica(&b_files, 3, &moved.parse().unwrap()).await;
+    let moved = start_node(&b_files, 3, &moved.parse().unwrap()).await;
     let ids = [&a_files, &b_files].map(|files| cluster_id(&files.path().join("1")));
     assert_ne!(ids[0], ids[1]);
     wait_for_warning(&[&ids[0], &ids[1]]).await;
@@ -238,9 +238,9 @@ async fn a_replica_of_another_deployment_at_a_known_address_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_does_not_handle_what_a_replica_of_another_deployment_forwards() {
+async fn a_leader_does_not_handle_what_a_node_of_another_deployment_forwards() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
-    let leader = start_replica(&directory, 1, &peers).await;
+    let leader = start_node(&directory, 1, &peers).await;
     leader.read().await.unwrap();
     let address = peers.to_string().replace("1@", "");
     let connection = Connection::open(&address, &ConnectionConfig::default()).await.unwrap();
@@ -259,15 +259,15 @@ async fn a_leader_does_not_handle_what_a_replica_of_another_deployment_forwards(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_replicas_wait_for_the_one_that_may_hold_data_and_name_it() {
+async fn empty_nodes_wait_for_the_one_that_may_hold_data_and_name_it() {
     record_warnings();
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-    let first = start_replica(&directory, 1, &peers).await;
-    let _second = start_replica(&directory, 2, &peers).await;
+    let first = start_node(&directory, 1, &peers).await;
+    let _second = start_node(&directory, 2, &peers).await;
     let third = select(&peers, &[3]).to_string().replace('@', " at ");
     wait_for_warning(&[&format!("node {third} does not respond")]).await;
 
-    let _third = start_replica(&directory, 3, &peers).await;
+    let _third = start_node(&directory, 3, &peers).await;
     first.submit("in time".into()).await.unwrap();
     assert_eq!(read_words(&first).await, ["in time"]);
 }
@@ -277,26 +277,26 @@ async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directori
     record_warnings();
     let (original, peers) = (TempDir::new().unwrap(), peers(1..=3));
     let backup = original.path().join("backup");
-    let replica = start_replica(&original, 1, &select(&peers, &[1])).await;
-    replica.submit("kept".into()).await.unwrap();
-    replica.backup(&backup).await.unwrap();
-    drop(replica);
+    let node = start_node(&original, 1, &select(&peers, &[1])).await;
+    node.submit("kept".into()).await.unwrap();
+    node.backup(&backup).await.unwrap();
+    drop(node);
 
     let (monday, friday) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     for (files, word) in [(&monday, "monday"), (&friday, "friday")] {
         for id in 1..=3 {
             restore::<Words>(&backup, NodeId(id), files.path().join(id.to_string())).unwrap();
         }
-        let replicas = start_all(files, &peers).await;
-        replicas[0].submit(word.into()).await.unwrap();
-        for replica in &replicas {
-            assert_eq!(read_words(replica).await, ["kept", word]);
+        let nodes = start_all(files, &peers).await;
+        nodes[0].submit(word.into()).await.unwrap();
+        for node in &nodes {
+            assert_eq!(read_words(node).await, ["kept", word]);
         }
     }
 
-    let first = start_replica(&friday, 1, &peers).await;
-    let _second = start_replica(&friday, 2, &peers).await;
-    let old = start_replica(&monday, 3, &peers).await;
+    let first = start_node(&friday, 1, &peers).await;
+    let _second = start_node(&friday, 2, &peers).await;
+    let old = start_node(&monday, 3, &peers).await;
     let ids = [&monday, &friday].map(|files| cluster_id(&files.path().join("3")));
     wait_for_warning(&[&ids[0], &ids[1]]).await;
     assert_eq!(read_words(&first).await, ["kept", "friday"]);
@@ -308,16 +308,16 @@ async fn each_restore_of_a_backup_is_a_new_deployment_that_rejects_old_directori
     let alone = common::peers(1..=1);
     restore::<Words>(&backup, NodeId(1), copy.path().join("1")).unwrap();
     bootstrap_alone(Words, &alone, &copy.path().join("1")).await;
-    let copy = start_replica(&copy, 1, &alone).await;
+    let copy = start_node(&copy, 1, &alone).await;
     assert_eq!(read_words(&copy).await, ["kept", "monday"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_service_or_an_earlier_version_is_refused() {
+async fn a_directory_of_another_service_or_with_outdated_properties_is_refused() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
-    let replica = start_replica(&directory, 1, &peers).await;
-    replica.submit("kept".into()).await.unwrap();
-    drop(replica);
+    let node = start_node(&directory, 1, &peers).await;
+    node.submit("kept".into()).await.unwrap();
+    drop(node);
     let files = directory.path().join("1");
     let (id, path) = (cluster_id(&files), files.join("meta.properties"));
     let properties = fs::read_to_string(&path).unwrap();
@@ -325,18 +325,10 @@ async fn a_directory_of_another_service_or_an_earlier_version_is_refused() {
     for (cluster_id, reason) in [
         (&*id.replace("Words", "Numbers"), "belongs to Numbers, not to the service Words"),
         ("Words.empty", "its meta.properties is older"),
-        ("Words", "was written by an earlier version"),
     ] {
         fs::write(&path, properties.replace(&id, cluster_id)).unwrap();
         let error =
             directory_error(ServiceSpec::new(Words, NodeId(1), &files, &peers).start().await);
         assert!(error.to_string().contains(reason), "{error}");
     }
-
-    // The last error says to take a backup.
-    let (new, backup) = (TempDir::new().unwrap(), directory.path().join("backup"));
-    backup_from_directory::<Words>(&files, &backup).unwrap();
-    restore::<Words>(&backup, NodeId(1), new.path().join("1")).unwrap();
-    bootstrap_alone(Words, &peers, &new.path().join("1")).await;
-    assert_eq!(read_words(&start_replica(&new, 1, &peers).await).await, ["kept"]);
 }

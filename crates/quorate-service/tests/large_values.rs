@@ -81,74 +81,73 @@ impl StateMachine for Text {
 }
 
 async fn start_all(directory: &Path, peers: &Peers) -> Vec<Service<Text>> {
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
         let files = directory.join(id.to_string());
-        replicas.push(ServiceSpec::new(Text, NodeId(id), files, peers).start().await.unwrap());
+        nodes.push(ServiceSpec::new(Text, NodeId(id), files, peers).start().await.unwrap());
     }
-    replicas
+    nodes
 }
 
 async fn submit_with_id(
-    replica: &Service<Text>,
+    node: &Service<Text>,
     id: ServiceRequestId,
     request: Request,
 ) -> Result<usize, RequestError> {
-    replica.submit_with_id(id, request).await.map(|response| response.len())
+    node.submit_with_id(id, request).await.map(|response| response.len())
 }
 
-async fn text_length(replica: &Service<Text>) -> usize {
-    replica.read().await.unwrap().0.len()
+async fn text_length(node: &Service<Text>) -> usize {
+    node.read().await.unwrap().0.len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_without_records_gets_a_large_response_also_when_it_is_retried() {
     let directory = TempDir::new().unwrap();
-    let replicas = start_all(directory.path(), &peers(1..=3)).await;
+    let nodes = start_all(directory.path(), &peers(1..=3)).await;
     let id = ServiceRequestId::random();
-    for replica in &replicas {
-        assert_eq!(submit_with_id(replica, id, Request::Respond(9 * MIB)).await, Ok(9 * MIB));
+    for node in &nodes {
+        assert_eq!(submit_with_id(node, id, Request::Respond(9 * MIB)).await, Ok(9 * MIB));
     }
 
     // An attempt that arrives late must not take effect: the client has a response that says otherwise.
-    let (replica, id) = (&replicas[0], ServiceRequestId::random());
-    assert_eq!(submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await, Ok(9 * MIB));
-    replica.submit(Request::Append(5)).await.unwrap();
-    let late = submit_with_id(replica, id, Request::RespondOrAppend(9 * MIB)).await;
+    let (node, id) = (&nodes[0], ServiceRequestId::random());
+    assert_eq!(submit_with_id(node, id, Request::RespondOrAppend(9 * MIB)).await, Ok(9 * MIB));
+    node.submit(Request::Append(5)).await.unwrap();
+    let late = submit_with_id(node, id, Request::RespondOrAppend(9 * MIB)).await;
     assert_eq!(late, Err(RequestError::ResponseLost));
-    assert_eq!(text_length(replica).await, 5);
+    assert_eq!(text_length(node).await, 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_response_above_its_limit_is_refused_by_every_replica_and_changes_nothing() {
+async fn a_response_above_its_limit_is_refused_by_every_node_and_changes_nothing() {
     let directory = TempDir::new().unwrap();
-    let replicas = start_all(directory.path(), &peers(1..=3)).await;
-    for replica in &replicas {
-        let refused = replica.submit(Request::AppendAndRespond(9 * MIB)).await;
+    let nodes = start_all(directory.path(), &peers(1..=3)).await;
+    for node in &nodes {
+        let refused = node.submit(Request::AppendAndRespond(9 * MIB)).await;
         assert_eq!(refused.map(|response| response.len()), Err(RequestError::TooLarge));
-        let refused =
-            submit_with_id(replica, ServiceRequestId::random(), Request::Respond(33 * MIB));
+        let refused = submit_with_id(node, ServiceRequestId::random(), Request::Respond(33 * MIB));
         assert_eq!(refused.await, Err(RequestError::TooLarge));
     }
-    assert_eq!(text_length(&replicas[0]).await, 0);
+    assert_eq!(text_length(&nodes[0]).await, 0);
 
     let id = ServiceRequestId::random();
-    for replica in &replicas {
-        let response = submit_with_id(replica, id, Request::AppendAndRespond(7 * MIB)).await;
+    for node in &nodes {
+        let response = submit_with_id(node, id, Request::AppendAndRespond(7 * MIB)).await;
         assert_eq!(response, Ok(7 * MIB));
     }
-    assert_eq!(text_length(&replicas[0]).await, 1);
+    assert_eq!(text_length(&nodes[0]).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_responses_do_not_close_the_connection() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
-    let replica = ServiceSpec::new(Text, NodeId(1), directory.path(), &peers)
+    let node = ServiceSpec::new(Text, NodeId(1), directory.path(), &peers)
         .with_start_mode(StartMode::Standalone)
         .start()
         .await
         .unwrap();
-    replica.read().await.unwrap();
+    node.read().await.unwrap();
 
     // A `Client` would hide a closed connection by retrying its requests.
     let address = peers.to_string().split_once('@').unwrap().1.to_owned();
@@ -184,15 +183,15 @@ fn has_large_snapshot(directory: &Path) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transfer() {
     let (old, addresses) = (TempDir::new().unwrap(), peers(1..=3));
-    let replicas = start_all(old.path(), &addresses).await;
+    let nodes = start_all(old.path(), &addresses).await;
     // A node writes a snapshot after 20 MiB of records.
     for _ in 0..11 {
-        replicas[0].submit(Request::Append(2 * MIB)).await.unwrap();
+        nodes[0].submit(Request::Append(2 * MIB)).await.unwrap();
     }
-    let (text, _) = replicas[0].read().await.unwrap();
+    let (text, _) = nodes[0].read().await.unwrap();
     assert_eq!(text.len(), 22 * MIB);
     let backup = old.path().join("text.backup");
-    replicas[0].backup(&backup).await.unwrap();
+    nodes[0].backup(&backup).await.unwrap();
 
     let written = async {
         while !has_large_snapshot(&old.path().join("1")) {
@@ -200,10 +199,10 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
         }
     };
     tokio::time::timeout(Duration::from_secs(60), written).await.expect("a snapshot");
-    drop(replicas);
-    let replicas = start_all(old.path(), &addresses).await;
-    assert!(replicas[0].read().await.unwrap().0 == text, "after a restart");
-    drop(replicas);
+    drop(nodes);
+    let nodes = start_all(old.path(), &addresses).await;
+    assert!(nodes[0].read().await.unwrap().0 == text, "after a restart");
+    drop(nodes);
     backup_from_directory::<Text>(old.path().join("1"), &backup).unwrap();
 
     // The log of a restored service begins with the snapshot, so an empty node has to fetch it.
@@ -211,13 +210,13 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
     for id in 1..=3 {
         restore::<Text>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();
     }
-    let mut replicas = start_all(new.path(), &addresses).await;
-    assert!(replicas[0].read().await.unwrap().0 == text, "after the restore");
+    let mut nodes = start_all(new.path(), &addresses).await;
+    assert!(nodes[0].read().await.unwrap().0 == text, "after the restore");
     for _ in 0..5 {
-        replicas[0].submit(Request::Append(2 * MIB)).await.unwrap();
+        nodes[0].submit(Request::Append(2 * MIB)).await.unwrap();
     }
-    let (text, _) = replicas[0].read().await.unwrap();
-    drop(replicas.pop());
+    let (text, _) = nodes[0].read().await.unwrap();
+    drop(nodes.pop());
     fs::remove_dir_all(new.path().join("3")).unwrap();
     let empty =
         ServiceSpec::new(Text, NodeId(3), new.path().join("3"), &addresses).start().await.unwrap();

@@ -29,7 +29,7 @@ const MEMORY_MIB_MAX: usize = 384;
 const ROW_BYTES: usize = 8 * 56;
 
 /// The variable with the arguments of a node.
-const REPLICA_VARIABLE: &str = "QUORATE_TEST_REPLICA";
+const NODE_VARIABLE: &str = "QUORATE_TEST_NODE";
 
 /// If it is set, the nodes log why a leader was lost.
 const LOG_VARIABLE: &str = "QUORATE_TEST_LOG";
@@ -73,8 +73,8 @@ impl StateMachine for Table {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the other tests start it"]
-async fn replica() {
-    let Ok(arguments) = env::var(REPLICA_VARIABLE) else {
+async fn node() {
+    let Ok(arguments) = env::var(NODE_VARIABLE) else {
         return;
     };
     let [id, peers, address, directory] = arguments.splitn(4, ' ').collect::<Vec<_>>()[..] else {
@@ -96,22 +96,22 @@ async fn replica() {
     tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await.unwrap().ok();
 }
 
-struct ReplicaProcess {
+struct NodeProcess {
     process: Child,
     address: String,
 }
 
-impl ReplicaProcess {
-    fn start(id: i32, peers: &Peers, directory: &TempDir) -> ReplicaProcess {
+impl NodeProcess {
+    fn start(id: i32, peers: &Peers, directory: &TempDir) -> NodeProcess {
         let address = format!("127.0.0.1:{}", free_port());
         let directory = directory.path().join(id.to_string());
         let process = Command::new(env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "replica"])
-            .env(REPLICA_VARIABLE, format!("{id} {peers} {address} {}", directory.display()))
+            .args(["--ignored", "--exact", "node"])
+            .env(NODE_VARIABLE, format!("{id} {peers} {address} {}", directory.display()))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn();
-        ReplicaProcess { process: process.unwrap(), address }
+        NodeProcess { process: process.unwrap(), address }
     }
 
     fn peak_memory_mib(&self) -> usize {
@@ -121,7 +121,7 @@ impl ReplicaProcess {
     }
 }
 
-impl Drop for ReplicaProcess {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -152,7 +152,7 @@ impl Flood {
     }
 
     /// Floods the nodes in turn, until the time is over or one has too much memory.
-    fn run(&self, replicas: &[ReplicaProcess], time: Duration) {
+    fn run(&self, nodes: &[NodeProcess], time: Duration) {
         let payload = Table::encode(&self.work).unwrap().into();
         let request = ServiceRequestData { payload, ..Default::default() }.to_bytes(0).unwrap();
         let envelope = EnvelopeRequest { request_data: request.clone(), ..Default::default() };
@@ -163,20 +163,20 @@ impl Flood {
 
         let end = Instant::now() + time;
         let mut open = VecDeque::new();
-        for replica in replicas.iter().cycle().take_while(|_| Instant::now() < end) {
+        for node in nodes.iter().cycle().take_while(|_| Instant::now() < end) {
             getrandom::fill(&mut bytes[id_start..][..16]).unwrap();
-            let mut stream = TcpStream::connect(&replica.address).unwrap();
+            let mut stream = TcpStream::connect(&node.address).unwrap();
             stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
 
             // A node may stop reading, or close the connection.
             let _ = stream.write_all(&bytes);
             open.push_back(stream);
-            if open.len() > self.open_connections * replicas.len() {
+            if open.len() > self.open_connections * nodes.len() {
                 let _ = open.pop_front().unwrap().shutdown(Shutdown::Write);
             }
 
-            let memory = replica.peak_memory_mib();
-            assert!(memory < self.memory_mib_max(), "{}: a replica has {memory} MiB", self.name);
+            let memory = node.peak_memory_mib();
+            assert!(memory < self.memory_mib_max(), "{}: a node has {memory} MiB", self.name);
             // The ports of closed connections are not free for a minute.
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -188,15 +188,15 @@ async fn run_floods(floods: Vec<Flood>, time: Duration) -> bool {
     let mut has_kept_leaders = true;
     for flood in floods {
         let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-        let replicas = [1, 2, 3].map(|id| ReplicaProcess::start(id, &peers, &directory));
-        let addresses = replicas.each_ref().map(|replica| replica.address.as_str());
+        let nodes = [1, 2, 3].map(|id| NodeProcess::start(id, &peers, &directory));
+        let addresses = nodes.each_ref().map(|node| node.address.as_str());
         let client = Client::<Table>::new(&addresses.join(","));
 
         let epoch = client.submit(Work::Epoch).await.unwrap();
-        tokio::task::block_in_place(|| flood.run(&replicas, time));
+        tokio::task::block_in_place(|| flood.run(&nodes, time));
         let last_epoch = client.submit(Work::Epoch).await.unwrap();
 
-        let memory = replicas.each_ref().map(ReplicaProcess::peak_memory_mib);
+        let memory = nodes.each_ref().map(NodeProcess::peak_memory_mib);
         println!("{}: {memory:?} MiB, epochs {epoch} to {last_epoch}", flood.name);
         assert!(memory.iter().all(|memory| *memory < flood.memory_mib_max()));
         has_kept_leaders &= epoch == last_epoch;
@@ -206,13 +206,13 @@ async fn run_floods(floods: Vec<Flood>, time: Duration) -> bool {
 
 /// An unoptimized build on a busy machine can lose its leader without any flood, so that is not checked.
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_keep_their_memory_limit() {
+async fn nodes_keep_their_memory_limit() {
     run_floods(floods(), Duration::from_secs(6)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes four minutes"]
-async fn replicas_keep_their_memory_limit_and_their_leader_for_a_minute() {
+async fn nodes_keep_their_memory_limit_and_their_leader_for_a_minute() {
     let mut floods = floods();
     let work = Work::Store(vec![vec![100_000, 200_000, 30_000]; 380_000]);
     floods.push(Flood { name: "8 MiB, closed later", work, open_connections: 50 });

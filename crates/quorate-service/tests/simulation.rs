@@ -134,7 +134,7 @@ fn a_broken_invariant_is_shown_with_its_history() {
     let (before, after) = failure
         .history
         .split_at(failure.history.iter().position(|line| line.starts_with("-->")).unwrap());
-    assert!(before.last().unwrap().contains("is sent to replica"), "{failure}");
+    assert!(before.last().unwrap().contains("is sent to node"), "{failure}");
     assert!(after[1].contains("got the response"), "{failure}");
 }
 

@@ -12,55 +12,53 @@ use tempfile::TempDir;
 use common::{Response, Words, peers, read_words};
 
 /// The authority of the nodes and a certificate of it.
-const REPLICA_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/ca.pem");
-const REPLICA_CERTIFICATE: &[u8] =
-    include_bytes!("../../quorate-runtime/tests/data/tls/server.pem");
+const NODE_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/ca.pem");
+const NODE_CERTIFICATE: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/server.pem");
 /// The authority of the clients and a certificate of it.
 const CLIENT_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/other-ca.pem");
 const CLIENT_CERTIFICATE: &[u8] =
     include_bytes!("../../quorate-runtime/tests/data/tls/stranger.pem");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_and_clients_need_a_certificate_of_their_authority() {
+async fn nodes_and_clients_need_a_certificate_of_their_authority() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-    let tls = Tls::new(REPLICA_CERTIFICATE, REPLICA_CA).unwrap();
+    let tls = Tls::new(NODE_CERTIFICATE, NODE_CA).unwrap();
     let tls = tls.with_client_authority(CLIENT_CA).unwrap();
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
         let files = directory.path().join(id.to_string());
-        let replica =
-            ServiceSpec::new(Words, NodeId(id), files, &peers).with_tls(&tls).start().await;
-        replicas.push(replica.unwrap());
+        let node = ServiceSpec::new(Words, NodeId(id), files, &peers).with_tls(&tls).start().await;
+        nodes.push(node.unwrap());
     }
-    for (index, replica) in replicas.iter().enumerate() {
+    for (index, node) in nodes.iter().enumerate() {
         let count = index + 1;
-        let added = replica.submit(format!("word {count}")).await;
+        let added = node.submit(format!("word {count}")).await;
         assert_eq!(added, Ok(Response::Added { count }));
-        assert_eq!(read_words(&replicas[2 - index]).await.len(), count);
+        assert_eq!(read_words(&nodes[2 - index]).await.len(), count);
     }
 
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     drop(socket);
-    replicas[0].listen(&address).unwrap();
-    let client = Client::<Words>::new(&address).with_tls(REPLICA_CA, Some(CLIENT_CERTIFICATE));
+    nodes[0].listen(&address).unwrap();
+    let client = Client::<Words>::new(&address).with_tls(NODE_CA, Some(CLIENT_CERTIFICATE));
     let added = client.unwrap().submit("from a client".into()).await;
     assert_eq!(added, Ok(Response::Added { count: 4 }));
 
     let peers = peers.to_string();
-    let replica = peers.split(['@', ',']).nth(1).unwrap();
+    let node = peers.split(['@', ',']).nth(1).unwrap();
     let client = |address: &str| Client::<Words>::new(address);
     for rejected in [
         client(&address),
-        client(&address).with_tls(REPLICA_CA, None).unwrap(),
-        client(&address).with_tls(REPLICA_CA, Some(REPLICA_CERTIFICATE)).unwrap(),
+        client(&address).with_tls(NODE_CA, None).unwrap(),
+        client(&address).with_tls(NODE_CA, Some(NODE_CERTIFICATE)).unwrap(),
         client(&address).with_tls(CLIENT_CA, Some(CLIENT_CERTIFICATE)).unwrap(),
-        client(replica),
-        client(replica).with_tls(REPLICA_CA, None).unwrap(),
-        client(replica).with_tls(REPLICA_CA, Some(CLIENT_CERTIFICATE)).unwrap(),
+        client(node),
+        client(node).with_tls(NODE_CA, None).unwrap(),
+        client(node).with_tls(NODE_CA, Some(CLIENT_CERTIFICATE)).unwrap(),
     ] {
         let rejected = rejected.with_timeout(Duration::from_millis(500));
         rejected.submit("rejected".into()).await.unwrap_err();
     }
-    assert_eq!(read_words(&replicas[1]).await.len(), 4);
+    assert_eq!(read_words(&nodes[1]).await.len(), 4);
 }

@@ -148,80 +148,78 @@ mod second {
 }
 
 /// A node of either version.
-enum Replica {
+enum Node {
     First(Service<first::Votes>),
     Second(Service<second::Votes>),
 }
 
-impl Replica {
-    async fn start(version: usize, id: i32, directory: &Path, peers: &Peers) -> Replica {
+impl Node {
+    async fn start(version: usize, id: i32, directory: &Path, peers: &Peers) -> Node {
         let directory = directory.join(id.to_string());
         if version == 0 {
-            return Replica::First(
+            return Node::First(
                 ServiceSpec::new(first::Votes, NodeId(id), directory, peers).start().await.unwrap(),
             );
         }
         let votes = second::Votes { can_withdraw: version == 2 };
-        Replica::Second(
-            ServiceSpec::new(votes, NodeId(id), directory, peers).start().await.unwrap(),
-        )
+        Node::Second(ServiceSpec::new(votes, NodeId(id), directory, peers).start().await.unwrap())
     }
 
     async fn vote(&self) -> u64 {
         let name = "alice".to_owned();
         let votes = match self {
-            Replica::First(replica) => replica.submit(first::Request::Vote { name }).await,
-            Replica::Second(replica) => replica.submit(second::Request::Vote { name }).await,
+            Node::First(node) => node.submit(first::Request::Vote { name }).await,
+            Node::Second(node) => node.submit(second::Request::Vote { name }).await,
         };
         votes.unwrap()
     }
 
     async fn votes(&self) -> u64 {
         match self {
-            Replica::First(replica) => replica.read().await.unwrap().0["alice"],
-            Replica::Second(replica) => replica.read().await.unwrap().0.votes["alice"],
+            Node::First(node) => node.read().await.unwrap().0["alice"],
+            Node::Second(node) => node.read().await.unwrap().0.votes["alice"],
         }
     }
 
     async fn stop(self) {
         match self {
-            Replica::First(replica) => replica.shutdown().await.unwrap(),
-            Replica::Second(replica) => replica.shutdown().await.unwrap(),
+            Node::First(node) => node.shutdown().await.unwrap(),
+            Node::Second(node) => node.shutdown().await.unwrap(),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_updated_replica_by_replica() {
+async fn a_service_is_updated_node_by_node() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        replicas.push(Replica::start(0, id, directory.path(), &peers).await);
+        nodes.push(Node::start(0, id, directory.path(), &peers).await);
     }
     let mut expected = 0;
     for version in 1..=2 {
         // Each node leads for a while: the leader stops first or hands over, and the others go on.
         for id in 1..=3 {
-            replicas.remove(0).stop().await;
-            replicas.push(Replica::start(version, id, directory.path(), &peers).await);
-            for replica in &replicas {
+            nodes.remove(0).stop().await;
+            nodes.push(Node::start(version, id, directory.path(), &peers).await);
+            for node in &nodes {
                 expected += 1;
-                assert_eq!(replica.vote().await, expected);
+                assert_eq!(node.vote().await, expected);
             }
-            for replica in &replicas {
-                assert_eq!(replica.votes().await, expected);
+            for node in &nodes {
+                assert_eq!(node.votes().await, expected);
             }
         }
     }
-    let Replica::Second(replica) = &replicas[0] else {
-        panic!("all replicas are updated");
+    let Node::Second(node) = &nodes[0] else {
+        panic!("all nodes are updated");
     };
     let withdraw = second::Request::Withdraw { name: "alice".into() };
-    assert_eq!(replica.submit(withdraw).await, Ok(expected - 1));
+    assert_eq!(node.submit(withdraw).await, Ok(expected - 1));
 
     // A node of the first version cannot read the record. It stops, and continues with the new version.
-    replicas.remove(0).stop().await;
-    let Replica::First(old) = Replica::start(0, 1, directory.path(), &peers).await else {
+    nodes.remove(0).stop().await;
+    let Node::First(old) = Node::start(0, 1, directory.path(), &peers).await else {
         panic!("the first version");
     };
     let stopped = async {
@@ -233,6 +231,6 @@ async fn a_service_is_updated_replica_by_replica() {
     let error = old.shutdown().await.unwrap_err().to_string();
     assert!(error.contains("this version of Votes cannot read the record"), "{error}");
     assert!(error.contains("Withdrawn"), "{error}");
-    let updated = Replica::start(2, 1, directory.path(), &peers).await;
+    let updated = Node::start(2, 1, directory.path(), &peers).await;
     assert_eq!(updated.votes().await, expected - 1);
 }

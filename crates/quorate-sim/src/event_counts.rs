@@ -2,6 +2,7 @@
 
 /// What happened in a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EventCounts {
     /// Events of the simulator.
     pub events: u64,
@@ -26,5 +27,5 @@ pub struct EventCounts {
     /// Jumps of the wall clock.
     pub clock_jumps: u64,
     /// Nodes that stopped because their leader's log had diverged.
-    pub history_conflicts: u64,
+    pub diverged_logs: u64,
 }

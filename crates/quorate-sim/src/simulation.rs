@@ -616,10 +616,8 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.note(Some(id), || format!("stops: {fault}"));
                 Ok(())
             }
-            Some(fault @ NodeFailure::HistoryConflict { .. })
-                if self.invariants.is_raft_exceeded() =>
-            {
-                self.counts.history_conflicts += 1;
+            Some(fault @ NodeFailure::DivergedLog { .. }) if self.invariants.is_raft_exceeded() => {
+                self.counts.diverged_logs += 1;
                 self.note(Some(id), || format!("stops: {fault}"));
                 Ok(())
             }

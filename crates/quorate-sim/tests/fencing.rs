@@ -29,6 +29,9 @@ const RECORDS_PER_STEP: usize = 4;
 fn large_cluster(seed: u64, step_records_max: usize) -> Simulation<KafkaCluster> {
     let ms = Duration::from_millis;
     let mut rng = Rng::new(seed);
+    let mut config = EngineConfig::default();
+    config.round_records_max = RECORDS_PER_STEP;
+    config.step_records_max = step_records_max;
     let spec = ClusterSpec {
         clients: (101..109).map(NodeId).collect(),
         timing: Timing {
@@ -38,11 +41,7 @@ fn large_cluster(seed: u64, step_records_max: usize) -> Simulation<KafkaCluster>
             input_wait_max: Duration::ZERO,
             costs: CpuCosts { per_record: RECORD_CPU_TIME, ..CpuCosts::MEASURED },
         },
-        engine: EngineConfig {
-            round_records_max: RECORDS_PER_STEP,
-            step_records_max,
-            ..EngineConfig::default()
-        },
+        engine: config,
         rack_count: 3,
         partitions_max: 6,
         election_timeout: ms(1000),

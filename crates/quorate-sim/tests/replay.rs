@@ -15,15 +15,18 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn another_seed_gives_another_history() {
-    let options = RunOptions { steps: 2, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.steps = 2;
     assert_ne!(run(1, options).history_hash, run(2, options).history_hash);
 }
 
 #[test]
 fn the_trace_does_not_change_the_history() {
-    let options = RunOptions { steps: 4, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.steps = 4;
     let silent = run(905, options);
-    let traced = run(905, RunOptions { trace: true, ..options });
+    options.trace = true;
+    let traced = run(905, options);
     assert_eq!(silent.history_hash, traced.history_hash);
     assert!(silent.lines.is_empty());
     let text = traced.lines.join("\n");
@@ -36,7 +39,8 @@ fn the_trace_does_not_change_the_history() {
 
 #[test]
 fn a_report_as_json_has_the_seed() {
-    let options = RunOptions { steps: 1, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.steps = 1;
     let json: serde_json::Value =
         serde_json::from_str(&run(906, options).json(options)).expect("JSON");
     assert_eq!(json["seed"], 906);
@@ -46,12 +50,15 @@ fn a_report_as_json_has_the_seed() {
 
 #[test]
 fn an_interruption_is_one_more_fault_at_its_event() {
-    let options = RunOptions { steps: 1, trace: true, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.steps = 1;
+    options.trace = true;
     let undisturbed = run(907, options);
     let event = undisturbed.counts.events_before_recovery / 2;
     for kind in InterruptionKind::ALL {
         let interruption = Interruption { event, kind };
-        let report = run(907, RunOptions { interruption: Some(interruption), ..options });
+        options.interruption = Some(interruption);
+        let report = run(907, options);
         assert!(report.violation.is_none(), "{interruption}: {report}");
         let first = report.lines.iter().position(|line| line.contains("is interrupted"));
         let first = first.expect("the interruption is in the trace");

@@ -55,7 +55,8 @@ fn the_last_quarter_of_the_seeds_violates_no_invariant() {
 /// second, two leaders begin the same epoch at different offsets.
 #[test]
 fn histories_that_have_escaped_the_comparison_of_logs_hold() {
-    let options = RunOptions { has_mistakes: true, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.has_operator_errors = true;
     for seed in [110_300, 218_040] {
         let report = run(seed, options);
         assert!(report.violation.is_none(), "{report}");
@@ -63,10 +64,11 @@ fn histories_that_have_escaped_the_comparison_of_logs_hold() {
 }
 
 #[test]
-fn mistakes_of_operators_violate_no_invariant() {
+fn operator_errors_violate_no_invariant() {
     let seeds = env_number("QUORATE_SIM_SEEDS", 51);
     let first = env_number("QUORATE_SIM_FIRST", 1);
-    let options = RunOptions { has_mistakes: true, ..RunOptions::default() };
+    let mut options = RunOptions::default();
+    options.has_operator_errors = true;
 
     let (mut tolerated, mut conflicts) = (0, 0);
     for seed in first..first + seeds {
@@ -74,8 +76,8 @@ fn mistakes_of_operators_violate_no_invariant() {
         if report.violation.is_some() {
             panic!("{report}\n  replay: {}", report.replay_command(options));
         }
-        tolerated += u64::from(report.mistakes > 0 && report.recovered_after.is_some());
-        conflicts += report.counts.history_conflicts;
+        tolerated += u64::from(report.operator_errors > 0 && report.recovered_after.is_some());
+        conflicts += report.counts.diverged_logs;
     }
     assert!(tolerated > 0 && conflicts > 0, "{tolerated} {conflicts}");
 }

@@ -14,6 +14,7 @@ use crate::vfs::{Vfs, replace_file};
 
 /// How a directory is formatted.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct FormatSpec {
     /// The cluster.
     pub cluster_id: String,
@@ -34,6 +35,24 @@ pub struct FormatSpec {
 }
 
 impl FormatSpec {
+    /// A directory without features, records and voters, which is formatted at the time `at`.
+    pub fn new(
+        cluster_id: impl Into<String>,
+        node: NodeId,
+        directory: DirectoryId,
+        at: WallTime,
+    ) -> FormatSpec {
+        FormatSpec {
+            cluster_id: cluster_id.into(),
+            node,
+            directory,
+            features: Vec::new(),
+            records: Vec::new(),
+            initial_voters: None,
+            at,
+        }
+    }
+
     /// The records of `bootstrap.checkpoint`: `metadata.version`, the other features above level 0 by name,
     /// and the other records. `kraft.version` is a control record and not among them.
     pub fn bootstrap_records(&self) -> Vec<VersionedRecord> {

@@ -26,6 +26,7 @@ pub struct Property {
 /// An invalid escape sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("\\u must be followed by four hexadecimal digits")]
+#[non_exhaustive]
 pub struct InvalidEscape {
     /// The line number of the assignment, from 1.
     pub line: usize,

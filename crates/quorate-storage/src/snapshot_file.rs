@@ -78,6 +78,7 @@ impl PartialSnapshot {
     }
 
     /// How many of the appended bytes are not durable yet.
+    #[doc(hidden)]
     pub fn unsynced_bytes(&self) -> u64 {
         self.size - self.synced_bytes
     }

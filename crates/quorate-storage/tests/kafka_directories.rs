@@ -208,30 +208,30 @@ fn a_formatted_directory_has_kafkas_format() {
         let batches = split_batches(bytes.into()).map(Result::unwrap);
         batches.collect::<Vec<BatchView>>()
     };
-    let spec = FormatSpec {
-        cluster_id: "mTGiFOYvQA-l7MVmesF4UQ".into(),
-        node: NodeId(1),
-        directory: "MvDxzVmcRsaTz33bUuRU6A".parse::<quorate_types::Uuid>().unwrap().into(),
-        features: [
-            ("transaction.version", 2),
-            ("share.version", 1),
-            ("streams.version", 1),
-            ("group.version", 1),
-            ("kraft.version", 1),
-            ("eligible.leader.replicas.version", 1),
-            ("metadata.version", 29),
-            ("unused.version", 0),
-        ]
-        .map(|(name, level)| (name.to_owned(), level))
-        .to_vec(),
-        records: batches(read_file(&stock, &bootstrap))[1]
-            .record_values()
-            .skip(6)
-            .map(|value| VersionedRecord::decode_frame(&value.unwrap()).unwrap())
-            .collect(),
-        initial_voters: Some(voters_of(&batches(read_file(&stock, &initial))[0])),
-        at: WallTime(1_796_067_860_113),
-    };
+    let mut spec = FormatSpec::new(
+        "mTGiFOYvQA-l7MVmesF4UQ",
+        NodeId(1),
+        "MvDxzVmcRsaTz33bUuRU6A".parse::<quorate_types::Uuid>().unwrap().into(),
+        WallTime(1_796_067_860_113),
+    );
+    spec.features = [
+        ("transaction.version", 2),
+        ("share.version", 1),
+        ("streams.version", 1),
+        ("group.version", 1),
+        ("kraft.version", 1),
+        ("eligible.leader.replicas.version", 1),
+        ("metadata.version", 29),
+        ("unused.version", 0),
+    ]
+    .map(|(name, level)| (name.to_owned(), level))
+    .to_vec();
+    spec.records = batches(read_file(&stock, &bootstrap))[1]
+        .record_values()
+        .skip(6)
+        .map(|value| VersionedRecord::decode_frame(&value.unwrap()).unwrap())
+        .collect();
+    spec.initial_voters = Some(voters_of(&batches(read_file(&stock, &initial))[0]));
     let ours = MemVfs::new();
     format(&ours, Path::new(LOG_DIR), &spec).unwrap();
     for path in [bootstrap, initial] {
@@ -258,15 +258,7 @@ fn voters_of(header: &BatchView) -> VoterSet {
 #[test]
 fn a_formatted_directory_is_not_formatted_again() {
     let disk = load_fixture("dynamic-quorum/broker-4-dir-2");
-    let spec = FormatSpec {
-        cluster_id: "x".into(),
-        node: NodeId(1),
-        directory: Default::default(),
-        features: Vec::new(),
-        records: Vec::new(),
-        initial_voters: None,
-        at: WallTime(0),
-    };
+    let spec = FormatSpec::new("x", NodeId(1), Default::default(), WallTime(0));
     let before = disk.files();
     let error = format(&disk, Path::new(LOG_DIR), &spec).unwrap_err().to_string();
     assert_eq!(error, "/data/meta.properties exists: the directory is already formatted");

@@ -14,7 +14,8 @@ use quorate_types::{Epoch, Offset, OffsetAndEpoch, VoterSet, WallTime};
 
 /// A log with one record in each segment.
 fn log_of_segments(disk: &MemVfs, count: i64) -> MetadataLog {
-    let config = LogConfig { segment_bytes: 1, ..LogConfig::default() };
+    let mut config = LogConfig::default();
+    config.segment_bytes = 1;
     let (mut log, _) = open_log_with(disk, config).unwrap();
     for base in 0..count {
         log.append(&[batch(base, 1, 1)]).unwrap();
@@ -103,7 +104,9 @@ fn no_batch_is_appended_if_one_does_not_continue_the_log() {
 fn a_new_segment_starts_by_size_and_by_time() {
     let disk = MemVfs::new();
     let size = batch(0, 1, 1).len() as u64;
-    let config = LogConfig { segment_bytes: 2 * size, segment_ms: 100 };
+    let mut config = LogConfig::default();
+    config.segment_bytes = 2 * size;
+    config.segment_ms = 100;
     let (mut log, _) = open_log_with(&disk, config.clone()).unwrap();
     log.append(&[batch(0, 1, 1), batch(1, 1, 1), batch(2, 1, 1)]).unwrap();
     let names =
@@ -120,7 +123,7 @@ fn a_new_segment_starts_by_size_and_by_time() {
     log.append(&[batch(3, 1, 1)]).unwrap();
     drop(log);
 
-    let config = LogConfig { segment_bytes: u64::MAX, ..config };
+    config.segment_bytes = u64::MAX;
     let (mut log, _) = open_log_with(&disk, config).unwrap();
     log.append(&(4..=104).map(|base| batch(base, 1, 1)).collect::<Vec<_>>()).unwrap();
     assert_eq!(segment_names(&disk), names(&[0, 2, 3, 104]), "100 ms after the first");
@@ -338,9 +341,9 @@ fn segments_before_a_snapshot_are_deleted() {
 #[test]
 fn the_cleaner_keeps_the_latest_snapshot_and_what_the_limits_allow() {
     let disk = MemVfs::new();
-    let nothing = Retention { bytes: None, age_ms: None };
+    let nothing = Retention::new(None, None);
     // The timestamp of the snapshots' last record is 77 ms.
-    let age = |age_ms| Retention { age_ms: Some(age_ms), ..nothing.clone() };
+    let age = |age_ms| Retention::new(None, Some(age_ms));
     let mut log = log_of_segments(&disk, 9);
     let first = publish_snapshot(&mut log, 2, 1);
     assert_eq!(
@@ -353,7 +356,7 @@ fn the_cleaner_keeps_the_latest_snapshot_and_what_the_limits_allow() {
     assert_eq!(log.cleaner().clean(&nothing, WallTime(1000)).unwrap(), None);
     assert_eq!(log.cleaner().clean(&age(923), WallTime(1000)).unwrap(), None);
     assert_eq!(log.snapshots(), [first, second, third]);
-    let bytes = Retention { bytes: Some(log.size() + 3 * first.size - 1), ..nothing.clone() };
+    let bytes = Retention::new(Some(log.size() + 3 * first.size - 1), None);
     assert_eq!(log.cleaner().clean(&bytes, WallTime(1000)).unwrap(), Some(second.id));
     assert_eq!((log.start(), log.snapshots()), (Offset(4), vec![second, third]));
     assert_eq!(
@@ -384,7 +387,7 @@ fn a_clock_that_was_ahead_does_not_keep_old_snapshots_and_segments() {
     }
     assert_eq!(segment_names(&disk).len(), 2);
 
-    let retention = Retention { bytes: None, age_ms: Some(500) };
+    let retention = Retention::new(None, Some(500));
     assert_eq!(log.cleaner().clean(&retention, WallTime(500)).unwrap(), None);
     log.cleaner().clean(&retention, WallTime(1000)).unwrap();
     assert_eq!(log.snapshots(), snapshots[3..]);
@@ -445,7 +448,8 @@ proptest! {
         cut: prop::sample::Index,
     ) {
         let disk = MemVfs::new();
-        let config = LogConfig { segment_bytes, ..LogConfig::default() };
+        let mut config = LogConfig::default();
+        config.segment_bytes = segment_bytes;
         let (mut log, _) = open_log_with(&disk, config).unwrap();
         let mut bases = Vec::new();
         for count in &counts {

@@ -16,15 +16,15 @@ use quorate_storage::{
 use quorate_types::{DirectoryId, Epoch, KRaftVersion, NodeId, Offset, Uuid, VoterSet, WallTime};
 
 fn format_spec() -> FormatSpec {
-    FormatSpec {
-        cluster_id: "cluster".into(),
-        node: NodeId(7),
-        directory: DirectoryId(Uuid::from_bytes([9; 16])),
-        features: vec![("metadata.version".into(), 29)],
-        records: Vec::new(),
-        initial_voters: Some(VoterSet::of_ids([7])),
-        at: WallTime(1_796_067_860_113),
-    }
+    let mut spec = FormatSpec::new(
+        "cluster",
+        NodeId(7),
+        DirectoryId(Uuid::from_bytes([9; 16])),
+        WallTime(1_796_067_860_113),
+    );
+    spec.features = vec![("metadata.version".into(), 29)];
+    spec.initial_voters = Some(VoterSet::of_ids([7]));
+    spec
 }
 
 #[test]

@@ -18,7 +18,8 @@ use quorate_types::{
 /// A disk with a closed log and a vote.
 fn disk_with_log(batches: i64, segment_bytes: u64) -> MemVfs {
     let disk = MemVfs::new();
-    let config = LogConfig { segment_bytes, ..LogConfig::default() };
+    let mut config = LogConfig::default();
+    config.segment_bytes = segment_bytes;
     let (mut log, _) = open_log_with(&disk, config).unwrap();
     let vote = QuorumState { epoch: Epoch(3), leader: Some(NodeId(1)), ..QuorumState::default() };
     log.save_election(&vote, KRaftVersion::DYNAMIC).unwrap();
@@ -371,15 +372,13 @@ fn a_vote_older_than_the_logs_last_epoch_is_lost() {
 
 /// Formats the log directory with this id.
 fn format_with_id(disk: &MemVfs, directory: u8) {
-    let spec = FormatSpec {
-        cluster_id: "cluster".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid::from_bytes([directory; 16])),
-        features: Vec::new(),
-        records: Vec::new(),
-        initial_voters: Some(VoterSet::of_ids([1])),
-        at: WallTime(0),
-    };
+    let mut spec = FormatSpec::new(
+        "cluster",
+        NodeId(1),
+        DirectoryId(Uuid::from_bytes([directory; 16])),
+        WallTime(0),
+    );
+    spec.initial_voters = Some(VoterSet::of_ids([1]));
     format(disk, Path::new(LOG_DIR), &spec).unwrap();
 }
 
@@ -422,15 +421,8 @@ fn a_directory_with_a_log_but_no_meta_properties_is_not_formatted() {
     remove_file(&disk, &Path::new(LOG_DIR).join("meta.properties"));
     let error = MetaProperties::read(&disk, Path::new(LOG_DIR)).unwrap_err();
     assert!(matches!(error, StorageError::MissingMetaProperties { .. }), "{error}");
-    let spec = FormatSpec {
-        cluster_id: "cluster".into(),
-        node: NodeId(1),
-        directory: DirectoryId(Uuid::from_bytes([9; 16])),
-        features: Vec::new(),
-        records: Vec::new(),
-        initial_voters: None,
-        at: WallTime(0),
-    };
+    let spec =
+        FormatSpec::new("cluster", NodeId(1), DirectoryId(Uuid::from_bytes([9; 16])), WallTime(0));
     let error = format(&disk, Path::new(LOG_DIR), &spec).unwrap_err();
     assert!(matches!(error, StorageError::MissingMetaProperties { .. }), "{error}");
 }

@@ -34,6 +34,7 @@ impl Address {
     ///
     /// # Errors
     /// If the text has another form.
+    #[doc(hidden)]
     pub fn parse_listener(text: &str) -> Result<Address, InvalidAddress> {
         let invalid = || InvalidAddress(text.to_owned());
         let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;

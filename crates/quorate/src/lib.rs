@@ -82,6 +82,10 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Add a manager with `with_plugins`, as above. Workers, observers and clients get their certificates from
+//! `ClientSecurity::from_pem`: pass it to `with_client_security` of a spec, and its
+//! [`connection_config`](ClientSecurity::connection_config) to a client or to [`backup::take_backup`].
+//!
 //! # Features
 //!
 //! | Feature | adds |
@@ -97,6 +101,7 @@
 //! [`raft`], [`engine`], [`controller`], [`metadata`], [`placement`], [`broker`], [`protocol`], [`storage`], [`client`]
 //! and [`types`] are crates that you can also use alone. The `quorate` binary is in the crate `quorate-cli`.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod backup;
 pub mod health;
@@ -121,6 +126,10 @@ pub use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 pub use quorate_node::bootstrap::StartMode;
 #[doc(inline)]
 pub use quorate_node::events::NodeEvent;
+#[doc(inline)]
+pub use quorate_node::io::NodeFailure;
+#[doc(inline)]
+pub use quorate_node::snapshots::SnapshotConfig;
 #[cfg(feature = "http")]
 #[doc(inline)]
 pub use quorate_runtime::http::HttpServer;

@@ -35,22 +35,22 @@ impl StateMachine for KeyValue {
     }
 }
 
-/// The arguments of a replica's process.
+/// The arguments of a node's process.
 #[derive(Debug, clap::Args)]
-pub struct ReplicaArgs {
+pub struct NodeArgs {
     id: i32,
     directory: PathBuf,
     peers: Peers,
     listener: String,
 }
 
-pub async fn run_replica(args: ReplicaArgs) -> anyhow::Result<()> {
+pub async fn run_node(args: NodeArgs) -> anyhow::Result<()> {
     let service =
         ServiceSpec::new(KeyValue, NodeId(args.id), args.directory, &args.peers).start().await?;
     Ok(service.serve(&args.listener).await?)
 }
 
-/// Starts three replicas. Returns them and a client, which is not told the leader.
+/// Starts three nodes. Returns them and a client, which is not told the leader.
 pub fn start(directory: &Path) -> anyhow::Result<(Servers, Client<KeyValue>)> {
     let (peers, listeners) = free_addresses()?;
     let peers = (1..).zip(peers).map(|(id, address)| format!("{id}@{address}"));
@@ -59,8 +59,8 @@ pub fn start(directory: &Path) -> anyhow::Result<(Servers, Client<KeyValue>)> {
     let mut servers = Servers::default();
     for (id, listener) in (1..).zip(&listeners) {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["replica", &id.to_string()]).arg(directory.join(id.to_string()));
-        servers.0.push(command.args([&peers, listener]).spawn().context("cannot start a replica")?);
+        command.args(["node", &id.to_string()]).arg(directory.join(id.to_string()));
+        servers.0.push(command.args([&peers, listener]).spawn().context("cannot start a node")?);
     }
     Ok((servers, Client::new(&listeners.join(","))))
 }

@@ -35,7 +35,7 @@ use tokio::task::JoinSet;
 use crate::duration_stats::DurationStats;
 use crate::etcd::EtcdClient;
 use crate::floor::{FloorArgs, FloorClient};
-use crate::key_value::{KeyValue, Put, ReplicaArgs};
+use crate::key_value::{KeyValue, NodeArgs, Put};
 
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 256;
@@ -88,9 +88,9 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Role {
-    /// Run one replica of the service.
+    /// Run one node of the service.
     #[command(hide = true)]
-    Replica(ReplicaArgs),
+    Node(NodeArgs),
     /// Run one server of the floor.
     #[command(hide = true)]
     Floor(FloorArgs),
@@ -142,7 +142,7 @@ struct Measurement {
 async fn main() -> anyhow::Result<()> {
     let mut args = Args::parse();
     match args.role.take() {
-        Some(Role::Replica(replica)) => return key_value::run_replica(replica).await,
+        Some(Role::Node(node)) => return key_value::run_node(node).await,
         Some(Role::Floor(server)) => return floor::run_server(server),
         None => {}
     }

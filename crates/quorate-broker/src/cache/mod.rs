@@ -28,6 +28,7 @@ pub use find_coordinator::find_coordinator;
 pub use metadata::MetadataResult;
 
 /// The value of "authorized operations" in a response if the client did not request them.
+#[doc(hidden)]
 pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Whether a topic contains the state of coordinators.
@@ -81,6 +82,7 @@ impl<'a> ClientContext<'a> {
 
 /// Settings of the metadata cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MetadataCacheConfig {
     /// `auto.create.topics.enable`
     pub auto_create_topics: bool,

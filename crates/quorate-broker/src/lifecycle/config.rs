@@ -10,6 +10,7 @@ use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRang
 
 /// The configuration of the lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LifecycleConfig {
     /// `node.id`
     pub node_id: NodeId,

@@ -10,6 +10,7 @@ const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The settings of a broker's replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReplicaStorageConfig {
     /// `log.dirs`, with their ids. The broker registers with these.
     pub directories: Vec<(DirectoryId, PathBuf)>,

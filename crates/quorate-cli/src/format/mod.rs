@@ -107,17 +107,13 @@ impl Format {
                 dir.display()
             ));
 
-            let spec = FormatSpec {
-                cluster_id: self.cluster_id.clone(),
-                node: node.node,
-                directory: own_voter
-                    .and_then(|voter| voter.directory)
-                    .unwrap_or_else(|| DirectoryId(rng.uuid())),
-                features: features.clone(),
-                records: records.clone(),
-                initial_voters,
-                at: Clock::new().now().wall,
-            };
+            let directory = own_voter.and_then(|voter| voter.directory);
+            let directory = directory.unwrap_or_else(|| DirectoryId(rng.uuid()));
+            let now = Clock::new().now().wall;
+            let mut spec = FormatSpec::new(self.cluster_id.clone(), node.node, directory, now);
+            spec.features = features.clone();
+            spec.records = records.clone();
+            spec.initial_voters = initial_voters;
             quorate::storage::format(&OsVfs, dir, &spec)?;
 
             // Otherwise a start with variables could not tell this directory from one of a new static quorum.

@@ -200,11 +200,9 @@ impl Recover {
             sources.iter().flat_map(|source| source.controller_addresses(listener)).collect();
         addresses.extend(controller.quorum.bootstrap_servers.iter().cloned());
 
-        let config = ConnectionConfig {
-            tls: security.outgoing.tls.map(|tls| tls.client_config()),
-            credentials: security.outgoing.credentials,
-            ..ConnectionConfig::with_timeout(Duration::from_secs(self.timeout.max(1)))
-        };
+        let mut config = ConnectionConfig::with_timeout(Duration::from_secs(self.timeout.max(1)));
+        config.tls = security.outgoing.tls.map(|tls| tls.client_config());
+        config.credentials = security.outgoing.credentials;
         let cluster_id = sources[0].log.cluster_id();
         old_controllers::check_stopped(&addresses, &self.assume_stopped, cluster_id, &config)
     }

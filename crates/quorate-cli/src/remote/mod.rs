@@ -216,8 +216,10 @@ fn connection_config(
     file: Option<&Path>,
     timeout: Duration,
 ) -> Result<ConnectionConfig, SettingsError> {
-    let config = file.map(settings::load_connection_config).transpose()?.unwrap_or_default();
-    Ok(ConnectionConfig { connect_timeout: timeout, request_timeout: timeout, ..config })
+    let mut config = file.map(settings::load_connection_config).transpose()?.unwrap_or_default();
+    config.connect_timeout = timeout;
+    config.request_timeout = timeout;
+    Ok(config)
 }
 
 /// Runs a future on a runtime of its own.

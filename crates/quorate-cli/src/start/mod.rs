@@ -112,11 +112,11 @@ impl Start {
         log_start(&spec);
         let directory = spec.metadata_log_dir.clone();
 
-        notifier.notify_status("looking for the leader");
+        notifier.notify_starting("looking for the leader");
         let node = runtime.block_on(spec.with_event_handler(notifier.leader_status()).start())?;
         if node.cluster_id().is_none() {
-            notifier.notify_status(&format!(
-                "{} is empty; asking the other controllers whether the cluster exists",
+            notifier.notify_starting(&format!(
+                "{} was empty; waiting for the other controllers, to bootstrap or join the cluster",
                 directory.display()
             ));
         }

@@ -8,7 +8,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
@@ -18,6 +18,16 @@ use tracing::warn;
 #[derive(Clone)]
 pub struct Notifier {
     socket: Option<Arc<UnixDatagram>>,
+    /// The phase of the last status. The event loop and the main thread both set the status.
+    phase: Arc<Mutex<Phase>>,
+}
+
+/// The phases of a controller, in their order. The status of an earlier one never replaces that of a later one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Starting,
+    Running,
+    Stopping,
 }
 
 impl Notifier {
@@ -31,7 +41,7 @@ impl Notifier {
                 })
                 .ok()
         });
-        Notifier { socket: socket.map(Arc::new) }
+        Notifier { socket: socket.map(Arc::new), phase: Arc::new(Mutex::new(Phase::Starting)) }
     }
 
     /// Reports that the start has succeeded.
@@ -41,14 +51,14 @@ impl Notifier {
         }
     }
 
-    /// Sets the line that `systemctl status` shows. Nothing depends on it, so a failure is ignored.
-    pub fn notify_status(&self, status: &str) {
-        let _ = self.send(&format!("STATUS={status}"));
+    /// Sets the line that `systemctl status` shows until the controller reports an election or a leader.
+    pub fn notify_starting(&self, status: &str) {
+        self.send_status(Phase::Starting, &format!("STATUS={status}"));
     }
 
-    /// Reports that the controller stops. systemd also notices the exit, so a failure is ignored.
+    /// Reports that the controller stops.
     pub fn notify_stopping(&self) {
-        let _ = self.send("STOPPING=1\nSTATUS=stopping");
+        self.send_status(Phase::Stopping, "STOPPING=1\nSTATUS=stopping");
     }
 
     /// A handler of events that shows each change of the leader as the status.
@@ -56,8 +66,17 @@ impl Notifier {
         let notifier = self.clone();
         move |event| {
             if let KafkaEvent::Node(change @ NodeEvent::QuorumLeader { .. }) = event {
-                notifier.notify_status(&change.to_string());
+                notifier.send_status(Phase::Running, &format!("STATUS={change}"));
             }
+        }
+    }
+
+    /// Nothing depends on the status, and systemd also notices the exit, so a failure is ignored.
+    fn send_status(&self, phase: Phase, message: &str) {
+        let mut current = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        if phase >= *current {
+            *current = phase;
+            let _ = self.send(message);
         }
     }
 
@@ -86,4 +105,27 @@ fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
         return SocketAddr::from_abstract_name(name);
     }
     SocketAddr::from_pathname(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_status_does_not_replace_that_of_a_later_phase() {
+        let (socket, systemd) = UnixDatagram::pair().unwrap();
+        let phase = Arc::new(Mutex::new(Phase::Starting));
+        let notifier = Notifier { socket: Some(Arc::new(socket)), phase };
+        notifier.send_status(Phase::Running, "STATUS=leader");
+        notifier.notify_starting("empty");
+        notifier.notify_stopping();
+        notifier.send_status(Phase::Running, "STATUS=no leader");
+        notifier.notify_ready();
+
+        let mut buffer = [0; 64];
+        for expected in ["STATUS=leader", "STOPPING=1\nSTATUS=stopping", "READY=1"] {
+            let length = systemd.recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..length], expected.as_bytes());
+        }
+    }
 }

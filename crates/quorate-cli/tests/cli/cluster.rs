@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate::types::{DirectoryId, Endpoint, NodeId};
+use quorate::types::{Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions, RunningNode};
 use quorate_node::io::Address;
-use quorate_runtime::{Clock, os_seeded_rng};
+use quorate_runtime::Clock;
 use serde_json::Value;
 
 use crate::process::{run_quorate, wait_until};
@@ -217,13 +217,7 @@ pub fn start_broker(
     let clock = Clock::new();
     let path = cluster.path().join(format!("broker-{id}"));
     let node = NodeId(id);
-    let directory = FormatOptions {
-        path: path.clone(),
-        cluster_id: CLUSTER_ID.into(),
-        node,
-        directory: DirectoryId(os_seeded_rng().uuid()),
-        initial_voters: None,
-    };
+    let directory = FormatOptions::new(path.clone(), CLUSTER_ID, node);
     directory.format(clock.now().wall).unwrap();
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let endpoint = Endpoint {

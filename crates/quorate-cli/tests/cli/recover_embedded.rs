@@ -275,13 +275,10 @@ fn a_combined_node_is_a_source_and_keeps_its_replicas_as_a_broker() {
     let directory = DirectoryId(Rng::new(1).uuid());
     let voter =
         Voter { directory: Some(directory), endpoints: vec![own], kraft_versions: KRAFT_VERSIONS };
-    let options = FormatOptions {
-        path: controller.metadata_log_dir.clone(),
-        cluster_id: CLUSTER_ID.to_owned(),
-        node: NodeId(1),
-        directory,
-        initial_voters: Some(VoterSet::default().with_voter(NodeId(1), voter)),
-    };
+    let mut options =
+        FormatOptions::new(controller.metadata_log_dir.clone(), CLUSTER_ID, NodeId(1))
+            .with_initial_voters(VoterSet::default().with_voter(NodeId(1), voter));
+    options.directory = directory;
     options.format(WallTime(0)).unwrap();
     let combined =
         program.wait_for(program.worker_spec("data-1").with_controller(controller).start());

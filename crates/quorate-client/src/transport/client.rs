@@ -29,6 +29,7 @@ const CONTROLLER_RETRIES: RetryPolicy = RetryPolicy::new(Duration::MAX, Duration
 
 /// The leader of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionLeader {
     /// The broker's id.
     pub id: NodeId,
@@ -171,6 +172,7 @@ impl Client {
     ///
     /// # Errors
     /// The error of each server, if none has passed.
+    #[doc(hidden)]
     pub async fn find_server<T, E, F>(
         &self,
         check: impl Fn(Arc<Connection>) -> F,

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_protocol::messages::describe_quorum::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::{DescribeQuorumRequest, FetchRequest};
@@ -24,14 +25,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::ClientInner;
-use super::{ClientError, Connection, ConnectionConfig};
+use super::{ClientError, Connection, ConnectionConfig, RetryPolicy};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The time between two requests to the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause before the next search from one server.
+/// The longest pause before the next search from one server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A leader that appends nothing for this time is asked for its voters. It is four times Kafka's default interval.
@@ -130,21 +131,21 @@ async fn search_until_timeout(
     has_leader: Arc<AtomicBool>,
 ) -> Result<ConfirmedLeader, ClientError> {
     let reason = "no majority of the voters confirms a leader".to_owned();
-    let mut last_error = ClientError::NoController { server: server.clone(), reason };
-    let attempts = async {
-        loop {
-            match find_and_confirm(&server, &cluster_id, &config).await {
-                Err(error) if error.is_transient() && !has_leader.load(Ordering::Relaxed) => {
-                    last_error = error
-                }
-                result => return result,
+    let last_error = Mutex::new(ClientError::NoController { server: server.clone(), reason });
+    let attempt = || async {
+        match find_and_confirm(&server, &cluster_id, &config).await {
+            Err(error) if error.is_transient() && !has_leader.load(Ordering::Relaxed) => {
+                *last_error.lock() = error;
+                None
             }
-            sleep(RETRY_INTERVAL).await;
+            result => Some(result),
         }
     };
 
+    // An attempt at a leader without a majority may never end, so the time limit is outside of the policy.
+    let attempts = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL).run(attempt, Option::is_none);
     let result = timeout(config.request_timeout, attempts).await;
-    result.unwrap_or(Err(last_error))
+    result.ok().flatten().unwrap_or_else(|| Err(last_error.into_inner()))
 }
 
 /// Follows the controllers from `server` to the leader.

@@ -25,6 +25,7 @@ pub use self::tcp::connect_tcp;
 
 /// How to connect to servers. By default, connections are neither encrypted nor authenticated.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ConnectionConfig {
     /// `client.id`: the name of this client in the logs and metrics of servers.
     pub client_id: String,

@@ -137,7 +137,8 @@ impl<C: ControllerContext> ContextSuite<C> {
         property: ContextProperty,
     ) -> Result<(), Violation<ContextProperty>> {
         // With such short steps, every fencing and election pauses.
-        let limits = EngineConfig { step_records_max: 2, ..EngineConfig::default() };
+        let mut limits = EngineConfig::default();
+        limits.step_records_max = 2;
 
         let checked = catch_panic(|| {
             let controller = (self.new_controller)();

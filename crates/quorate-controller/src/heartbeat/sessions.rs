@@ -14,6 +14,7 @@ use super::broker_control_state::{
 
 /// The timing of brokers' sessions. The default is Kafka's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BrokerSessionConfig {
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub timeout: Duration,
@@ -31,6 +32,11 @@ impl Default for BrokerSessionConfig {
 }
 
 impl BrokerSessionConfig {
+    /// Sessions that last for `timeout`, of brokers that send heartbeats at this interval.
+    pub const fn new(timeout: Duration, heartbeat_interval: Duration) -> BrokerSessionConfig {
+        BrokerSessionConfig { timeout, heartbeat_interval }
+    }
+
     /// The longest time between two checks for expired sessions.
     pub fn check_interval(&self) -> Duration {
         self.timeout / 8

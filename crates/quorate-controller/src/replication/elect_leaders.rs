@@ -202,6 +202,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 }
 
 /// The response to an election that fails as a whole. Each named partition gets the error.
+#[doc(hidden)]
 pub fn elect_leaders_error_response(
     request: &ElectLeadersRequest,
     error: &ApiError,

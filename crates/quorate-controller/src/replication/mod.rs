@@ -97,6 +97,7 @@ pub use topics::{METADATA_TOPIC, TopicPlan, check_new_topic_name, new_topic_conf
 use crate::context::ControllerContext;
 
 /// The most partitions that one call creates. One batch has no more records.
+#[doc(hidden)]
 pub const NEW_PARTITIONS_MAX: i32 = 10_000;
 
 /// The replication manager of the controller `C`; see the [module](self). It has no state of its
@@ -123,6 +124,7 @@ impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
     /// Sets the numbers for new topics that request −1: `num.partitions` and
     /// `default.replication.factor`.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_topic_defaults(mut self, partitions: i32, replication_factor: i16) -> Self {
         self.default_partitions = partitions;
         self.default_replication_factor = replication_factor;

@@ -114,8 +114,9 @@ fn commands_wait_while_the_log_is_full() {
 
 #[test]
 fn a_full_queue_does_not_affect_other_priorities() {
-    let mut node =
-        TestNode::with_config(EngineConfig { queue_commands_max: 2, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.queue_commands_max = 2;
+    let mut node = TestNode::with_config(config);
     node.submit(look("a"));
     node.submit(look("a"));
     let one_too_many = node.submit(look("a"));
@@ -141,8 +142,9 @@ fn a_command_expires_only_in_the_queue() {
 
 #[test]
 fn no_command_is_handled_while_too_many_responses_are_pending() {
-    let mut node =
-        TestNode::with_config(EngineConfig { pending_responses_max: 2, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.pending_responses_max = 2;
+    let mut node = TestNode::with_config(config);
     for owner in 0..3 {
         node.submit(acquire(&format!("{owner}"), owner));
     }
@@ -191,8 +193,9 @@ fn a_task_waits_while_the_log_is_full() {
 
 #[test]
 fn a_round_with_many_records_leaves_commands_for_the_next() {
-    let mut node =
-        TestNode::with_config(EngineConfig { round_records_max: 10, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.round_records_max = 10;
+    let mut node = TestNode::with_config(config);
     for owner in 1..=3 {
         node.submit(acquire_all(6, owner, true));
     }
@@ -205,8 +208,9 @@ fn a_round_with_many_records_leaves_commands_for_the_next() {
 
 #[test]
 fn the_records_of_dry_runs_end_a_round_too() {
-    let mut node =
-        TestNode::with_config(EngineConfig { round_records_max: 2, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.round_records_max = 2;
+    let mut node = TestNode::with_config(config);
     for owner in 1..=3 {
         node.submit(Command::Probe { name: "a".into(), owner });
     }
@@ -285,7 +289,8 @@ impl CommandHandler for SizedCommands {
 
 #[test]
 fn large_commands_are_spread_over_several_rounds() {
-    let config = EngineConfig { round_bytes_max: 10, ..EngineConfig::default() };
+    let mut config = EngineConfig::default();
+    config.round_bytes_max = 10;
     let mut engine = Engine::new(SizedCommands, Rng::new(1), config);
     let mut log = MemoryLog::new();
     let (epoch, start) = log.become_leader();

@@ -87,13 +87,11 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let config = EngineConfig {
-            batch_records_max: 4,
-            step_records_max: 2,
-            round_commands_max: 5,
-            queue_commands_max: 8,
-            ..EngineConfig::default()
-        };
+        let mut config = EngineConfig::default();
+        config.batch_records_max = 4;
+        config.step_records_max = 2;
+        config.round_commands_max = 5;
+        config.queue_commands_max = 8;
         let node = |seed| Node {
             engine: Engine::new(LeaseService, Rng::new(seed), config.clone()),
             stable_end: Offset::ZERO,

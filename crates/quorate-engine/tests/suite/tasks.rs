@@ -14,8 +14,9 @@ use crate::test_node::{TestNode, acquire, look};
 
 #[test]
 fn heartbeats_go_first_and_no_priority_starves() {
-    let mut node =
-        TestNode::with_config(EngineConfig { round_commands_max: 10, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.round_commands_max = 10;
+    let mut node = TestNode::with_config(config);
     let admin = node.submit_with_priority(Priority::Admin, look("a"));
     let cluster = node.submit_with_priority(Priority::Cluster, look("a"));
     let beats: Vec<CommandId> =
@@ -88,8 +89,9 @@ fn time_until_expiry(node: &mut TestNode) -> Duration {
 
 #[test]
 fn heartbeats_delay_a_task_for_a_bounded_time() {
-    let mut node =
-        TestNode::with_config(EngineConfig { round_commands_max: 4, ..EngineConfig::default() });
+    let mut config = EngineConfig::default();
+    config.round_commands_max = 4;
+    let mut node = TestNode::with_config(config);
     for _ in 0..2 {
         node.submit_with_priority(Priority::Heartbeat, acquire("a", 1));
         while node.engine.deadline() == Some(MonoTime::ZERO) {

@@ -319,7 +319,7 @@ impl ControllerNode {
         self.counts.metadata_errors += 1;
         match error {
             // Continuing would serve wrong metadata.
-            EngineError::Committed { .. } => self.stop_with_fault(NodeFailure::other(error)),
+            EngineError::Committed { .. } => self.stop_with_fault(NodeFailure::CannotApply(error.to_string())),
             EngineError::Command { id, cause, .. } => {
                 let pending = self.pending_commands.get(id);
                 // Only the commands of this node itself have no pending request.
@@ -332,7 +332,7 @@ impl ControllerNode {
             }
             // The next attempt would fail for the same reason, after another election.
             EngineError::Bootstrap { cause, .. } if !matches!(cause, ErrorCause::Panicked(_)) => self
-                .stop_with_fault(NodeFailure::Other(format!(
+                .stop_with_fault(NodeFailure::InvalidConfig(format!(
                     "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
                      that file, or empty the directory and format it again"
                 ))),

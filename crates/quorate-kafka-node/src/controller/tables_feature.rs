@@ -20,7 +20,7 @@ impl ControllerNode {
 
         match (self.published_image.features().has_tables(), self.config().supports_tables()) {
             // As the leader it would refuse all requests to the manager, and run none of its tasks.
-            (true, false) => self.stop_with_fault(NodeFailure::Other(format!(
+            (true, false) => self.stop_with_fault(NodeFailure::InvalidConfig(format!(
                 "this cluster has the tables of a manager (the feature {} is finalized), and this \
                  controller has no manager; start the program that has it",
                 Features::TABLES

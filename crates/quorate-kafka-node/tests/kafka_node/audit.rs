@@ -41,8 +41,8 @@ fn audited_cluster() -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::formatted(3, 2);
     for id in (1..=3).map(controller) {
         cluster.config(id).controller_factory = Box::new(|mut settings| {
-            let super_users = [Principal::anonymous(), Principal::user("admin")].into();
-            settings.authorizer = Some(new!(AuthorizerConfig { super_users }));
+            let super_users = [Principal::anonymous(), Principal::user("admin")];
+            settings.authorizer = Some(AuthorizerConfig::new(super_users));
             settings.delegation_tokens = Some(DelegationTokenConfig::new(SECRET));
             settings.protected_topics = Some(ProtectedTopics::new("vault", |it| it == "vault"));
             settings.plugins = Plugins::default().with_manager(EchoManager);

@@ -26,10 +26,7 @@ const ALTER_CONFIGS: i8 = 11;
 /// Configures an authorizer for the next start of a controller.
 pub fn set_authorizer(cluster: &mut TestCluster, id: NodeId, super_users: &[&str]) {
     let super_users = super_users.iter().map(|user| user.parse().unwrap());
-    let config = AuthorizerConfig {
-        super_users: super_users.collect(),
-        allow_everyone_if_no_acl_found: false,
-    };
+    let config = AuthorizerConfig::new(super_users);
     cluster.config(id).controller_factory = Box::new(move |mut settings| {
         settings.authorizer = Some(config.clone());
         KafkaController::new(settings)

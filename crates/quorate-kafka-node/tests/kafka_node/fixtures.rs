@@ -14,8 +14,8 @@ pub use quorate_sim::kafka::test_cluster::{
     address, broker, controller, format_spec,
 };
 pub use quorate_sim::machine::DIRECTORY as METADATA_LOG_DIR;
+use quorate_storage::format;
 use quorate_storage::vfs::MemVfs;
-use quorate_storage::{FormatSpec, format};
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId, VoterSet};
 
 pub fn endpoint(id: NodeId, listener: &str) -> Endpoint {
@@ -42,7 +42,8 @@ pub fn format_disk_of(
     initial_voters: Option<VoterSet>,
 ) {
     let cluster_id = cluster_id.to_owned();
-    let spec = FormatSpec { cluster_id, ..format_spec(node, directory, initial_voters) };
+    let mut spec = format_spec(node, directory, initial_voters);
+    spec.cluster_id = cluster_id;
     format(disk, Path::new(METADATA_LOG_DIR), &spec).unwrap();
 }
 

@@ -251,8 +251,8 @@ fn acls_for_topics_and_other_operations_grant_nothing() {
 fn allowing_everyone_without_an_acl_grants_nothing() {
     let (mut cluster, id) = cluster_with(vec![acl("User:other", "*", AclOperation::ALL.0, 3)]);
     cluster.config(id).controller_factory = Box::new(|mut settings| {
-        let config =
-            AuthorizerConfig { allow_everyone_if_no_acl_found: true, ..Default::default() };
+        let mut config = AuthorizerConfig::default();
+        config.allow_everyone_if_no_acl_found = true;
         settings.authorizer = Some(config);
         KafkaController::new(settings)
     });

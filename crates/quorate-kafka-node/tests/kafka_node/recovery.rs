@@ -295,12 +295,11 @@ fn after_a_backup_only_restarted_brokers_are_served_also_by_later_leaders() {
 
     // The first snapshot is deleted before the other controllers join.
     cluster.config(controller(1)).log_config.segment_bytes = 256;
-    cluster.config(controller(1)).snapshot_config = SnapshotConfig {
-        max_bytes_between_snapshots: 256,
-        clean_every: Duration::from_secs(1),
-        retention: Retention { bytes: Some(1), age_ms: None },
-        ..SnapshotConfig::default()
-    };
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.max_bytes_between_snapshots = 256;
+    snapshots.clean_every = Duration::from_secs(1);
+    snapshots.retention = Retention::new(Some(1), None);
+    cluster.config(controller(1)).snapshot_config = snapshots;
     let plan = cluster.recover(controller(1), &[backup]);
     cluster.run_for(Duration::from_secs(12));
     assert!(cluster.quorum(controller(1)).unwrap().raft().log_start() > plan.point.start.offset);

@@ -30,17 +30,18 @@ use crate::fixtures::*;
 
 /// Writes a snapshot after every few topics and deletes the log before it soon after.
 fn frequent_snapshots() -> SnapshotConfig {
-    SnapshotConfig {
-        max_bytes_between_snapshots: 4096,
-        clean_every: Duration::from_secs(2),
-        retention: Retention { bytes: Some(1), age_ms: None },
-        ..SnapshotConfig::default()
-    }
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.max_bytes_between_snapshots = 4096;
+    snapshots.clean_every = Duration::from_secs(2);
+    snapshots.retention = Retention::new(Some(1), None);
+    snapshots
 }
 
 /// The same without deleting anything.
 fn snapshots_without_deletion() -> SnapshotConfig {
-    SnapshotConfig { retention: Retention { bytes: None, age_ms: None }, ..frequent_snapshots() }
+    let mut snapshots = frequent_snapshots();
+    snapshots.retention = Retention::new(None, None);
+    snapshots
 }
 
 /// A running cluster whose nodes write snapshots with this configuration.
@@ -189,7 +190,8 @@ fn nodes_restart_from_a_snapshot_after_the_log_before_it_is_deleted() {
 
 #[test]
 fn a_controller_writes_no_snapshot_before_it_has_loaded_the_whole_log() {
-    let never = SnapshotConfig { max_bytes_between_snapshots: 0, ..snapshots_without_deletion() };
+    let mut never = snapshots_without_deletion();
+    never.max_bytes_between_snapshots = 0;
     let mut cluster = start_cluster(1, 1, &never);
     // More than one round applies.
     for request in 0..10 {
@@ -210,8 +212,8 @@ fn a_controller_writes_no_snapshot_before_it_has_loaded_the_whole_log() {
 
 #[test]
 fn bytes_applied_as_leader_count_towards_the_next_snapshot() {
-    let rarely =
-        SnapshotConfig { max_bytes_between_snapshots: 8_000, ..snapshots_without_deletion() };
+    let mut rarely = snapshots_without_deletion();
+    rarely.max_bytes_between_snapshots = 8_000;
     let mut cluster = start_cluster(3, 1, &rarely);
     create_numbered_topics(&mut cluster, 0..20);
     let first = cluster.active_controller().unwrap();
@@ -354,11 +356,9 @@ fn a_broker_that_is_far_behind_replaces_its_log_by_a_snapshot() {
 
 #[test]
 fn snapshots_are_written_by_age_and_never_if_both_triggers_are_off() {
-    let by_age = SnapshotConfig {
-        max_bytes_between_snapshots: 0,
-        max_interval: Duration::from_secs(10),
-        ..snapshots_without_deletion()
-    };
+    let mut by_age = snapshots_without_deletion();
+    by_age.max_bytes_between_snapshots = 0;
+    by_age.max_interval = Duration::from_secs(10);
     let mut cluster = start_cluster(1, 1, &by_age);
     create_numbered_topics(&mut cluster, 0..1);
     let none: Vec<OffsetAndEpoch> = Vec::new();
@@ -371,11 +371,9 @@ fn snapshots_are_written_by_age_and_never_if_both_triggers_are_off() {
         assert_eq!(written_snapshots(&cluster, id).len(), 1, "{id}");
     }
 
-    let never = SnapshotConfig {
-        max_bytes_between_snapshots: 0,
-        max_interval: Duration::ZERO,
-        ..snapshots_without_deletion()
-    };
+    let mut never = snapshots_without_deletion();
+    never.max_bytes_between_snapshots = 0;
+    never.max_interval = Duration::ZERO;
     let mut cluster = start_cluster(1, 1, &never);
     create_numbered_topics(&mut cluster, 0..30);
     cluster.run_for(Duration::from_secs(30));

@@ -30,10 +30,7 @@ pub fn cluster_with_authorizer() -> Cluster {
 pub fn cluster_with_authorizer_at(version: MetadataVersion) -> Cluster {
     Cluster::with_config(|config| {
         config.bootstrap_records = bootstrap_records(version);
-        config.authorizer = Some(AuthorizerConfig {
-            super_users: ["User:ANONYMOUS".parse().unwrap()].into(),
-            allow_everyone_if_no_acl_found: false,
-        });
+        config.authorizer = Some(AuthorizerConfig::new(["User:ANONYMOUS".parse().unwrap()]));
     })
 }
 

@@ -31,7 +31,8 @@ impl SlowQuorum {
     fn from_log(log: &MemoryLog<VersionedRecord>, end: Offset) -> SlowQuorum {
         let mut config = ControllerConfig::new(NodeId(100), CLUSTER_ID);
         config.max_idle_interval = None;
-        let limits = EngineConfig { step_records_max: 2, ..EngineConfig::default() };
+        let mut limits = EngineConfig::default();
+        limits.step_records_max = 2;
         let engine = Engine::new(KafkaController::new(config), Rng::new(1), limits);
         let mut quorum = SlowQuorum { engine, log: log.clone(), last_id: 0 };
 

@@ -208,7 +208,8 @@ fn elections_for_unknown_partitions_are_rejected() {
 
 #[test]
 fn leaders_move_back_to_the_preferred_replicas_in_steps() {
-    let limits = EngineConfig { step_records_max: 2, ..EngineConfig::default() };
+    let mut limits = EngineConfig::default();
+    limits.step_records_max = 2;
     let mut cluster = Cluster::with_engine_limits(limits, |config| {
         config.leader_imbalance_check_interval = Some(Duration::from_secs(5));
     });

@@ -426,7 +426,8 @@ fn a_failing_tick_writes_nothing_backs_off_and_does_not_stop_fencing() {
                 _ => tx.add_partitions("a", 21, &StripedPlacer).map(|()| String::new()),
             }
         });
-        let limits = quorate_engine::EngineConfig { batch_records_max: 20, ..Default::default() };
+        let mut limits = quorate_engine::EngineConfig::default();
+        limits.batch_records_max = 20;
         let mut cluster = Cluster::with_engine_limits(limits, |config| {
             config.plugins = Plugins::default().with_manager(manager);
         });

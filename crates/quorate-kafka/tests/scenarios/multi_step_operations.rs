@@ -16,7 +16,8 @@ use crate::cluster::{Cluster, fixed_uuid, placed_topic};
 
 /// A cluster with this maximum number of records in a step.
 fn cluster_with_step_size(records: usize) -> Cluster {
-    let limits = EngineConfig { step_records_max: records, ..EngineConfig::default() };
+    let mut limits = EngineConfig::default();
+    limits.step_records_max = records;
     Cluster::with_engine_limits(limits, |_| {})
 }
 

@@ -411,7 +411,8 @@ proptest! {
         version in prop_oneof![Just(25), Just(29)],
         events in proptest::collection::vec(any_event(BROKER_COUNT, TOPIC_NAMES.len()), 1..120)
     ) {
-        let limits = EngineConfig { step_records_max: 1, ..EngineConfig::default() };
+        let mut limits = EngineConfig::default();
+        limits.step_records_max = 1;
         run_events(start_brokers_with_two_directories(Cluster::at_metadata_version_with_limits(version, limits), BROKER_COUNT), events, start_event);
     }
 }

@@ -181,10 +181,7 @@ fn a_token_can_have_another_owner() {
 fn a_token_for_another_owner_needs_permission() {
     let mut cluster = Cluster::with_config(|config| {
         config.delegation_tokens = Some(DelegationTokenConfig::new("not a secret"));
-        config.authorizer = Some(AuthorizerConfig {
-            super_users: [Principal::anonymous()].into(),
-            ..Default::default()
-        });
+        config.authorizer = Some(AuthorizerConfig::new([Principal::anonymous()]));
     });
     let by_alice = |cluster: &mut Cluster, owner: Option<&str>| {
         let before =

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 /// A range of addresses, such as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct CidrRange(IpNet);
 
 impl CidrRange {

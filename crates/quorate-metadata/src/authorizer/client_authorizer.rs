@@ -36,11 +36,19 @@ const TOPIC_OPERATIONS: [AclOperation; 8] = [
 
 /// The settings that apply with every [`Authorizer`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct AuthorizerConfig {
     /// `super.users`: the principals that may do everything.
     pub super_users: BTreeSet<Principal>,
     /// `allow.everyone.if.no.acl.found`: whether everyone may access resources that no rule covers.
     pub allow_everyone_if_no_acl_found: bool,
+}
+
+impl AuthorizerConfig {
+    /// These principals may do everything. All others need an ACL.
+    pub fn new(super_users: impl IntoIterator<Item = Principal>) -> AuthorizerConfig {
+        AuthorizerConfig { super_users: super_users.into_iter().collect(), ..Default::default() }
+    }
 }
 
 /// Checks the permissions of one client.
@@ -93,6 +101,7 @@ impl<'a> ClientAuthorizer<'a> {
     }
 
     /// Whether everything is allowed, regardless of any rule.
+    #[doc(hidden)]
     pub fn is_unrestricted(&self) -> bool {
         self.restricted_client.is_none()
     }

@@ -6,10 +6,7 @@
 //! use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
 //! use quorate_metadata::{AclOperation, MetadataImage};
 //!
-//! let config = AuthorizerConfig {
-//!     super_users: [Principal::user("admin")].into(),
-//!     allow_everyone_if_no_acl_found: false,
-//! };
+//! let config = AuthorizerConfig::new([Principal::user("admin")]);
 //! let image = MetadataImage::default();
 //! let may_read = |user| {
 //!     let principal = Principal::user(user);

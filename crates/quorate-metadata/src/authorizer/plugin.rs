@@ -68,6 +68,7 @@ pub enum AuthorizationResult {
 
 /// A user's [`Authorizer`] as a node holds it. Clones share it.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct AuthorizerPlugin {
     authorizer: Arc<dyn Authorizer>,
     panics: Arc<Mutex<Panics>>,

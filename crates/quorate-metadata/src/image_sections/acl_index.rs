@@ -243,6 +243,7 @@ impl Acls {
     }
 
     /// The prefix patterns of a name, from the longest to the shortest.
+    #[doc(hidden)]
     pub fn matching_prefixes<'a>(
         &'a self,
         resource_type: ResourceType,

@@ -259,6 +259,7 @@ impl BrokerRegistration {
     }
 
     /// Whether exactly these directories are cordoned.
+    #[doc(hidden)]
     pub fn has_same_cordoned_dirs(&self, directories: &[Uuid]) -> bool {
         self.cordoned_directories.as_ref() == Some(&sorted_directories(directories))
     }

@@ -71,12 +71,14 @@ impl Features {
 
     /// Sorts supported features in the order of Kafka's nodes, so that responses and registrations
     /// have the same bytes.
+    #[doc(hidden)]
     pub fn sort_supported_like_kafka<T>(features: &mut [T], name: impl Fn(&T) -> &str) {
         let entries = features.len();
         features.sort_by_key(|feature| java_hash_bucket(name(feature), entries));
     }
 
     /// The same for finalized features. `metadata.version` is inserted last.
+    #[doc(hidden)]
     pub fn sort_finalized_like_kafka<T>(features: &mut [T], name: impl Fn(&T) -> &str) {
         let entries = features.len();
         features.sort_by_key(|feature| {

@@ -40,6 +40,7 @@ impl fmt::Display for UnsupportedMetadata {
 /// The unsupported parts of an image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("metadata.version {version} cannot say: {}", join_names(.lost))]
+#[non_exhaustive]
 pub struct UnwritableMetadataError {
     /// The requested version.
     pub version: MetadataVersion,

@@ -181,6 +181,7 @@ impl Topics {
     }
 
     /// Whether every replica of every partition is in its ISR, without iterating over them.
+    #[doc(hidden)]
     pub fn are_all_in_sync(&self) -> bool {
         self.indexes.are_all_in_sync()
     }

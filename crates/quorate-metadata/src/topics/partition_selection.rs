@@ -16,6 +16,7 @@ const MAX_INITIAL_CAPACITY: usize = 256;
 
 /// A selection of partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Selection {
     /// Partitions with a replica on the broker.
     ReplicaOn(NodeId),
@@ -37,10 +38,12 @@ pub enum Selection {
 
 /// The position of a walk. The default is the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[doc(hidden)]
 pub struct SelectionPosition(u32);
 
 /// The partitions of one step of a walk.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct SelectionChunk {
     /// The partitions.
     pub partitions: Vec<(PartitionId, Partition)>,
@@ -61,6 +64,7 @@ impl Topics {
 
     /// Up to `limit` partitions of a selection, starting at that position. There may be fewer
     /// before the end of the walk if many others are between them.
+    #[doc(hidden)]
     pub fn select_chunk(
         &self,
         selection: Selection,

@@ -87,7 +87,7 @@ impl<C: MemberConfig> BootstrapNode<C> {
         let (status, handover) = (discovery.status().clone(), discovery.hand_over(now.mono));
         match config.into_member(&bootstrap, status, handover, now) {
             Ok(member) => *self = BootstrapNode::from_member(member),
-            Err(error) => discovery.stop(Some(NodeFailure::other(error))),
+            Err(error) => discovery.stop(Some(NodeFailure::InvalidConfig(error.to_string()))),
         }
     }
 }

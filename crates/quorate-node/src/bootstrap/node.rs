@@ -278,7 +278,7 @@ impl Node for DiscoveryNode {
             // The bootstrap is the only write before Raft starts.
             NodeInput::Disk(DiskDone::Durable { .. }) => self.discovery.on_saved(),
             NodeInput::Disk(DiskDone::Failed { error, .. }) => {
-                self.stop(Some(NodeFailure::other(error)))
+                self.stop(Some(NodeFailure::Disk(error.to_string())))
             }
             NodeInput::Shutdown => self.stop(None),
             input => self.pool.handle(now.mono, input),

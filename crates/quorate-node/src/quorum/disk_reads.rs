@@ -65,7 +65,7 @@ pub(super) enum PendingRead {
     /// A chunk of the snapshot that this node loads.
     Load { id: OffsetAndEpoch },
     /// The batch that a history check compares with that of the leader.
-    HistoryCheck { id: OutboundId },
+    DivergenceCheck { id: OutboundId },
 }
 
 impl PendingRead {
@@ -77,7 +77,7 @@ impl PendingRead {
             }
             PendingRead::Committed { .. }
             | PendingRead::Load { .. }
-            | PendingRead::HistoryCheck { .. } => None,
+            | PendingRead::DivergenceCheck { .. } => None,
         }
     }
 }

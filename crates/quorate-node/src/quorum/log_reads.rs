@@ -64,7 +64,7 @@ impl Quorum {
             Ok(batches) => batches,
             // The disk has lost written batches, so this node must stop.
             Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
+                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())));
                 return;
             }
         };
@@ -83,7 +83,7 @@ impl Quorum {
                 self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
                 self.events.push_back(QuorumEvent::ReadReady);
             }
-            Some(PendingRead::HistoryCheck { id }) => {
+            Some(PendingRead::DivergenceCheck { id }) => {
                 self.on_own_batch_read(now, id, batches.first().map(|batch| &batch.bytes));
             }
             Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
@@ -100,7 +100,7 @@ impl Quorum {
                 !leads || response.leadership.epoch < self.raft.epoch()
             }
             // A check that is not current any more does not keep the log from being truncated.
-            PendingRead::HistoryCheck { id } => !self.is_check_running_and_current(*id),
+            PendingRead::DivergenceCheck { id } => !self.is_check_running_and_current(*id),
             PendingRead::Snapshot { .. }
             | PendingRead::Committed { .. }
             | PendingRead::Load { .. } => false,

@@ -7,14 +7,14 @@
 //! - Large responses to observers take turns, so that they need little memory (`response_budget.rs`).
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
-//! - No fetch is sent to a leader before its log is known not to have diverged (`history_check.rs`).
+//! - No fetch is sent to a leader before its log is known not to have diverged (`divergence_check.rs`).
 //! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
 
 mod conversions;
 mod disk_reads;
 mod disk_replacement;
-mod history_check;
-mod history_conflict;
+mod divergence;
+mod divergence_check;
 mod log_reads;
 mod metrics;
 mod outbound_requests;
@@ -46,8 +46,8 @@ use quorate_types::{
 
 use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 pub use self::disk_replacement::read_disk_replacement;
-use self::history_check::HistoryChecks;
-pub use self::history_conflict::HistoryConflict;
+pub use self::divergence::Divergence;
+use self::divergence_check::DivergenceChecks;
 use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
 use self::readiness::{CatchUp, LeaderResponse};
@@ -148,7 +148,7 @@ pub struct Quorum {
     pool: ConnectionPool,
     batch_cache: BatchCache,
     epoch_history: EpochHistory,
-    history_checks: HistoryChecks,
+    divergence_checks: DivergenceChecks,
     recovery_checks: RecoveryChecks,
     outbound_requests: BTreeMap<OutboundId, outbound_requests::OutboundRequest>,
     /// The ids of nodes by their addresses.
@@ -204,7 +204,7 @@ impl Quorum {
             pool: ConnectionPool::new(client_id, config.raft.retry_backoff, conn_ids),
             batch_cache: BatchCache::new(end, config.batch_cache_bytes),
             epoch_history,
-            history_checks: HistoryChecks::default(),
+            divergence_checks: DivergenceChecks::default(),
             recovery_checks: RecoveryChecks::default(),
             counts: QuorumCounts::new(raft.role(), now.mono),
             raft,
@@ -257,7 +257,7 @@ impl Quorum {
         let deadlines = [
             self.raft.deadline(),
             self.pool.deadline(),
-            self.history_checks.deadline(),
+            self.divergence_checks.deadline(),
             self.response_budget.deadline(),
             Some(self.snapshot_scheduler.deadline()),
         ];
@@ -391,7 +391,7 @@ impl Quorum {
                 self.batch_cache.evict_durable_batches(self.raft.durable_end());
             }
             DiskDone::Failed { seq, error } => {
-                self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error)));
+                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())));
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
 
@@ -477,7 +477,7 @@ impl Quorum {
                 }
                 Raft::Leader { epoch, leader, epoch_start } => {
                     if epoch_start.is_some() {
-                        self.history_checks.forget_verified_leader();
+                        self.divergence_checks.forget_verified_leader();
                         self.on_leader_contact();
                     }
                     self.end_waiting_responses(now.mono);
@@ -495,7 +495,8 @@ impl Quorum {
                 // `on_disk_done` has reported the error.
                 Raft::Fatal { reason: FatalError::Disk { .. } } => {}
                 Raft::Fatal { reason } => {
-                    self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(reason)));
+                    self.events
+                        .push_back(QuorumEvent::Fatal(NodeFailure::Other(reason.to_string())));
                 }
                 Raft::Stopped => self.events.push_back(QuorumEvent::Stopped),
             }

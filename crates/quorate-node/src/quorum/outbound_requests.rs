@@ -11,7 +11,7 @@ use quorate_raft::{Destination, OutboundId, RaftBatch, RaftInput, RpcError};
 use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, VersionRange};
 
 use super::conversions::{pick_endpoint, port_from_wire, single_item};
-use super::history_check::HistoryChecks;
+use super::divergence_check::DivergenceChecks;
 use super::recovered_log::PeerLog;
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::OutboundError;
@@ -82,7 +82,7 @@ impl Quorum {
     /// Sends a request at once.
     pub(super) fn send_to_peer(&mut self, now: Now, request: PeerRequest) {
         let PeerRequest { id, to, body, timeout } = request;
-        let is_check = HistoryChecks::is_check_request(id);
+        let is_check = DivergenceChecks::is_check_request(id);
         let mut message = self.request_to_wire(&body);
 
         // A check looks at one batch only, and a response has at least one.

@@ -386,7 +386,7 @@ impl Quorum {
 
     /// Sends a fetch that the peer rejects at once, with the start of its log.
     fn send_log_probe(&mut self, now: Now, peer: &Address) -> OutboundId {
-        let id = self.history_checks.next_id();
+        let id = self.divergence_checks.next_id();
         let body = rpc::Request::Fetch(rpc::FetchRequest {
             replica: None,
             epoch: Epoch(0),

@@ -159,7 +159,9 @@ impl Quorum {
                 loading.chunk = Some(chunk);
                 self.events.push_back(QuorumEvent::ReadReady);
             }
-            Err(error) => self.events.push_back(QuorumEvent::Fatal(NodeFailure::other(error))),
+            Err(error) => {
+                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())))
+            }
         }
     }
 

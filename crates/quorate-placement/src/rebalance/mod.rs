@@ -70,6 +70,7 @@ pub enum Goal {
 
 /// How a cluster is balanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub struct RebalanceOptions<'a> {
     /// What brokers have equal amounts of.
     pub measure: Measure,

@@ -125,8 +125,8 @@ pub fn decode_control_record(key: &Bytes, value: &Bytes) -> Result<ControlRecord
         }
         SNAPSHOT_HEADER => {
             let body = SnapshotHeaderRecord::decode(VERSION, &mut reader)?;
-            let epochs = SnapshotEpochs::find_in(&body.unknown_tags).unwrap_or_default();
-            let recoveries = SnapshotRecoveries::find_in(&body.unknown_tags).unwrap_or_default();
+            let epochs: SnapshotEpochs = header_extension(&body, &reader)?;
+            let recoveries: SnapshotRecoveries = header_extension(&body, &reader)?;
             ControlRecord::SnapshotHeader {
                 last_contained_log_timestamp: WallTime(body.last_contained_log_timestamp),
                 epochs: epochs.epochs.into_iter().map(Into::into).collect(),
@@ -207,6 +207,23 @@ impl From<VoterEndpoint> for Endpoint {
     }
 }
 
+/// One of our fields in the header of a snapshot. It is empty if Kafka has written the snapshot.
+fn header_extension<E: Extension + Default>(
+    header: &SnapshotHeaderRecord,
+    reader: &Reader<'_>,
+) -> Result<E, DecodeError> {
+    if !header.unknown_tags.as_slice().iter().any(|field| field.tag == E::TAG) {
+        return Ok(E::default());
+    }
+
+    // A node that skipped the field would forget its recoveries, and miss diverged logs.
+    E::find_in(&header.unknown_tags).ok_or_else(|| {
+        reader.error(DecodeErrorKind::Invalid {
+            reason: "the epochs or the recoveries in the header of a snapshot cannot be decoded",
+        })
+    })
+}
+
 fn decode_voter_set(body: VotersRecord, reader: &Reader<'_>) -> Result<VoterSet, DecodeError> {
     let invalid = |reason| reader.error(DecodeErrorKind::Invalid { reason });
     let mut voters = VoterSet::default();
@@ -236,6 +253,7 @@ mod tests {
     use quorate_types::{Epoch, EpochStart, Offset, OffsetAndEpoch, RecoveryPoint};
 
     use super::*;
+    use crate::codec::RawTaggedField;
 
     fn two_voters() -> VoterSet {
         let endpoint =
@@ -303,5 +321,18 @@ mod tests {
             decode_control_record(&key, &Bytes::new()).unwrap_err().kind(),
             DecodeErrorKind::UnknownControlType { kind: 9 }
         );
+    }
+
+    #[test]
+    fn a_snapshot_header_with_an_undecodable_field_of_ours_is_invalid() {
+        let key = Bytes::from([0, SNAPSHOT_HEADER].map(i16::to_be_bytes).concat());
+        for (tag, is_valid) in
+            [(SnapshotEpochs::TAG, false), (SnapshotRecoveries::TAG, false), (7, true)]
+        {
+            let mut header = SnapshotHeaderRecord::default();
+            header.unknown_tags.insert(RawTaggedField { tag, data: Bytes::from_static(&[9]) });
+            let value = header.to_bytes(VERSION).unwrap();
+            assert_eq!(decode_control_record(&key, &value).is_ok(), is_valid, "{tag}");
+        }
     }
 }

@@ -128,12 +128,10 @@ impl Cluster {
     /// Adds a node with an empty disk, and does not start it.
     pub fn add(&mut self, id: i32, controller: bool) {
         let ids: Vec<i32> = self.bootstrap_servers.iter().map(|id| id.0).collect();
-        let config = Config {
-            is_controller: controller,
-            endpoints: if controller { vec![endpoint(id)] } else { vec![] },
-            bootstrap_server_count: ids.len(),
-            ..Config::new(replica_key(id))
-        };
+        let mut config = Config::new(replica_key(id));
+        config.is_controller = controller;
+        config.endpoints = if controller { vec![endpoint(id)] } else { vec![] };
+        config.bootstrap_server_count = ids.len();
         let dynamic = self.nodes.values().any(|node| node.static_voters.is_none());
         let fallback = (!dynamic).then(|| voters(&ids, false));
         self.nodes.insert(NodeId(id), Node::new(config, fallback, Files::default()));

@@ -19,7 +19,8 @@ fn records(base: i64, count: i64, epoch: i32) -> rpc::FetchResult<Vec<Batch>> {
 }
 
 fn broker() -> TestNode {
-    let config = Config { is_controller: false, ..Config::new(replica_key(9)) };
+    let mut config = Config::new(replica_key(9));
+    config.is_controller = false;
     TestNode::with_state(config, empty_disk(three_voters()))
 }
 

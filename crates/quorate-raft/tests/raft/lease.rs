@@ -123,7 +123,8 @@ fn the_lease_ends_at_once_when_the_leader_fails() {
 
 #[test]
 fn a_short_election_timeout_shortens_the_maximum_wait_of_fetches() {
-    let config = quorate_raft::Config { election_timeout: ms(200), ..config() };
+    let mut config = config();
+    config.election_timeout = ms(200);
     let mut node = TestNode::with_state(config, empty_disk(three_voters()));
     node.announce_leader(1, 2);
     assert_eq!(node.take_fetch().1.max_wait_ms, 100);
@@ -131,7 +132,8 @@ fn a_short_election_timeout_shortens_the_maximum_wait_of_fetches() {
 
 #[test]
 fn a_fetch_from_the_leader_through_a_bootstrap_server_ends_the_backoff_of_the_leader() {
-    let config = quorate_raft::Config { bootstrap_server_count: 3, ..config() };
+    let mut config = config();
+    config.bootstrap_server_count = 3;
     let mut node = TestNode::with_state(config, empty_disk(three_voters()));
     let destination = |node: &TestNode| {
         node.outputs.iter().find_map(|output| match output {

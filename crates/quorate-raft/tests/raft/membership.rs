@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_raft::{Config, Role, rpc};
+use quorate_raft::{Role, rpc};
 use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey};
 
 use crate::cluster::{Cluster, NetworkConditions};
@@ -81,7 +81,8 @@ fn a_voter_that_missed_its_removal_becomes_an_observer() {
 
 #[test]
 fn a_new_voter_votes_before_it_has_seen_its_promotion() {
-    let config = Config { local: replica_key(9), ..config() };
+    let mut config = config();
+    config.local = replica_key(9);
     let mut node = TestNode::with_state(config, empty_disk(voters(&[1, 2, 3], false)));
     let mut vote = rpc::VoteRequest {
         voter: Some(replica_key(9)),

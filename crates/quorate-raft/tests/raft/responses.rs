@@ -103,7 +103,8 @@ fn only_an_observer_that_has_waited_fetches_again_at_once_if_the_leader_withhold
     for (id, wait, is_at_once) in
         [(9, max_wait, true), (9, Duration::ZERO, false), (1, max_wait, false)]
     {
-        let config = Config { is_controller: id == 1, ..Config::new(replica_key(id)) };
+        let mut config = Config::new(replica_key(id));
+        config.is_controller = id == 1;
         let mut node = TestNode::with_state(config, empty_disk(three_voters()));
         node.advance_time(Duration::ZERO);
         let (call, _) = node.take_fetch();

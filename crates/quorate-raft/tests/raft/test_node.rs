@@ -26,7 +26,9 @@ pub struct TestNode {
 
 /// Node 1 of three static voters.
 pub fn config() -> Config {
-    Config { endpoints: vec![endpoint(1)], ..Config::new(replica_key(1)) }
+    let mut raft = Config::new(replica_key(1));
+    raft.endpoints = vec![endpoint(1)];
+    raft
 }
 
 pub fn three_voters() -> VoterSet {

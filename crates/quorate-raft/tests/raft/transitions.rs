@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_raft::{Config, ElectionState, Role, RpcError, rpc};
+use quorate_raft::{ElectionState, Role, RpcError, rpc};
 use quorate_types::{Epoch, ErrorCode, NodeId, OffsetAndEpoch};
 
 use crate::node::{DiskOp, Input, replica_key};
@@ -25,7 +25,8 @@ fn transition_table() -> Vec<(String, String, String)> {
 }
 
 fn observer() -> TestNode {
-    let config = Config { local: replica_key(9), ..config() };
+    let mut config = config();
+    config.local = replica_key(9);
     TestNode::with_state(config, empty_disk(three_voters()))
 }
 

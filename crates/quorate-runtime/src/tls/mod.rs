@@ -119,6 +119,7 @@ pub enum ClientAuth {
 
 /// The protocols and cipher suites that may be used.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct TlsOptions {
     /// `ssl.enabled.protocols`: names such as `TLSv1.3`; empty means all that are supported.
     pub protocols: Vec<String>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
 use quorate_protocol::messages::{ApiKey, ApiRequest, Request, RequestHeader, Response};
-use quorate_sim::violation::CheckResult;
+use quorate_sim::CheckResult;
 use quorate_types::{MonoTime, NodeId};
 
 use super::linearizability::response_json;
@@ -51,7 +51,7 @@ pub(super) enum Outcome<State> {
 impl<State> Operation<State> {
     /// The request of an operation that is not a read.
     pub(super) fn decode_request<S: StateMachine>(&self) -> S::Request {
-        S::decode(&self.encoded_request).expect("a replica has decoded it")
+        S::decode(&self.encoded_request).expect("a node has decoded it")
     }
 }
 
@@ -165,7 +165,7 @@ impl<S: StateMachine> World<'_, S> {
         let timeout = ClientEvent::Timeout { operation: index, attempt };
         self.schedule(ATTEMPT_TIMEOUT, timeout);
         if is_first {
-            self.note(|| format!("{text} is sent to replica {id}"));
+            self.note(|| format!("{text} is sent to node {id}"));
         }
 
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
@@ -208,7 +208,7 @@ impl<S: StateMachine> World<'_, S> {
 
         let response = Response::from_frame(ApiKey::Envelope, 0, 0, frame);
         let Ok(Response::Envelope(response)) = response else {
-            return Err("a replica sent an invalid response".to_owned());
+            return Err("a node sent an invalid response".to_owned());
         };
 
         let response = operation.attempts.on_response(pending.attempt, response);

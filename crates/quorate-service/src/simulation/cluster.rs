@@ -13,21 +13,21 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::startup;
+use quorate_sim::CheckResult;
 use quorate_sim::cluster::{Process, SimulatedCluster};
 use quorate_sim::machine::DIRECTORY;
 use quorate_sim::simulation::Simulation;
-use quorate_sim::violation::CheckResult;
 use quorate_storage::RecoveredState;
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng};
 use tokio::sync::watch;
 
 use super::NewService;
-use crate::directory::{new_cluster_id, replica_directory};
+use crate::directory::{new_cluster_id, node_directory};
+use crate::member::{NodeConfig, ServiceMember};
 use crate::peers::Peers;
-use crate::replica_node::{ReplicaNode, ReplicaParts};
-use crate::running_replica::{NodeConfig, RunningReplica};
 use crate::service::{CommittedState, event_text};
+use crate::service_node::{ServiceNode, ServiceParts};
 use crate::spec::quorum_config;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{HandlerCall, StateMachine};
@@ -90,14 +90,14 @@ impl<'a, S: StateMachine> ServiceCluster<'a, S> {
     }
 }
 
-impl<S: StateMachine> Process for RunningReplica<S> {
+impl<S: StateMachine> Process for ServiceMember<S> {
     fn quorum(&self) -> Option<&Quorum> {
-        Some(RunningReplica::quorum(self))
+        Some(ServiceMember::quorum(self))
     }
 }
 
 impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
-    type Process = ReplicaNode<S>;
+    type Process = ServiceNode<S>;
 
     fn fetch_timeout(&self) -> Duration {
         quorate_raft::Config::new(ReplicaKey::new(NodeId(1), None)).fetch_timeout
@@ -109,11 +109,11 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         disk: Option<(&MemVfs, &RecoveredState)>,
         rng: &mut Rng,
         now: Now,
-    ) -> Result<ReplicaNode<S>, Box<dyn Error>> {
-        let (vfs, recovered) = disk.ok_or("a replica has a disk")?;
-        let address = self.peers.replica(id)?;
+    ) -> Result<ServiceNode<S>, Box<dyn Error>> {
+        let (vfs, recovered) = disk.ok_or("a node has a disk")?;
+        let address = self.peers.address_of(id)?;
         let (vfs, mode) = (Arc::new(vfs.clone()), StartMode::BootstrapOrJoin);
-        let directory = replica_directory::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, mode)?;
+        let directory = node_directory::<S>(vfs, Path::new(DIRECTORY), id, &self.peers, mode)?;
         let status = directory.read_status(recovered)?;
         let state = startup::initial_raft_state(recovered, None, true)?;
 
@@ -137,12 +137,12 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         let is_new = status.bootstrap().is_none();
         let cluster_id = is_new.then(|| new_cluster_id::<S>(&mut config.rng, &status));
         let discovery = Discovery::new(status, cluster_id, now.mono);
-        Ok(ReplicaParts { config, state, can_be_joined: true }.into_node(discovery, now)?)
+        Ok(ServiceParts { config, state, can_be_joined: true }.into_node(discovery, now)?)
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: NodeEvent) -> CheckResult {
         let now = simulation.now;
-        simulation.cluster.note(now, || format!("replica {id}: {}", event_text(&event)));
+        simulation.cluster.note(now, || format!("node {id}: {}", event_text(&event)));
         simulation.check_node_event(id, &event)
     }
 

@@ -83,6 +83,7 @@ pub struct Step<'a, S: StateMachine> {
 
 /// What the runs without a failure have covered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub struct Summary {
     /// The number of runs.
     pub runs: usize,
@@ -94,6 +95,7 @@ pub struct Summary {
 
 /// A run in which a property did not hold. The output of `Debug` is made for people, because `unwrap` prints
 /// it.
+#[non_exhaustive]
 pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
@@ -126,7 +128,7 @@ impl std::error::Error for Failure {}
 struct Fault {
     kind: FaultKind,
     /// The node, from 1 to 3.
-    replica: i32,
+    node: i32,
     duration: Duration,
 }
 
@@ -164,7 +166,7 @@ impl Fault {
         ];
         Fault {
             kind: kinds[rng.index(kinds.len())],
-            replica: 1 + rng.index(3) as i32,
+            node: 1 + rng.index(3) as i32,
             duration: rng.duration(Duration::from_millis(10), Duration::from_secs(5)),
         }
     }
@@ -306,6 +308,6 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
         state_checks::check_steps(world, &model, &self.invariants)?;
         completed.map_err(at_end)?;
         linearizability::check_operations(world, &model)?;
-        state_checks::check_replicas(world, &model).map_err(at_end)
+        state_checks::check_nodes(world, &model).map_err(at_end)
     }
 }

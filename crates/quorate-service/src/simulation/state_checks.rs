@@ -17,7 +17,7 @@ use crate::state_machine::{HandlerCall, StateMachine};
 const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// At the end of a run a node may miss what was handled within this time, because ticks never end.
-const REPLICA_LAG_MAX: Duration = Duration::from_secs(3);
+const NODE_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Checks the snapshot and the invariants after each committed change and each tick, in the order of the log.
 pub(super) fn check_steps<S: StateMachine<State: PartialEq + Debug>>(
@@ -76,22 +76,20 @@ fn run_check(check: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<(), B
 }
 
 /// Checks that every node has caught up, and has the state of the log.
-pub(super) fn check_replicas<S: StateMachine<State: PartialEq + Debug>>(
+pub(super) fn check_nodes<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
 ) -> Result<(), String> {
-    let is_due = |call: &&HandlerCall| call.at + REPLICA_LAG_MAX <= world.simulation.now;
+    let is_due = |call: &&HandlerCall| call.at + NODE_LAG_MAX <= world.simulation.now;
     let due_end = model.committed_calls.iter().filter(is_due).map(|call| call.end).max();
     for (id, committed) in &world.simulation.cluster.committed_states {
         let (state, end) = committed.borrow().state_and_offset();
         if Some(end) < due_end {
-            return Err(format!(
-                "replica {id} stays at offset {end}, although all faults have ended"
-            ));
+            return Err(format!("node {id} stays at offset {end}, although all faults have ended"));
         }
         let expected = model.state(end);
         if state != expected {
-            return Err(format!("replica {id} has {state:?}, but the log leads to {expected:?}"));
+            return Err(format!("node {id} has {state:?}, but the log leads to {expected:?}"));
         }
     }
     Ok(())

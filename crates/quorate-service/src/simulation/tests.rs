@@ -290,7 +290,7 @@ fn a_follower_forwards_8_mib_at_a_time_and_drops_the_requests_of_closed_connecti
 }
 
 #[test]
-fn every_replica_refuses_a_request_above_the_limit_without_decoding_it() {
+fn every_node_refuses_a_request_above_the_limit_without_decoding_it() {
     with_cluster(|mut cluster| {
         for id in 1..=3 {
             cluster.send(NodeId(id), Work::Append(1), 8 * MIB);

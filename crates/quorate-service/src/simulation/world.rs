@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_node::io::ConnId;
 use quorate_runtime::empty_cluster_id;
+use quorate_sim::InvariantViolation;
 use quorate_sim::cluster::Process;
 use quorate_sim::cpu_costs::CpuCosts;
 use quorate_sim::disk::DiskHealth;
@@ -13,7 +14,6 @@ use quorate_sim::faults::CrashKind;
 use quorate_sim::history::RunHistory;
 use quorate_sim::machine::{DIRECTORY, MachineRole, host_name};
 use quorate_sim::simulation::{Simulation, Timing};
-use quorate_sim::violation::InvariantViolation;
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng, WallTime};
@@ -24,7 +24,7 @@ use super::{Fault, FaultKind, NewRequest, NewService, Summary};
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
 
-const REPLICA_IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const NODE_IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const CLIENT_COUNT: usize = 3;
 /// The number of requests and reads of each client.
 pub(super) const OPERATIONS_PER_CLIENT: usize = 12;
@@ -61,13 +61,13 @@ impl<'a, S: StateMachine> World<'a, S> {
         seed: u64,
         is_traced: bool,
     ) -> World<'a, S> {
-        let entries = REPLICA_IDS.map(|id| format!("{id}@{}:7101", host_name(id)));
+        let entries = NODE_IDS.map(|id| format!("{id}@{}:7101", host_name(id)));
         let peers: Peers = entries.join(",").parse().expect("valid peers");
-        let replicas = ServiceCluster::new(new_service, peers, is_traced);
+        let nodes = ServiceCluster::new(new_service, peers, is_traced);
         let history = RunHistory::new(false);
         World {
             new_request,
-            simulation: Simulation::new(replicas, TIMING, Rng::new(seed), history),
+            simulation: Simulation::new(nodes, TIMING, Rng::new(seed), history),
             client_events: BTreeMap::new(),
             operations: Vec::new(),
             pending_attempts: BTreeMap::new(),
@@ -102,14 +102,14 @@ impl<'a, S: StateMachine> World<'a, S> {
             self.run_for(PAUSE_MAX)?;
         }
         if self.is_done() && !self.are_all_voters() {
-            return Err("a replica has not become a voter after the faults".to_owned());
+            return Err("a node has not become a voter after the faults".to_owned());
         }
         // The followers learn of the last commits.
         self.run_for(Duration::from_secs(5))
     }
 
     pub(super) fn start(&mut self) -> Result<(), InvariantViolation> {
-        for id in REPLICA_IDS {
+        for id in NODE_IDS {
             let spec = self.new_empty_directory(id);
             self.simulation.add_replica(MachineRole::Controller, &spec)?;
         }
@@ -165,15 +165,15 @@ impl<'a, S: StateMachine> World<'a, S> {
     }
 
     fn inject_fault(&mut self, fault: Fault) -> Result<(), InvariantViolation> {
-        let id = NodeId(fault.replica);
-        self.note(|| format!("fault: {:?} at replica {id}", fault.kind));
+        let id = NodeId(fault.node);
+        self.note(|| format!("fault: {:?} at node {id}", fault.kind));
         let simulation = &mut self.simulation;
         match fault.kind {
             FaultKind::Kill => simulation.crash(id, CrashKind::Killed),
             FaultKind::PowerFailure => simulation.crash(id, CrashKind::PowerLoss),
             FaultKind::Isolate => simulation.isolate(id),
             FaultKind::BlockSending => {
-                let others = REPLICA_IDS.into_iter().filter(|other| *other != id);
+                let others = NODE_IDS.into_iter().filter(|other| *other != id);
                 others.for_each(|other| simulation.net.block(id, other));
             }
             FaultKind::SlowNetwork => simulation.net.set_latency_factor(10),
@@ -189,7 +189,7 @@ impl<'a, S: StateMachine> World<'a, S> {
 
     fn end_fault(&mut self, fault: Fault) -> Result<(), InvariantViolation> {
         self.note(|| format!("the fault ends: {:?}", fault.kind));
-        let id = NodeId(fault.replica);
+        let id = NodeId(fault.node);
         let simulation = &mut self.simulation;
         match fault.kind {
             FaultKind::Kill | FaultKind::PowerFailure | FaultKind::EmptiedDisk => {
@@ -227,13 +227,5 @@ impl<'a, S: StateMachine> World<'a, S> {
 
 /// How an empty directory is formatted.
 fn empty_format<S: StateMachine>(id: NodeId, rng: &mut Rng, at: WallTime) -> FormatSpec {
-    FormatSpec {
-        cluster_id: empty_cluster_id(S::name()),
-        node: id,
-        directory: DirectoryId(rng.uuid()),
-        features: Vec::new(),
-        records: Vec::new(),
-        initial_voters: None,
-        at,
-    }
+    FormatSpec::new(empty_cluster_id(S::name()), id, DirectoryId(rng.uuid()), at)
 }

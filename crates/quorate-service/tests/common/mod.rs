@@ -74,7 +74,7 @@ pub fn peers(ids: impl IntoIterator<Item = i32>) -> Peers {
 }
 
 /// Starts a node. A single one without a directory bootstraps the service.
-pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Service<Words> {
+pub async fn start_node(directory: &TempDir, id: i32, peers: &Peers) -> Service<Words> {
     let directory = directory.path().join(id.to_string());
     let is_standalone = !directory.exists() && !peers.to_string().contains(',');
     let mode = if is_standalone { StartMode::Standalone } else { StartMode::BootstrapOrJoin };
@@ -85,11 +85,11 @@ pub async fn start_replica(directory: &TempDir, id: i32, peers: &Peers) -> Servi
 /// Bootstraps a service whose only node has the id 1, and stops it.
 pub async fn bootstrap_alone<S: StateMachine>(state_machine: S, peers: &Peers, directory: &Path) {
     let spec = ServiceSpec::new(state_machine, NodeId(1), directory, peers);
-    let replica = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
-    replica.shutdown().await.unwrap();
+    let node = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
+    node.shutdown().await.unwrap();
 }
 
-pub async fn read_words(replica: &Service<Words>) -> Vec<String> {
-    let (words, _) = replica.read().await.unwrap();
+pub async fn read_words(node: &Service<Words>) -> Vec<String> {
+    let (words, _) = node.read().await.unwrap();
     words.values().cloned().collect()
 }

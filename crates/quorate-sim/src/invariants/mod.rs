@@ -3,7 +3,7 @@
 //! They check the outputs of the nodes: disk jobs and frames. Of the nodes' own state they use only the
 //! role and the high watermark.
 //!
-//! After a mistake that [exceeds Raft](Invariants::exceed_raft) only those of `one_history.rs` hold.
+//! After an operator error that [exceeds Raft](Invariants::exceed_raft) only those of `unmixed_logs.rs` hold.
 //! After a [recovery](Invariants::on_recovery) all of them hold again, for the nodes with the recovered log.
 
 mod committed_log;
@@ -11,10 +11,10 @@ mod epoch_growth;
 mod high_watermark;
 mod majority_contact;
 mod node_logs;
-mod one_history;
 mod one_leader;
 mod one_vote_per_epoch;
 mod sent_votes;
+mod unmixed_logs;
 mod voter_changes;
 
 use std::collections::BTreeMap;
@@ -31,10 +31,10 @@ use self::epoch_growth::EpochGrowth;
 use self::high_watermark::HighWatermarks;
 use self::majority_contact::MajorityContact;
 use self::node_logs::NodeLogs;
-use self::one_history::OneHistory;
 use self::one_leader::OneLeader;
 use self::one_vote_per_epoch::OneVote;
 use self::sent_votes::SentVotes;
+use self::unmixed_logs::UnmixedLogs;
 use self::voter_changes::VoterChanges;
 use crate::machine::StateOnDisk;
 use crate::net::ConnectionId;
@@ -57,7 +57,7 @@ pub struct Invariants {
     committed: CommittedLog,
     watermarks: HighWatermarks,
     /// `None` if all invariants are disabled.
-    one_history: Option<OneHistory>,
+    unmixed_logs: Option<UnmixedLogs>,
     is_raft_exceeded: bool,
     fetch_timeout: Duration,
 }
@@ -77,7 +77,7 @@ impl Invariants {
             sent_votes: SentVotes::default(),
             committed: CommittedLog::default(),
             watermarks: HighWatermarks::default(),
-            one_history: Some(OneHistory::default()),
+            unmixed_logs: Some(UnmixedLogs::default()),
             is_raft_exceeded: false,
             fetch_timeout,
         }
@@ -110,7 +110,7 @@ impl Invariants {
     /// Checks nothing from now on, for nodes whose logs come from elsewhere.
     pub fn disable(&mut self) {
         self.exceed_raft();
-        self.one_history = None;
+        self.unmixed_logs = None;
     }
 
     /// Whether [`exceed_raft`](Self::exceed_raft) or [`disable`](Self::disable) was called.
@@ -127,7 +127,7 @@ impl Invariants {
 
     /// Whether the log of `leader` has all records that `follower` knows to be committed.
     pub fn has_committed_records_of(&self, leader: NodeId, follower: NodeId) -> bool {
-        self.one_history.as_ref().is_none_or(|it| it.has_committed_records_of(leader, follower))
+        self.unmixed_logs.as_ref().is_none_or(|it| it.has_committed_records_of(leader, follower))
     }
 
     /// A node started and found that log on its disk.
@@ -136,8 +136,8 @@ impl Invariants {
         {
             return Ok(());
         }
-        if let Some(one_history) = &mut self.one_history {
-            one_history.on_start(id, found)?;
+        if let Some(unmixed_logs) = &mut self.unmixed_logs {
+            unmixed_logs.on_start(id, found)?;
         }
         if self.is_raft_exceeded {
             return Ok(());
@@ -154,8 +154,8 @@ impl Invariants {
         if self.lacks_recovered_log(id) {
             return Ok(());
         }
-        if let Some(one_history) = &mut self.one_history {
-            one_history.on_disk_job(id, job)?;
+        if let Some(unmixed_logs) = &mut self.unmixed_logs {
+            unmixed_logs.on_disk_job(id, job)?;
         }
         if self.is_raft_exceeded {
             return Ok(());
@@ -183,8 +183,8 @@ impl Invariants {
                 _ => return Ok(()),
             }
         }
-        if let Some(one_history) = &mut self.one_history {
-            one_history.on_disk_done(id, done)?;
+        if let Some(unmixed_logs) = &mut self.unmixed_logs {
+            unmixed_logs.on_disk_done(id, done)?;
         }
         if self.is_raft_exceeded {
             return Ok(());
@@ -242,8 +242,8 @@ impl Invariants {
         }
 
         let raft = quorum.raft();
-        if let Some(one_history) = &mut self.one_history {
-            one_history.on_commit_known(id, raft.high_watermark().unwrap_or_default());
+        if let Some(unmixed_logs) = &mut self.unmixed_logs {
+            unmixed_logs.on_commit_known(id, raft.high_watermark().unwrap_or_default());
         }
         if self.is_raft_exceeded {
             return Ok(());

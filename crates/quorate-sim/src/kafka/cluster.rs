@@ -21,8 +21,8 @@ use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSe
 
 use super::client::{ChangeOutcome, Client, ClientEvent, ClusterInfo};
 use super::invariants::KafkaInvariants;
-use super::mistakes::Mistakes;
 use super::node_configs;
+use super::operator_errors::OperatorErrors;
 use super::process::KafkaProcess;
 use super::spec::{ClusterSpec, PORT};
 use crate::cluster::SimulatedCluster;
@@ -43,8 +43,8 @@ pub struct KafkaCluster {
     pub requests: RequestCounts,
     /// The incarnation id of each broker's current or last process.
     pub incarnations: BTreeMap<NodeId, IncarnationId>,
-    /// The mistakes of the operator.
-    pub mistakes: Mistakes,
+    /// The operator errors.
+    pub operator_errors: OperatorErrors,
 }
 
 /// Statistics of the requests in a run.
@@ -73,7 +73,7 @@ impl Simulation<KafkaCluster> {
             invariants: KafkaInvariants::default(),
             requests: RequestCounts::default(),
             incarnations: BTreeMap::new(),
-            mistakes: Mistakes::default(),
+            operator_errors: OperatorErrors::default(),
         };
         Simulation::new(cluster, timing, rng.fork(), history)
     }
@@ -116,15 +116,15 @@ impl Simulation<KafkaCluster> {
         initial_voters: Option<VoterSet>,
     ) -> FormatSpec {
         let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
-        FormatSpec {
-            cluster_id: self.cluster.spec.cluster_id.clone(),
+        let mut spec = FormatSpec::new(
+            self.cluster.spec.cluster_id.clone(),
             node,
             directory,
-            features: levels.map(|(name, level)| (name.to_owned(), level)).collect(),
-            records: Vec::new(),
-            initial_voters,
-            at: self.clock(node).wall,
-        }
+            self.clock(node).wall,
+        );
+        spec.features = levels.map(|(name, level)| (name.to_owned(), level)).collect();
+        spec.initial_voters = initial_voters;
+        spec
     }
 
     fn on_client_event(&mut self, id: NodeId, event: &ClientEvent) -> CheckResult {
@@ -154,7 +154,9 @@ impl SimulatedCluster for KafkaCluster {
     type Process = KafkaProcess;
 
     fn log_config(&self, _: NodeId) -> LogConfig {
-        LogConfig { segment_bytes: self.spec.segment_bytes, ..LogConfig::default() }
+        let mut config = LogConfig::default();
+        config.segment_bytes = self.spec.segment_bytes;
+        config
     }
 
     fn fetch_timeout(&self) -> Duration {
@@ -286,7 +288,9 @@ fn new_client(id: NodeId, spec: &ClusterSpec, rng: Rng) -> Client {
             let ids = spec.brokers.iter().map(|(id, _)| *id);
             ids.zip(bootstrap_addresses(&spec.brokers)).collect()
         },
-        changeable_voters: if spec.has_standby_controller() || (spec.dynamic && spec.has_mistakes) {
+        changeable_voters: if spec.has_standby_controller()
+            || (spec.dynamic && spec.has_operator_errors)
+        {
             spec.controllers.clone()
         } else {
             Vec::new()

@@ -38,12 +38,11 @@ pub(super) fn quorum_config(
         port: address.port,
     });
 
+    let mut raft = Config::new(local);
+    raft.is_controller = endpoint.is_some();
+    raft.endpoints = endpoint.into_iter().collect();
     QuorumConfig {
-        raft: Config {
-            is_controller: endpoint.is_some(),
-            endpoints: endpoint.into_iter().collect(),
-            ..Config::new(local)
-        },
+        raft,
         cluster_id,
         listener,
         bootstrap_servers,
@@ -101,13 +100,11 @@ pub(super) fn broker_node_config(
         port: address.port,
         security_protocol: SecurityProtocol::PLAINTEXT,
     };
-    let lifecycle = LifecycleConfig {
-        listeners: vec![listener],
-        features: supported_features(),
-        directories: local.directory.into_iter().collect(),
-        previous_broker_epoch: take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?,
-        ..LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation)
-    };
+    let mut lifecycle = LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation);
+    lifecycle.listeners = vec![listener];
+    lifecycle.features = supported_features();
+    lifecycle.directories = local.directory.into_iter().collect();
+    lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?;
 
     Ok(BrokerNodeConfig {
         quorum,

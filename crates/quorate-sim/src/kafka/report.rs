@@ -19,10 +19,10 @@ struct RunJson {
     fetched_snapshots: u64,
     forged: u64,
     history: String,
-    history_conflicts: u64,
+    diverged_logs: u64,
     invariant: Option<&'static str>,
     metadata_responses: u64,
-    mistakes: u64,
+    operator_errors: u64,
     network_partitions: u64,
     ok: bool,
     raft_exceeded: bool,
@@ -44,10 +44,10 @@ impl RunReport {
     pub fn replay_command(&self, options: RunOptions) -> String {
         let brokers = options.broker_count.map(|brokers| format!(" --brokers {brokers}"));
         let interruption = options.interruption.map(|one| format!(" --interrupt {one}"));
-        let mistakes = if options.has_mistakes { " --mistakes" } else { "" };
+        let operator_errors = if options.has_operator_errors { " --operator-errors" } else { "" };
         let (seed, steps) = (self.seed, options.steps);
         format!(
-            "cargo run -p quorate-sim -F cli -- run --seed {seed} --steps {steps}{mistakes}{}{} --trace",
+            "cargo run -p quorate-sim -F cli -- run --seed {seed} --steps {steps}{operator_errors}{}{} --trace",
             brokers.unwrap_or_default(),
             interruption.unwrap_or_default()
         )
@@ -83,9 +83,9 @@ impl RunReport {
             slow_disks: counts.slow_disks,
             clock_jumps: counts.clock_jumps,
             forged: self.requests.forged,
-            mistakes: self.mistakes,
+            operator_errors: self.operator_errors,
             raft_exceeded: self.is_raft_exceeded,
-            history_conflicts: counts.history_conflicts,
+            diverged_logs: counts.diverged_logs,
         };
 
         serde_json::to_string(&report).expect("it contains only numbers and text")

@@ -33,6 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The options of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RunOptions {
     /// The number of faults.
     pub steps: u32,
@@ -42,8 +43,8 @@ pub struct RunOptions {
     pub broker_count: Option<usize>,
     /// One more fault, at one of the events before the faults end.
     pub interruption: Option<Interruption>,
-    /// Whether some of the faults are [mistakes](super::mistakes) of an operator.
-    pub has_mistakes: bool,
+    /// Whether some of the faults are operator errors.
+    pub has_operator_errors: bool,
 }
 
 impl Default for RunOptions {
@@ -53,13 +54,14 @@ impl Default for RunOptions {
             trace: false,
             broker_count: None,
             interruption: None,
-            has_mistakes: false,
+            has_operator_errors: false,
         }
     }
 }
 
 /// The result of a run.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct RunReport {
     /// The seed.
     pub seed: u64,
@@ -81,9 +83,9 @@ pub struct RunReport {
     pub counts: EventCounts,
     /// The requests, counted.
     pub requests: RequestCounts,
-    /// The number of mistakes.
-    pub mistakes: u64,
-    /// Whether a mistake has exceeded Raft, so that acknowledged changes may be lost.
+    /// The number of operator errors.
+    pub operator_errors: u64,
+    /// Whether an operator error has exceeded Raft, so that acknowledged changes may be lost.
     pub is_raft_exceeded: bool,
     /// The trace, if it was kept.
     pub lines: Vec<String>,
@@ -93,7 +95,7 @@ pub struct RunReport {
 pub fn run(seed: u64, options: RunOptions) -> RunReport {
     let mut rng = Rng::new(seed);
     let mut spec = ClusterSpec::random(&mut rng, options.broker_count);
-    spec.has_mistakes = options.has_mistakes;
+    spec.has_operator_errors = options.has_operator_errors;
     let mut simulation = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     simulation.interruption = options.interruption;
 
@@ -116,7 +118,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
         acknowledged: simulation.cluster.invariants.acknowledged(),
         counts: simulation.counts,
         requests: simulation.cluster.requests,
-        mistakes: simulation.cluster.mistakes.count,
+        operator_errors: simulation.cluster.operator_errors.count,
         is_raft_exceeded: simulation.invariants.is_raft_exceeded(),
         lines: simulation.history.into_lines(),
     }
@@ -134,9 +136,10 @@ fn inject_faults_and_recover(
         wait_until_recovered(simulation, START_TIMEOUT)?;
     }
 
-    simulation.cluster.mistakes.can_exceed_raft = options.has_mistakes && simulation.rng.one_in(2);
+    simulation.cluster.operator_errors.can_exceed_raft =
+        options.has_operator_errors && simulation.rng.one_in(2);
     for _ in 0..options.steps {
-        inject_fault_or_mistake(simulation)?;
+        inject_fault_or_operator_error(simulation)?;
         let pause = fault_interval(&mut simulation.rng);
         simulation.run_with_forged_requests(pause)?;
     }
@@ -166,7 +169,7 @@ fn inject_faults_and_recover(
         simulation.wait_until_leader_is_stable(RECOVERY_TIMEOUT)?;
         simulation.check_forged_votes(FORGED_VOTES_TIME)?;
     }
-    if options.has_mistakes {
+    if options.has_operator_errors {
         check_voter_changes_keep_the_quorum(simulation)?;
     } else if simulation.rng.one_in(4) {
         check_fencing(simulation)?;
@@ -174,14 +177,14 @@ fn inject_faults_and_recover(
     simulation.cluster.invariants.check_acknowledged()
 }
 
-/// In a run with mistakes, every third fault is one.
-fn inject_fault_or_mistake(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
-    if !simulation.cluster.spec.has_mistakes {
+/// In a run with operator errors, every third fault is one.
+fn inject_fault_or_operator_error(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
+    if !simulation.cluster.spec.has_operator_errors {
         return simulation.inject_random_fault();
     }
 
     if simulation.rng.one_in(3) {
-        simulation.make_random_mistake()?;
+        simulation.make_random_operator_error()?;
     } else {
         simulation.inject_random_fault()?;
     }

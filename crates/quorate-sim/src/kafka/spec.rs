@@ -78,8 +78,8 @@ pub struct ClusterSpec {
     pub client_timeout: Duration,
     /// Whether controllers get forged requests.
     pub has_forged_requests: bool,
-    /// Whether some of the faults are [mistakes](super::mistakes) of an operator.
-    pub has_mistakes: bool,
+    /// Whether some of the faults are operator errors.
+    pub has_operator_errors: bool,
 }
 
 impl ClusterSpec {
@@ -99,6 +99,15 @@ impl ClusterSpec {
         let standby_controllers = usize::from(dynamic && !rng.one_in(3));
         let slower = if rng.one_in(8) { 4 } else { 1 };
 
+        let mut snapshots = SnapshotConfig::default();
+        snapshots.max_bytes_between_snapshots = [0, 1_500, 6_000][rng.index(3)];
+        snapshots.expansion_factor = 1;
+        snapshots.max_interval = [Duration::ZERO, ms(3_000)][rng.index(2)];
+        snapshots.retention = Retention::new(
+            [None, Some(0), Some(8_000)][rng.index(3)],
+            [None, Some(2_000)][rng.index(2)],
+        );
+        snapshots.clean_every = ms(700);
         ClusterSpec {
             cluster_id: rng.uuid().to_string(),
             controllers: members(FIRST_CONTROLLER_ID, voters_count + standby_controllers, rng),
@@ -124,21 +133,12 @@ impl ClusterSpec {
             heartbeat_interval: ms(150) * slower,
             segment_bytes: [600, 4_000, 1 << 30][rng.index(3)],
             batch_cache_bytes: [0, 1_500, 1 << 22][rng.index(3)],
-            snapshots: SnapshotConfig {
-                max_bytes_between_snapshots: [0, 1_500, 6_000][rng.index(3)],
-                expansion_factor: 1,
-                max_interval: [Duration::ZERO, ms(3_000)][rng.index(2)],
-                retention: Retention {
-                    bytes: [None, Some(0), Some(8_000)][rng.index(3)],
-                    age_ms: [None, Some(2_000)][rng.index(2)],
-                },
-                clean_every: ms(700),
-            },
+            snapshots,
             partitions_max: 3,
             client_pause: (ms(1), ms(10 + rng.below(100))),
             client_timeout: ms([500, 1500][rng.index(2)]),
             has_forged_requests: rng.one_in(2),
-            has_mistakes: false,
+            has_operator_errors: false,
         }
     }
 

@@ -153,21 +153,20 @@ impl SearchScope {
     /// Timeouts are either much shorter or much longer than [`SHORT_TIMER_MAX`].
     fn config(&self, id: NodeId) -> Config {
         let short = Duration::from_millis(10);
-        Config {
-            // With two voters there is only one peer to ask for the leader. With more, the choice
-            // would be random, so they use a bootstrap server instead, which is not running.
-            bootstrap_server_count: usize::from(self.voters > 2),
-            election_timeout: SHORT_TIMER_MAX * 10,
-            endpoints: voter_endpoints(self.dynamic),
-            fetch_timeout: SHORT_TIMER_MAX * 20,
-            request_timeout: SHORT_TIMER_MAX * 20,
-            fetch_max_wait: SHORT_TIMER_MAX * 5,
-            retry_backoff: short,
-            max_election_backoff: short * 10,
-            failover_election_delay: short,
-            max_unpaced_replicas: if self.paced { 0 } else { usize::MAX },
-            ..Config::new(replica_key(id, self.dynamic))
-        }
+        let mut raft = Config::new(replica_key(id, self.dynamic));
+        // With two voters there is only one peer to ask for the leader. With more, the choice
+        // would be random, so they use a bootstrap server instead, which is not running.
+        raft.bootstrap_server_count = usize::from(self.voters > 2);
+        raft.election_timeout = SHORT_TIMER_MAX * 10;
+        raft.endpoints = voter_endpoints(self.dynamic);
+        raft.fetch_timeout = SHORT_TIMER_MAX * 20;
+        raft.request_timeout = SHORT_TIMER_MAX * 20;
+        raft.fetch_max_wait = SHORT_TIMER_MAX * 5;
+        raft.retry_backoff = short;
+        raft.max_election_backoff = short * 10;
+        raft.failover_election_delay = short;
+        raft.max_unpaced_replicas = if self.paced { 0 } else { usize::MAX };
+        raft
     }
 }
 

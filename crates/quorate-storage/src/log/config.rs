@@ -2,6 +2,7 @@
 
 /// When a log starts a new segment. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogConfig {
     /// The maximum size of a segment (`metadata.log.segment.bytes`).
     pub segment_bytes: u64,

@@ -59,6 +59,7 @@ impl MetadataLog {
     ///
     /// # Errors
     /// If the file cannot be read.
+    #[doc(hidden)]
     pub fn on_meta_properties_written(&mut self) -> Result<(), StorageError> {
         let path = self.log_dir.join(file_names::META_PROPERTIES);
         let content = self.vfs.read_all(&path, SMALL_FILE_BYTES_MAX).context("read", &path)?;
@@ -70,6 +71,7 @@ impl MetadataLog {
     ///
     /// # Errors
     /// [`StorageError::FileChanged`] if it would not. Any other error leaves that open.
+    #[doc(hidden)]
     pub fn check_last_segment(&self) -> Result<(), StorageError> {
         let last = OpenSegment::of(&self.state.read().last_segment);
         last.check(&*self.vfs)
@@ -102,6 +104,7 @@ impl MetadataLog {
     ///
     /// # Errors
     /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if it was its own.
+    #[doc(hidden)]
     pub fn probe_disk(&mut self) -> Result<(), StorageError> {
         self.has_unsynced_writes = true;
         self.sync()?;
@@ -149,6 +152,7 @@ impl LogReader {
     ///
     /// # Errors
     /// If the first batch is corrupt or cannot be read.
+    #[doc(hidden)]
     pub fn verify_batches(
         &self,
         from: Offset,

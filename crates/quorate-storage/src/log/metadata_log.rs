@@ -97,6 +97,7 @@ impl MetadataLog {
     }
 
     /// The lock of the log directory, for other writers in it. It is held until the log and all clones are dropped.
+    #[doc(hidden)]
     pub fn directory_lock(&self) -> Arc<dyn LockGuard> {
         self.lock.clone()
     }
@@ -169,6 +170,7 @@ impl MetadataLog {
     }
 
     /// The log directory, and the file system that it is on.
+    #[doc(hidden)]
     pub fn vfs_and_log_dir(&self) -> (Arc<dyn Vfs>, PathBuf) {
         (Arc::clone(&self.vfs), self.log_dir.clone())
     }

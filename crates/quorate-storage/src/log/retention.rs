@@ -15,12 +15,20 @@ use crate::vfs::LockGuard;
 
 /// How much data is kept. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Retention {
     /// The maximum size of the log and its snapshots (`metadata.max.retention.bytes`), if there is one.
     pub bytes: Option<u64>,
     /// The maximum age of a snapshot's last record in milliseconds (`metadata.max.retention.ms`), if there is
     /// one.
     pub age_ms: Option<i64>,
+}
+
+impl Retention {
+    /// Limits of the size in bytes and of the age in milliseconds. `None` means no limit.
+    pub const fn new(bytes: Option<u64>, age_ms: Option<i64>) -> Retention {
+        Retention { bytes, age_ms }
+    }
 }
 
 impl Default for Retention {

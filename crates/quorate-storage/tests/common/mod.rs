@@ -90,7 +90,9 @@ pub fn open_log(disk: &MemVfs) -> Result<(MetadataLog, RecoveredState), StorageE
 
 /// Segments contain only a few batches.
 pub fn small_segments() -> LogConfig {
-    LogConfig { segment_bytes: 300, ..LogConfig::default() }
+    let mut config = LogConfig::default();
+    config.segment_bytes = 300;
+    config
 }
 
 pub fn open_log_with(

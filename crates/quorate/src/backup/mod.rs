@@ -1,10 +1,18 @@
 //! Backups of Kafka's metadata: how to take one, and which one may replace another.
 //!
 //! ```no_run
+//! use quorate::client::ConnectionConfig;
+//! use quorate::metadata::directory::{OsVfs, StoredMetadata};
+//! use quorate::storage::LogSource;
+//!
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! let config = quorate::client::ConnectionConfig::default();
-//! let backup = quorate::backup::take_backup("a:9093,b:9093,c:9093", config, "metadata.backup").await?;
-//! println!("the backup ends at {}", backup.end);
+//! let path = std::path::Path::new("metadata.backup");
+//! quorate::backup::take_backup("a:9093,b:9093,c:9093", ConnectionConfig::default(), path).await?;
+//!
+//! // A backup can be read like a log directory.
+//! let backup = LogSource::open(&OsVfs, path)?;
+//! let metadata = StoredMetadata::read(backup.vfs(), backup.dir())?;
+//! println!("{} partitions up to {}", metadata.image.topics().partition_count(), metadata.end);
 //! # Ok(()) }
 //! ```
 

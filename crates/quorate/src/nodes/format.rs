@@ -11,6 +11,7 @@ use quorate_types::{DirectoryId, NodeId, VoterSet, WallTime};
 
 /// How to format a log directory.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct FormatOptions {
     /// The directory.
     pub path: PathBuf,
@@ -25,6 +26,27 @@ pub struct FormatOptions {
 }
 
 impl FormatOptions {
+    /// A directory with a random id and without voters.
+    pub fn new(
+        path: impl Into<PathBuf>,
+        cluster_id: impl Into<String>,
+        node: NodeId,
+    ) -> FormatOptions {
+        FormatOptions {
+            path: path.into(),
+            cluster_id: cluster_id.into(),
+            node,
+            directory: DirectoryId(os_seeded_rng().uuid()),
+            initial_voters: None,
+        }
+    }
+
+    /// Sets the [initial voters](Self::initial_voters).
+    #[must_use]
+    pub fn with_initial_voters(self, voters: VoterSet) -> FormatOptions {
+        FormatOptions { initial_voters: Some(voters), ..self }
+    }
+
     /// Formats the directory. Returns `false` if it was formatted already.
     ///
     /// # Errors
@@ -38,15 +60,9 @@ impl FormatOptions {
     /// # Errors
     /// As [`format`](FormatOptions::format).
     pub fn format_on(&self, vfs: &dyn Vfs, now: WallTime) -> Result<bool, StartError> {
-        let spec = FormatSpec {
-            cluster_id: self.cluster_id.clone(),
-            node: self.node,
-            directory: self.directory,
-            features: default_features(),
-            records: Vec::new(),
-            initial_voters: self.initial_voters.clone(),
-            at: now,
-        };
+        let mut spec = FormatSpec::new(self.cluster_id.clone(), self.node, self.directory, now);
+        spec.features = default_features();
+        spec.initial_voters = self.initial_voters.clone();
         format_if_new(vfs, &self.path, &spec)
     }
 }
@@ -64,13 +80,6 @@ pub(crate) fn format_directory(
     node: NodeId,
     clock: Clock,
 ) -> Result<(), StartError> {
-    let options = FormatOptions {
-        path: path.to_owned(),
-        cluster_id: cluster_id.to_owned(),
-        node,
-        directory: DirectoryId(os_seeded_rng().uuid()),
-        initial_voters: None,
-    };
-    options.format(clock.now().wall)?;
+    FormatOptions::new(path, cluster_id, node).format(clock.now().wall)?;
     Ok(())
 }

@@ -16,9 +16,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
 
-use quorate_client::ConnectionConfig;
 use quorate_node::io::Address;
-use quorate_runtime::{ClientSecurity, StartError};
+use quorate_runtime::StartError;
 
 pub use broker::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
@@ -52,14 +51,4 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
         Ok(panic) => resume_unwind(panic),
         Err(cancelled) => io::Error::other(cancelled),
     })
-}
-
-/// The configuration of a client's connections with the current certificates.
-pub(crate) fn connection_config(security: &ClientSecurity) -> ConnectionConfig {
-    ConnectionConfig {
-        #[cfg(feature = "tls")]
-        tls: security.tls.as_ref().map(quorate_runtime::tls::ClientTls::client_config),
-        credentials: security.credentials.clone(),
-        ..ConnectionConfig::default()
-    }
 }

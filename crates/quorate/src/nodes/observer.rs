@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 
 use super::format::format_directory;
 use super::observer_updates::UpdateSender;
-use super::{connection_config, run_blocking};
+use super::run_blocking;
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
 pub(super) const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
@@ -123,8 +123,7 @@ impl ObserverSpec {
     }
 
     fn start_node(self, cluster_id: String, tokio: &Handle) -> Result<Observer, ObserverError> {
-        let servers = Vec::from_iter(self.bootstrap_servers.iter().map(Address::to_string));
-        let client = Client::connect_lazily(&servers.join(","), connection_config(&self.security))?;
+        let client = self.client(self.security.connection_config())?;
 
         let clock = Clock::new();
         let (log, recovered, snapshots) = match &self.log_dir {
@@ -133,10 +132,8 @@ impl ObserverSpec {
         };
         let path = self.log_dir.unwrap_or_default();
 
-        let raft = Config {
-            is_controller: false,
-            ..Config::new(ReplicaKey::new(ANONYMOUS_REPLICA_ID, None))
-        };
+        let mut raft = Config::new(ReplicaKey::new(ANONYMOUS_REPLICA_ID, None));
+        raft.is_controller = false;
         let config = QuorumConfig {
             raft,
             cluster_id: cluster_id.clone(),
@@ -200,16 +197,22 @@ impl ObserverSpec {
         retries.run(|| self.discover_cluster_id(), is_temporary).await
     }
 
+    /// A client of the controllers. An address such as one with port 0 is skipped, unless there is no other.
+    fn client(&self, config: ConnectionConfig) -> Result<Client, ClientError> {
+        let servers = self.bootstrap_servers.iter().map(Address::to_string);
+        let (valid, invalid): (Vec<_>, Vec<_>) =
+            servers.partition(|server| server.parse::<Address>().is_ok());
+        let servers = if valid.is_empty() { invalid } else { valid };
+        Client::connect_lazily(&servers.join(","), config)
+    }
+
     /// Tries each server once. Returns the cluster's id.
     async fn discover_cluster_id(&self) -> Result<String, ObserverError> {
-        let config = ConnectionConfig {
-            connect_timeout: REQUEST_TIMEOUT,
-            request_timeout: REQUEST_TIMEOUT,
-            ..connection_config(&self.security)
-        };
+        let mut config = self.security.connection_config();
+        config.connect_timeout = REQUEST_TIMEOUT;
+        config.request_timeout = REQUEST_TIMEOUT;
 
-        let servers = Vec::from_iter(self.bootstrap_servers.iter().map(Address::to_string));
-        let client = Client::connect_lazily(&servers.join(","), config)?;
+        let client = self.client(config)?;
         let errors = match client.find_server(|server| self.check_bootstrap_server(server)).await {
             Ok(cluster_id) => return Ok(cluster_id),
             Err(errors) => errors,
@@ -285,16 +288,16 @@ fn open_observer_directory(
 }
 
 pub(super) fn open_memory_log() -> Result<OpenedLog, StartError> {
-    let config = LogConfig { segment_bytes: MEMORY_LOG_BYTES / 4, ..LogConfig::default() };
+    let mut config = LogConfig::default();
+    config.segment_bytes = MEMORY_LOG_BYTES / 4;
     let (log, recovered) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), config)?;
-    let snapshots = SnapshotConfig {
-        max_bytes_between_snapshots: MEMORY_LOG_BYTES,
-        expansion_factor: 1,
-        max_interval: Duration::ZERO,
-        // Only the last snapshot is kept.
-        retention: Retention { bytes: Some(0), age_ms: None },
-        clean_every: Duration::from_secs(10),
-    };
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.max_bytes_between_snapshots = MEMORY_LOG_BYTES;
+    snapshots.expansion_factor = 1;
+    snapshots.max_interval = Duration::ZERO;
+    // Only the last snapshot is kept.
+    snapshots.retention = Retention::new(Some(0), None);
+    snapshots.clean_every = Duration::from_secs(10);
     Ok((log, recovered, snapshots))
 }
 
@@ -435,7 +438,7 @@ impl Observer {
             return Ok(());
         };
         let stopped = run_blocking(move || node.shutdown()).await;
-        stopped.unwrap_or_else(|error| Err(NodeError::Failed(error.to_string())))
+        stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
     }
 }
 

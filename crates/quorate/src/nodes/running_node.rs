@@ -18,7 +18,7 @@ use quorate_runtime::{
 use quorate_types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::{LatestMetadata, MetadataWatch, connection_config, run_blocking};
+use super::{LatestMetadata, MetadataWatch, run_blocking};
 use crate::backup::{TakeBackupError, TakenBackup, take_backup};
 use crate::health::HealthCheck;
 use crate::loggers::{AUTHORIZER, EVENTS};
@@ -56,7 +56,7 @@ impl fmt::Debug for EventHandler {
 }
 
 /// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it is a
-/// [`crash`](Self::crash).
+/// [`crash`](Self::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
 pub struct RunningNode {
     pub(super) handle: NodeHandle<KafkaMetrics>,
     pub(super) published: LatestMetadata,
@@ -145,7 +145,7 @@ impl RunningNode {
     /// See [`TakeBackupError`].
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<TakenBackup, TakeBackupError> {
         let (controllers, security) = &self.peers;
-        take_backup(controllers, connection_config(security), path).await
+        take_backup(controllers, security.connection_config(), path).await
     }
 
     /// A check of the cluster's health with this controller's certificate and credentials.
@@ -153,7 +153,7 @@ impl RunningNode {
         // The check finds the voters itself. A configured peer may have been removed, and would count as a problem.
         let (_, security) = &self.peers;
         HealthCheck::new(&self.advertised_address)
-            .with_connection_config(connection_config(security))
+            .with_connection_config(security.connection_config())
     }
 
     /// Changes the limits on the number of connections, until the cluster's dynamic configs for them change.
@@ -179,7 +179,7 @@ impl RunningNode {
     /// If the node had failed before, or was not stopped cleanly.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         let stopped = run_blocking(move || self.shutdown_blocking()).await;
-        stopped.unwrap_or_else(|error| Err(NodeError::Failed(error.to_string())))
+        stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
     }
 
     pub(crate) fn shutdown_blocking(self) -> Result<(), NodeError> {
@@ -192,7 +192,8 @@ impl RunningNode {
     }
 
     /// Stops the node as a crash of its process would: nothing is flushed, and other nodes are not notified. It blocks
-    /// until the threads have ended, so that the directory and the ports are free.
+    /// until the threads have ended, so that the directory and the ports are free. That takes as long as the current job of the
+    /// disk, and on a runtime with one thread a second for each listener.
     pub fn crash(self) {
         self.handle.crash();
     }

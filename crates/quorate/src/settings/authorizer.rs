@@ -38,10 +38,10 @@ pub(super) fn read_plugin_settings(settings: &Settings) -> PluginSettings {
 }
 
 fn read_authorizer_config(settings: &Settings) -> Result<AuthorizerConfig, SettingsError> {
-    Ok(AuthorizerConfig {
-        super_users: parse_super_users(settings)?,
-        allow_everyone_if_no_acl_found: settings.boolean_value("allow.everyone.if.no.acl.found"),
-    })
+    let mut authorizer = AuthorizerConfig::new(parse_super_users(settings)?);
+    authorizer.allow_everyone_if_no_acl_found =
+        settings.boolean_value("allow.everyone.if.no.acl.found");
+    Ok(authorizer)
 }
 
 /// Parses `super.users`: principals of the form `TYPE:NAME`, separated by semicolons.

@@ -33,8 +33,10 @@ fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsEr
     let has_sasl = protocol.has_sasl();
     let credentials = has_sasl.then(|| sasl::read_tool_credentials(settings));
 
-    let security = ClientSecurity { tls: tls.transpose()?, credentials: credentials.transpose()? };
-    Ok(crate::nodes::connection_config(&security))
+    let mut security = ClientSecurity::default();
+    security.tls = tls.transpose()?;
+    security.credentials = credentials.transpose()?;
+    Ok(security.connection_config())
 }
 
 #[cfg(test)]

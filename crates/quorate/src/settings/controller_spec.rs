@@ -142,12 +142,11 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
 /// The configuration of delegation tokens, if there is a secret key.
 fn delegation_tokens(settings: &Settings) -> Option<DelegationTokenConfig> {
     let key = settings.text_value("delegation.token.secret.key")?;
-    Some(DelegationTokenConfig {
-        max_lifetime: settings.duration_value("delegation.token.max.lifetime.ms"),
-        expiry_time: settings.duration_value("delegation.token.expiry.time.ms"),
-        check_interval: settings.duration_value("delegation.token.expiry.check.interval.ms"),
-        ..DelegationTokenConfig::new(key)
-    })
+    let mut config = DelegationTokenConfig::new(key);
+    config.max_lifetime = settings.duration_value("delegation.token.max.lifetime.ms");
+    config.expiry_time = settings.duration_value("delegation.token.expiry.time.ms");
+    config.check_interval = settings.duration_value("delegation.token.expiry.check.interval.ms");
+    Some(config)
 }
 
 /// The limits of connections to these listeners.
@@ -158,13 +157,12 @@ pub fn connection_limits(
     settings: &Settings,
     listeners: &[String],
 ) -> Result<Limits, SettingsError> {
-    let mut limits = Limits {
-        // A negative number means never.
-        idle_timeout: settings.integer_value("connections.max.idle.ms").map(Duration::from_millis),
-        tls_failure_delay: settings.duration_value("connection.failed.authentication.delay.ms"),
-        quotas: read_quotas(settings, listeners)?,
-        ..Limits::default()
-    };
+    let mut limits = Limits::default();
+    // A negative number means never.
+    limits.idle_timeout =
+        settings.integer_value("connections.max.idle.ms").map(Duration::from_millis);
+    limits.tls_failure_delay = settings.duration_value("connection.failed.authentication.delay.ms");
+    limits.quotas = read_quotas(settings, listeners)?;
 
     set_if_some(&mut limits.max_frame_bytes, settings.integer_value("socket.request.max.bytes"));
     let memory = settings.integer_value("queued.max.request.bytes");
@@ -216,10 +214,10 @@ pub(super) fn apply_log_settings(
     set_if_some(&mut snapshots.max_bytes_between_snapshots, bytes);
     snapshots.max_interval = settings.duration_value("metadata.log.max.snapshot.interval.ms");
     // A negative number means no limit.
-    snapshots.retention = Retention {
-        bytes: settings.integer_value("metadata.max.retention.bytes"),
-        age_ms: settings.integer_value("metadata.max.retention.ms").filter(|age| *age >= 0),
-    };
+    snapshots.retention = Retention::new(
+        settings.integer_value("metadata.max.retention.bytes"),
+        settings.integer_value("metadata.max.retention.ms").filter(|age| *age >= 0),
+    );
 }
 
 /// Replaces a default if there is a value.
@@ -304,12 +302,10 @@ mod tests {
         let without = format!("{lifetimes}delegation.token.secret.key=\n");
         assert_eq!(configured_spec(&without).settings.delegation_tokens, None);
         let spec = configured_spec(&format!("{lifetimes}delegation.token.secret.key= hush \n"));
-        let expected = DelegationTokenConfig {
-            max_lifetime: Duration::from_secs(9),
-            expiry_time: Duration::from_millis(80),
-            check_interval: Duration::from_millis(700),
-            ..DelegationTokenConfig::new("hush")
-        };
+        let mut expected = DelegationTokenConfig::new("hush");
+        expected.max_lifetime = Duration::from_secs(9);
+        expected.expiry_time = Duration::from_millis(80);
+        expected.check_interval = Duration::from_millis(700);
         assert!(!format!("{spec:?}").contains("hush"));
         assert_eq!(spec.settings.delegation_tokens, Some(expected));
     }

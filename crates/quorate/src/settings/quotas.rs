@@ -26,11 +26,10 @@ pub fn read_quotas(
     let of_listener = |listener: &String| {
         let own = |key| format!("listener.name.{}.{key}", listener.to_lowercase());
         let unlimited = ListenerQuotas::default();
-        let quotas = ListenerQuotas {
-            max_connections: count(&own(MAX_CONNECTIONS)).unwrap_or(unlimited.max_connections),
-            max_creation_rate: number(&own(MAX_CONNECTION_CREATION_RATE))
-                .unwrap_or(unlimited.max_creation_rate),
-        };
+        let mut quotas = ListenerQuotas::default();
+        quotas.max_connections = count(&own(MAX_CONNECTIONS)).unwrap_or(unlimited.max_connections);
+        quotas.max_creation_rate =
+            number(&own(MAX_CONNECTION_CREATION_RATE)).unwrap_or(unlimited.max_creation_rate);
         (listener.clone(), quotas)
     };
 
@@ -46,14 +45,14 @@ pub fn read_quotas(
         ));
     }
 
-    Ok(ConnectionQuotaConfig {
-        max_connections: count(MAX_CONNECTIONS).unwrap_or(unlimited.max_connections),
-        max_creation_rate: number(MAX_CONNECTION_CREATION_RATE)
-            .unwrap_or(unlimited.max_creation_rate),
-        max_per_ip,
-        max_per_ip_overrides: overrides,
-        listeners: listeners.iter().map(of_listener).collect(),
-    })
+    let mut quotas = ConnectionQuotaConfig::default();
+    quotas.max_connections = count(MAX_CONNECTIONS).unwrap_or(unlimited.max_connections);
+    quotas.max_creation_rate =
+        number(MAX_CONNECTION_CREATION_RATE).unwrap_or(unlimited.max_creation_rate);
+    quotas.max_per_ip = max_per_ip;
+    quotas.max_per_ip_overrides = overrides;
+    quotas.listeners = listeners.iter().map(of_listener).collect();
+    Ok(quotas)
 }
 
 /// Checks that the response to a failed authentication is sent before the connection is closed as idle.

@@ -52,16 +52,17 @@ pub fn read_server_sasl(settings: &Settings) -> Result<SaslConfig, SettingsError
             Mechanism::Scram(_) => BTreeMap::new(),
         };
         let session = read_session_lifetime(settings, mechanism)?;
-        mechanisms.insert(mechanism, MechanismConfig { users, session_lifetime: session });
+        let mut mechanism_config = MechanismConfig::new(users);
+        mechanism_config.session_lifetime = session;
+        mechanisms.insert(mechanism, mechanism_config);
     }
     if mechanisms.is_empty() {
         return Err(settings.setting_error(ENABLED_MECHANISMS, UNSUPPORTED_MECHANISM));
     }
 
-    Ok(SaslConfig {
-        mechanisms,
-        failure_delay: settings.duration_value("connection.failed.authentication.delay.ms"),
-    })
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = settings.duration_value("connection.failed.authentication.delay.ms");
+    Ok(sasl)
 }
 
 /// The credentials for connections to other nodes, with the mechanism that `key` names.

@@ -61,7 +61,10 @@ pub(super) fn read_client_security(
     let settings = &settings.for_listener(listener);
     let tls = protocol.has_tls().then(|| tls_settings::read_client_tls(settings));
     let login = protocol.has_sasl().then(|| sasl::read_node_credentials(settings, mechanism_key));
-    Ok(ClientSecurity { tls: tls.transpose()?, credentials: login.transpose()? })
+    let mut security = ClientSecurity::default();
+    security.tls = tls.transpose()?;
+    security.credentials = login.transpose()?;
+    Ok(security)
 }
 
 pub(super) fn listener_security(

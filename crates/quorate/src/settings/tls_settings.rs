@@ -159,10 +159,10 @@ pub fn read_client_tls(settings: &Settings) -> Result<ClientTls, SettingsError> 
 
 fn tls_options(settings: &Settings) -> TlsOptions {
     let owned = |key| settings.list_value(key).into_iter().map(str::to_owned).collect();
-    TlsOptions {
-        protocols: owned("ssl.enabled.protocols"),
-        cipher_suites: owned("ssl.cipher.suites"),
-    }
+    let mut options = TlsOptions::default();
+    options.protocols = owned("ssl.enabled.protocols");
+    options.cipher_suites = owned("ssl.cipher.suites");
+    options
 }
 
 fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError> {

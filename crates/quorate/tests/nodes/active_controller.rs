@@ -28,18 +28,18 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// addresses of those listeners too, that of the active controller last.
 fn start_restricted_controllers(count: i32) -> (TestCluster, Vec<(RunningNode, String)>) {
     let mut cluster = TestCluster::new(count);
-    let users = [("worker".to_owned(), Secret::new("secret"))].into();
-    let mechanisms = [(Mechanism::Plain, MechanismConfig { users, session_lifetime: None })];
-    let sasl = SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO };
+    let users = [("worker".to_owned(), Secret::new("secret"))];
+    let mechanisms = [(Mechanism::Plain, MechanismConfig::new(users))];
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = Duration::ZERO;
     let start = |id| {
         let port = bind_free_port().local_addr().unwrap().port();
         let node = cluster.start_on_disk(id, Arc::new(MemVfs::new()), |spec| {
             let endpoint = Endpoint { name: "WORKERS".into(), host: "127.0.0.1".into(), port };
-            let security = ListenerSecurity { tls: None, sasl: Some(sasl.clone()) };
-            spec.listeners.push(ListenerSpec { endpoint, security });
-            let super_users = [Principal::anonymous()].into();
-            spec.settings.authorizer =
-                Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false });
+            let security = ListenerSecurity::default().with_sasl(sasl.clone());
+            spec.listeners.push(ListenerSpec::new(endpoint, security));
+            let super_users = [Principal::anonymous()];
+            spec.settings.authorizer = Some(AuthorizerConfig::new(super_users));
         });
         (node, format!("127.0.0.1:{port}"))
     };
@@ -58,7 +58,8 @@ fn start_restricted_controllers(count: i32) -> (TestCluster, Vec<(RunningNode, S
 
 fn connect_client(servers: &[String]) -> Client {
     let credentials = Some(Credentials::new(Mechanism::Plain, "worker", "secret"));
-    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(CLIENT_TIMEOUT) };
+    let mut config = ConnectionConfig::with_timeout(CLIENT_TIMEOUT);
+    config.credentials = credentials;
     Client::connect_with(&servers.join(","), config).unwrap()
 }
 

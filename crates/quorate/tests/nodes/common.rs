@@ -212,13 +212,9 @@ impl TestCluster {
     ) -> Result<RunningNode, StartError> {
         let listener = self.take_listener(id);
         let member = &self.members[&id];
-        let options = FormatOptions {
-            path: path.clone(),
-            cluster_id: CLUSTER_ID.into(),
-            node: member.id,
-            directory: member.directory,
-            initial_voters: Some(self.voters()),
-        };
+        let mut options = FormatOptions::new(path.clone(), CLUSTER_ID, member.id)
+            .with_initial_voters(self.voters());
+        options.directory = member.directory;
         let mut spec = ControllerSpec::formatted(member.id, CLUSTER_ID, path, member.endpoint());
         configure(&mut spec);
         options.format_on(&*spec.vfs, self.clock.now().wall)?;
@@ -276,13 +272,7 @@ impl TestCluster {
         let listener = bind_free_port();
         let address = listener.local_addr().unwrap();
         let node = NodeId(id);
-        let options = FormatOptions {
-            path: parent.join(format!("broker-{id}")),
-            cluster_id: CLUSTER_ID.into(),
-            node,
-            directory: DirectoryId(os_seeded_rng().uuid()),
-            initial_voters: None,
-        };
+        let options = FormatOptions::new(parent.join(format!("broker-{id}")), CLUSTER_ID, node);
         options.format(self.clock.now().wall).unwrap();
         let endpoint = Endpoint {
             name: "PLAINTEXT".into(),

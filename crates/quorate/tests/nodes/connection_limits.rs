@@ -16,7 +16,9 @@ use quorate_runtime::{ConnectionQuotaConfig, Limits};
 const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
 
 fn limits_with_quotas(quotas: ConnectionQuotaConfig) -> Limits {
-    Limits { quotas, ..Limits::default() }
+    let mut limits = Limits::default();
+    limits.quotas = quotas;
+    limits
 }
 
 /// The outcome of a request.
@@ -50,10 +52,9 @@ fn wait_for_connection_error(cluster: &TestCluster, kind: ConnectionErrorKind) -
 
 #[test]
 fn another_connection_from_an_address_at_its_limit_is_closed() {
-    let (cluster, _node) = start_single_controller(limits_with_quotas(ConnectionQuotaConfig {
-        max_per_ip: 2,
-        ..ConnectionQuotaConfig::default()
-    }));
+    let mut quotas = ConnectionQuotaConfig::default();
+    quotas.max_per_ip = 2;
+    let (cluster, _node) = start_single_controller(limits_with_quotas(quotas));
     let mut first = connect_socket(&cluster);
     let mut second = connect_socket(&cluster);
     assert_eq!(request(&mut first, TIMEOUT), Outcome::Response);
@@ -71,10 +72,9 @@ fn another_connection_from_an_address_at_its_limit_is_closed() {
 
 #[test]
 fn a_connection_above_the_limit_waits_until_another_closes_or_the_limit_is_raised() {
-    let (cluster, node) = start_single_controller(limits_with_quotas(ConnectionQuotaConfig {
-        max_connections: 2,
-        ..ConnectionQuotaConfig::default()
-    }));
+    let mut quotas = ConnectionQuotaConfig::default();
+    quotas.max_connections = 2;
+    let (cluster, node) = start_single_controller(limits_with_quotas(quotas));
     let mut first = connect_socket(&cluster);
     let mut second = connect_socket(&cluster);
     assert_eq!(request(&mut first, TIMEOUT), Outcome::Response);
@@ -107,10 +107,9 @@ fn lowering_the_limit_closes_the_longest_idle_connections() {
     for _ in 0..2 {
         assert_eq!(request(&mut streams[0], TIMEOUT), Outcome::Response);
     }
-    node.set_quotas(ConnectionQuotaConfig {
-        max_connections: 1,
-        ..ConnectionQuotaConfig::default()
-    });
+    let mut quotas = ConnectionQuotaConfig::default();
+    quotas.max_connections = 1;
+    node.set_quotas(quotas);
     let [first, second, third] = &mut streams;
     assert_eq!(read_response(second, TIMEOUT), Outcome::Closed);
     assert_eq!(read_response(third, TIMEOUT), Outcome::Closed);
@@ -123,10 +122,9 @@ fn lowering_the_limit_closes_the_longest_idle_connections() {
 
 #[test]
 fn an_idle_connection_is_closed() {
-    let (cluster, _node) = start_single_controller(Limits {
-        idle_timeout: Some(Duration::from_millis(100)),
-        ..Limits::default()
-    });
+    let mut limits = Limits::default();
+    limits.idle_timeout = Some(Duration::from_millis(100));
+    let (cluster, _node) = start_single_controller(limits);
     let mut silent = connect_socket(&cluster);
     let mut half = connect_socket(&cluster);
     half.write_all(&api_versions_frame(0)[..7]).unwrap();
@@ -223,8 +221,9 @@ fn a_connection_that_waits_for_a_response_is_not_idle() {
 
 #[test]
 fn an_invalid_frame_length_is_reported() {
-    let (cluster, _node) =
-        start_single_controller(Limits { max_frame_bytes: 1000, ..Limits::default() });
+    let mut limits = Limits::default();
+    limits.max_frame_bytes = 1000;
+    let (cluster, _node) = start_single_controller(limits);
     let mut stream = connect_socket(&cluster);
     stream.write_all(&1001_i32.to_be_bytes()).unwrap();
     assert_eq!(read_response(&mut stream, TIMEOUT), Outcome::Closed);

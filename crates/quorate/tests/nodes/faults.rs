@@ -15,9 +15,9 @@ use quorate::RunningNode;
 use quorate::storage::Retention;
 use quorate::storage::vfs::{DirEntry, LockGuard, MemVfs, OpenMode, Vfs, VfsFile};
 use quorate::types::ErrorCode;
+use quorate::{NodeError, NodeFailure};
 use quorate_node::events::NodeEvent;
 use quorate_node::snapshots::SnapshotConfig;
-use quorate_runtime::NodeError;
 
 /// Waits until a node has stopped because of its disk. Returns the reason, which the node has also
 /// reported.
@@ -25,7 +25,7 @@ fn wait_for_disk_failure(cluster: &TestCluster, node: RunningNode) -> String {
     assert!(eventually(|| node.has_ended()));
     let (_, warning) = cluster.wait_for_event(|event| matches!(event, NodeEvent::Warning(_)));
     match cluster.shutdown(node) {
-        Err(NodeError::Failed(fault)) => {
+        Err(NodeError::Failed(NodeFailure::Disk(fault))) => {
             assert_eq!(warning, NodeEvent::Warning(fault.clone()));
             fault
         }
@@ -137,12 +137,10 @@ fn changes_are_acknowledged_while_old_snapshots_are_removed() {
     let disk = SlowRemovalVfs::default();
     let gate = disk.gate.lock().unwrap();
     let mut cluster = TestCluster::new(1);
-    let snapshots = SnapshotConfig {
-        max_bytes_between_snapshots: 1,
-        retention: Retention { bytes: Some(0), age_ms: None },
-        clean_every: Duration::from_millis(20),
-        ..SnapshotConfig::default()
-    };
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.max_bytes_between_snapshots = 1;
+    snapshots.retention = Retention::new(Some(0), None);
+    snapshots.clean_every = Duration::from_millis(20);
     let _node = cluster.start_on_disk(1, Arc::new(disk.clone()), |spec| spec.snapshots = snapshots);
     let client = cluster.client(cluster.wait_for_active_controller());
     let removals = || disk.removal_count.load(Ordering::Relaxed);

@@ -68,15 +68,16 @@ impl Manager for Creator {
 fn client_security() -> ClientSecurity {
     let tls = ClientTls::new(None, Some(&trust_store(CA)), true, &TlsOptions::default());
     let credentials = Credentials::new(Mechanism::Plain, "node", "secret");
-    ClientSecurity { tls: Some(tls.unwrap()), credentials: Some(credentials) }
+    ClientSecurity::default().with_tls(tls.unwrap()).with_credentials(credentials)
 }
 
 fn listener_security() -> ListenerSecurity {
-    let users = [("node".to_owned(), Secret::new("secret"))].into();
-    let mechanisms = [(Mechanism::Plain, MechanismConfig { users, session_lifetime: None })];
+    let users = [("node".to_owned(), Secret::new("secret"))];
+    let mechanisms = [(Mechanism::Plain, MechanismConfig::new(users))];
     let tls = ServerTls::new(&key_store(SERVER), None, ClientAuth::None, &TlsOptions::default());
-    let sasl = SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO };
-    ListenerSecurity { tls: Some(tls.unwrap()), sasl: Some(sasl) }
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = Duration::ZERO;
+    ListenerSecurity::default().with_tls(tls.unwrap()).with_sasl(sasl)
 }
 
 /// The addresses and directories of three controllers, and a client of them.
@@ -102,13 +103,12 @@ impl Scenario {
         // The nodes bind the ports themselves.
         let members = TestCluster::new(3);
         let addresses = [1, 2, 3].map(|id| members.address(NodeId(id))).join(",");
-        let ClientSecurity { tls, credentials } = client_security();
-        let tls = tls.as_ref().map(ClientTls::client_config);
+        let config = client_security().connection_config();
         Scenario {
             cluster: TestCluster::new(0),
             voters: members.voters(),
             addresses,
-            config: ConnectionConfig { tls, credentials, ..ConnectionConfig::default() },
+            config,
             data: tempfile::tempdir().unwrap(),
         }
     }
@@ -137,13 +137,9 @@ impl Scenario {
     /// Formats the directory of a combined node.
     fn format(&self, id: i32, initial_voters: Option<VoterSet>) {
         let initial = initial_voters.as_ref().and_then(|voters| voters.get(NodeId(id))?.directory);
-        let options = FormatOptions {
-            path: self.directory(id),
-            cluster_id: CLUSTER_ID.into(),
-            node: NodeId(id),
-            directory: initial.unwrap_or(DirectoryId(os_seeded_rng().uuid())),
-            initial_voters,
-        };
+        let mut options = FormatOptions::new(self.directory(id), CLUSTER_ID, NodeId(id));
+        options.directory = initial.unwrap_or(DirectoryId(os_seeded_rng().uuid()));
+        options.initial_voters = initial_voters;
         options.format(WallTime(0)).unwrap();
     }
 

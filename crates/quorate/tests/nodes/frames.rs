@@ -18,8 +18,9 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 fn an_invalid_length_closes_the_connection_before_the_frame_arrives() {
-    let (cluster, _node) =
-        start_single_controller(Limits { max_frame_bytes: 1000, ..Limits::default() });
+    let mut limits = Limits::default();
+    limits.max_frame_bytes = 1000;
+    let (cluster, _node) = start_single_controller(limits);
     for length in [1001, i32::MAX, -1, i32::MIN] {
         let mut stream = connect_socket(&cluster);
         stream.write_all(&length.to_be_bytes()).unwrap();
@@ -35,8 +36,9 @@ fn a_frame_of_the_maximum_length_is_accepted() {
     let frame = encode_frame(1, 5, &set_config_request(&"9".repeat(500)));
     let fits = frame.len() - 4;
     for (limit, is_accepted) in [(fits, true), (fits - 1, false)] {
-        let (cluster, _node) =
-            start_single_controller(Limits { max_frame_bytes: limit, ..Limits::default() });
+        let mut limits = Limits::default();
+        limits.max_frame_bytes = limit;
+        let (cluster, _node) = start_single_controller(limits);
         let mut stream = connect_socket(&cluster);
         stream.write_all(&frame).unwrap();
         if is_accepted {
@@ -72,11 +74,10 @@ fn idle_connections_and_partial_frames_do_not_delay_others() {
 
 #[test]
 fn more_requests_than_the_in_flight_limit_are_answered_in_order() {
-    let (cluster, _node) = start_single_controller(Limits {
-        max_in_flight_per_connection: 3,
-        max_memory_bytes: 40_000,
-        ..Limits::default()
-    });
+    let mut limits = Limits::default();
+    limits.max_in_flight_per_connection = 3;
+    limits.max_memory_bytes = 40_000;
+    let (cluster, _node) = start_single_controller(limits);
     let mut stream = connect_socket(&cluster);
     let mut reader = stream.try_clone().unwrap();
     let expected: Vec<i32> = (0..300).collect();

@@ -45,7 +45,8 @@ impl Manager for Counts {
 
 fn client<M: Manager>(servers: &str, login: Option<(&str, &str)>) -> ManagerClient<M> {
     let credentials = login.map(|(user, secret)| Credentials::new(Mechanism::Plain, user, secret));
-    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(4 * TIMEOUT) };
+    let mut config = ConnectionConfig::with_timeout(4 * TIMEOUT);
+    config.credentials = credentials;
     ManagerClient::with_config(servers, config).unwrap()
 }
 
@@ -78,18 +79,18 @@ fn a_call_waits_for_the_controllers_and_outlasts_a_fail_over() {
 
 #[test]
 fn a_client_needs_a_login_and_the_permission() {
-    let users = ["admin", "guest"].map(|user| (user.to_owned(), Secret::new("secret"))).into();
-    let mechanisms = [(Mechanism::Plain, MechanismConfig { users, session_lifetime: None })];
-    let sasl = SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO };
+    let users = ["admin", "guest"].map(|user| (user.to_owned(), Secret::new("secret")));
+    let mechanisms = [(Mechanism::Plain, MechanismConfig::new(users))];
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = Duration::ZERO;
     let mut cluster = TestCluster::new(1);
     let port = bind_free_port().local_addr().unwrap().port();
     let node = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
         let endpoint = Endpoint { name: "USERS".into(), host: "127.0.0.1".into(), port };
-        let security = ListenerSecurity { tls: None, sasl: Some(sasl) };
-        spec.listeners.push(ListenerSpec { endpoint, security });
-        let super_users = [Principal::anonymous()].into();
-        spec.settings.authorizer =
-            Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false });
+        let security = ListenerSecurity::default().with_sasl(sasl);
+        spec.listeners.push(ListenerSpec::new(endpoint, security));
+        let super_users = [Principal::anonymous()];
+        spec.settings.authorizer = Some(AuthorizerConfig::new(super_users));
         spec.settings.plugins = Plugins::default().with_manager(Claims);
     });
 

@@ -202,3 +202,12 @@ fn the_first_update_is_complete_although_the_log_takes_several_fetches() {
     let found = first.image().configs().cluster_config("log.retention.ms");
     assert_eq!(found.map(|it| it.trim_start_matches('0')), Some("100"));
 }
+
+#[test]
+fn an_observer_skips_a_bootstrap_address_without_a_port() {
+    let (cluster, _controller) = start_single_controller(Default::default());
+    let mut spec = ObserverSpec::new(&cluster.address(NodeId(1))).unwrap();
+    spec.bootstrap_servers.insert(0, quorate::types::Address::new("localhost", 0));
+    let mut observer = BlockingObserver::start(spec).unwrap();
+    assert!(observer.next().unwrap().is_ok());
+}

@@ -1,14 +1,65 @@
 //! What the binary does for its controller, a program does for one in its own process.
 
-use quorate::backup::TakeBackupError;
+use quorate::backup::{TakeBackupError, take_backup};
 use quorate::health::ProblemKind;
+use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::metadata::directory::StoredMetadata;
 use quorate::storage::LogSource;
 use quorate::storage::vfs::OsVfs;
-use quorate::{ControllerSpec, NodeId};
+use quorate::{ClientSecurity, ControllerSpec, NodeId};
 
 use crate::common::*;
 
 const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-runtime/tests/data/tls");
+
+const ROUTES: Table<String, String> = Table::new("routes");
+
+struct Router;
+
+impl Manager for Router {
+    type Request = (String, String);
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, (name, address): Self::Request) -> Result<(), ApiError> {
+        tx.put(ROUTES, &name, &address)
+    }
+}
+
+#[tokio::test]
+async fn a_client_with_a_certificate_calls_a_manager_and_backs_up_its_tables()
+-> Result<(), Box<dyn std::error::Error>> {
+    let data = tempfile::tempdir()?;
+    let sockets = [(); 3].map(|()| bind_free_port());
+    let addresses =
+        sockets.each_ref().map(|it| format!("localhost:{}", it.local_addr().unwrap().port()));
+    let (addresses, authority) = (addresses.join(","), format!("{TLS_DIR}/ca.pem"));
+
+    let mut controllers = Vec::new();
+    for (id, socket) in (1..).zip(sockets) {
+        let spec = ControllerSpec::new(NodeId(id), log_dir(data.path(), id), &addresses)?
+            .with_socket(socket)
+            .with_tls_files(format!("{TLS_DIR}/server.pem"), &authority)?
+            .with_plugins(Plugins::default().with_manager(Router));
+        controllers.push(spec.start().await?);
+    }
+
+    let key = std::fs::read(format!("{TLS_DIR}/alice.pem"))?;
+    let config =
+        ClientSecurity::from_pem(&std::fs::read(authority)?, Some(&key))?.connection_config();
+    let client = ManagerClient::<Router>::with_config(&addresses, config.clone())?;
+    client.call(&("search".into(), "10.0.0.7:80".into())).await?;
+
+    let path = data.path().join("backup");
+    take_backup(&addresses, config, &path).await?;
+    let backup = LogSource::open(&OsVfs, &path)?;
+    let image = StoredMetadata::read(backup.vfs(), backup.dir())?.image;
+    assert_eq!(ROUTES.get(&image, "search")?.as_deref(), Some("10.0.0.7:80"));
+
+    for controller in controllers {
+        controller.shutdown().await?;
+    }
+    Ok(())
+}
 
 #[tokio::test]
 async fn three_controllers_with_tls_take_a_backup_and_say_whether_one_may_stop() {

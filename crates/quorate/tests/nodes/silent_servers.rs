@@ -137,8 +137,8 @@ fn a_silent_controller_does_not_hide_a_failed_login() {
 
     // The listener has no SASL.
     let credentials = Some(Credentials::new(Mechanism::Plain, "admin", "secret"));
-    let config = ConnectionConfig::with_timeout(Duration::from_secs(2));
-    let config = ConnectionConfig { credentials, ..config };
+    let mut config = ConnectionConfig::with_timeout(Duration::from_secs(2));
+    config.credentials = credentials;
     assert!(eventually(|| {
         let client = ManagerClient::<Claims>::with_config(&servers, config.clone()).unwrap();
         matches!(

@@ -1,6 +1,5 @@
 //! Controllers with TLS, and SASL authentication over it.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -124,14 +123,8 @@ pub fn credentials(password: &str) -> Credentials {
 /// Configures mutual TLS and SASL.
 pub fn use_tls_and_sasl(spec: &mut ControllerSpec) {
     use_mutual_tls(spec, SERVER);
-    let plain = MechanismConfig {
-        users: BTreeMap::from([("quorum".to_owned(), Secret::new("quorum-secret"))]),
-        session_lifetime: None,
-    };
-    spec.listeners[0].security.sasl = Some(SaslConfig {
-        mechanisms: BTreeMap::from([(Mechanism::Plain, plain)]),
-        ..SaslConfig::default()
-    });
+    let plain = MechanismConfig::new([("quorum".to_owned(), Secret::new("quorum-secret"))]);
+    spec.listeners[0].security.sasl = Some(SaslConfig::new([(Mechanism::Plain, plain)]));
     spec.client_security.credentials = Some(credentials("quorum-secret"));
 }
 
@@ -159,10 +152,8 @@ fn a_certificate_is_reloaded_while_the_controller_runs() {
     });
     let address = cluster.address(cluster.wait_for_active_controller());
     let trust = trust_store(CA);
-    let config = ConnectionConfig {
-        tls: Some(ClientTls::new(None, Some(&trust), true, &options).unwrap().client_config()),
-        ..ConnectionConfig::with_timeout(TIMEOUT)
-    };
+    let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+    config.tls = Some(ClientTls::new(None, Some(&trust), true, &options).unwrap().client_config());
     let connect = || Connection::open(&address, &config);
     assert!(connect().is_err(), "the first certificate is not trusted");
     tls.reload(&listener(SERVER));
@@ -181,11 +172,10 @@ fn a_client_authenticates_with_a_certificate_and_sasl() {
         let trust = trust_store(CA);
         let key = certificate.map(key_store);
         let tls = ClientTls::new(key.as_ref(), Some(&trust), true, &TlsOptions::default());
-        ConnectionConfig {
-            tls: Some(tls.unwrap().client_config()),
-            credentials: Some(credentials(password)),
-            ..ConnectionConfig::with_timeout(TIMEOUT)
-        }
+        let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+        config.tls = Some(tls.unwrap().client_config());
+        config.credentials = Some(credentials(password));
+        config
     };
     let client = Connection::open(&address, &config(Some(SERVER), "quorum-secret")).unwrap();
     assert_eq!(set_config(&client, "1").unwrap(), ErrorCode::None);
@@ -218,11 +208,9 @@ fn a_certificate_without_a_subject_is_accepted_only_with_sasl() {
         let trust = trust_store(CA);
         let tls = ClientTls::new(Some(&key_store(WITHOUT_SUBJECT)), Some(&trust), true, &options)
             .unwrap();
-        let config = ConnectionConfig {
-            tls: Some(tls.client_config()),
-            credentials: uses_sasl.then(|| credentials("quorum-secret")),
-            ..ConnectionConfig::with_timeout(TIMEOUT)
-        };
+        let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+        config.tls = Some(tls.client_config());
+        config.credentials = uses_sasl.then(|| credentials("quorum-secret"));
         let address = cluster.address(cluster.wait_for_active_controller());
         let connected = Connection::open(&address, &config);
         assert_eq!(connected.is_ok(), uses_sasl, "{:?}", connected.err());
@@ -272,14 +260,10 @@ fn a_flood_of_handshakes_delays_neither_other_listeners_nor_other_addresses() {
     let _node = cluster.start_with(1, data.path(), |spec| {
         let options = TlsOptions::default();
         let tls = ServerTls::new(&key_store(SLOW_KEY), None, ClientAuth::None, &options).unwrap();
-        spec.listeners.push(ListenerSpec {
-            endpoint: Endpoint {
-                name: "PUBLIC".into(),
-                host: public.ip().to_string(),
-                port: public.port(),
-            },
-            security: ListenerSecurity { tls: Some(tls), sasl: None },
-        });
+        spec.listeners.push(ListenerSpec::new(
+            Endpoint { name: "PUBLIC".into(), host: public.ip().to_string(), port: public.port() },
+            ListenerSecurity::default().with_tls(tls),
+        ));
     });
     let active = cluster.wait_for_active_controller();
     let connected = cluster.client(active);

@@ -50,8 +50,10 @@ fn initial_state() -> PersistentState {
 
 fn quorum_config(node: i32, controller: bool) -> QuorumConfig {
     let local = ReplicaKey::new(NodeId(node), Some(DirectoryId(id(1))));
+    let mut raft = Config::new(local);
+    raft.is_controller = controller;
     QuorumConfig {
-        raft: Config { is_controller: controller, ..Config::new(local) },
+        raft,
         cluster_id: "example".into(),
         listener: "CONTROLLER".into(),
         bootstrap_servers: Vec::new(),

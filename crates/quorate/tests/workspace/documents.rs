@@ -333,7 +333,12 @@ fn the_guide_to_managers_has_the_code_of_its_example() {
 
     let example = tree::read(&tree::root().join("examples/job_scheduler.rs"));
     let (_header, code) = example.split_once("\n\n").unwrap();
+    let (code, _tests) = code.split_once("\n#[cfg(test)]").unwrap();
     assert!(blocks.collect::<Vec<_>>().join("\n") == code, "change both in the same way");
+
+    let (_, test) = page.split_once("```rust,ignore\n").unwrap();
+    let tests = tree::read(&tree::root().join("examples/tests/job_scheduler.rs"));
+    assert!(tests.contains(test.split("```").next().unwrap()), "the page's test is not there");
 }
 
 /// The first release removes this test; see `docs/releasing.md`.

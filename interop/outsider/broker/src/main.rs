@@ -12,7 +12,7 @@ use quorate::client::ConnectionConfig;
 use quorate::client::blocking::Connection;
 use quorate::protocol::batch::UserBatch;
 use quorate::protocol::messages::{ApiRequest, create_topics::*, fetch::*, produce::*};
-use quorate::types::{DirectoryId, NodeId, Uuid, WallTime};
+use quorate::types::{NodeId, Uuid, WallTime};
 
 struct Broker(Child);
 
@@ -83,14 +83,8 @@ fn main() -> Result<()> {
 /// The controller has the first port, and each broker the one at its id.
 fn start(program: &str, directory: &Path, id: u8, ports: &[u16]) -> Result<Broker> {
     let path = directory.join(format!("node-{id}"));
-    let format = FormatOptions {
-        path: path.clone(),
-        cluster_id: Uuid::from_bytes([9; 16]).to_string(),
-        node: NodeId(id.into()),
-        directory: DirectoryId(Uuid::from_bytes([id; 16])),
-        initial_voters: None,
-    };
-    format.format(WallTime(1))?;
+    let cluster_id = Uuid::from_bytes([9; 16]).to_string();
+    FormatOptions::new(&path, cluster_id, NodeId(id.into())).format(WallTime(1))?;
 
     let controller = format!("127.0.0.1:{}", ports[0]);
     let (roles, more_listeners) = match id {

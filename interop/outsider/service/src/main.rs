@@ -1,4 +1,4 @@
-//! A replicated counter: `counter-service DIRECTORY` starts one replica, adds 1 and prints the result.
+//! A replicated counter: `counter-service DIRECTORY` starts one node, adds 1 and prints the result.
 
 use quorate_service::prelude::*;
 

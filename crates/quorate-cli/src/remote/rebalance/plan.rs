@@ -263,7 +263,10 @@ impl RebalancePlan {
                 .map(|(as_broker, _)| as_broker.id)
                 .collect();
             let (measure, goal) = (options.measure, options.goal());
-            let options = RebalanceOptions { measure, goal, receivers: Some(&receivers) };
+            let mut options = RebalanceOptions::default();
+            options.measure = measure;
+            options.goal = goal;
+            options.receivers = Some(&receivers);
             let balanced = rebalance(&as_brokers, &replicas, options)
                 .with_context(|| format!("cannot balance the directories of broker {id}"))?;
 
@@ -377,12 +380,11 @@ fn balance_brokers(
         })
         .collect();
 
-    let (measure, goal) = (options.measure, options.goal());
-    let result = rebalance(
-        &brokers,
-        &assigned,
-        RebalanceOptions { measure, goal, receivers: Some(&receivers) },
-    );
+    let mut planner_options = RebalanceOptions::default();
+    planner_options.measure = options.measure;
+    planner_options.goal = options.goal();
+    planner_options.receivers = Some(&receivers);
+    let result = rebalance(&brokers, &assigned, planner_options);
     let balanced = result.map_err(|error| match error {
         RebalanceError::TooFewBrokers { partition, .. } => anyhow!(
             "cannot balance {}: {error}. Add a broker, or lower the replication factor",

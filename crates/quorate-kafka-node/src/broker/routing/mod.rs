@@ -53,6 +53,7 @@ const LOCAL_APIS: [ApiKey; 12] = [
 
 /// How a broker treats its clients. By default, nobody logs in and everything is allowed.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct RouterConfig {
     /// The APIs that the storage handles, with the versions that ApiVersions lists. They take precedence over those of
     /// the router, except for ApiVersions and SASL.

@@ -9,7 +9,6 @@ use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, MetadataVersion, decode_batch};
 use quorate_protocol::batch::split_batches;
 use quorate_protocol::records::{UserScramCredentialRecord, VersionedRecord};
-use quorate_storage::FormatSpec;
 use quorate_types::{NodeId, Offset};
 
 use super::recording::{self, Entry};
@@ -62,12 +61,10 @@ fn replay(seed: u64) -> Replay {
     replay.cluster.run_for(Duration::from_millis(6000));
     replay.cluster.start_recording();
     for (id, dir) in CONTROLLERS {
-        let spec = FormatSpec {
-            features: feature_levels(),
-            records: vec![alice_credential_record()],
-            initial_voters: Some(voters(&CONTROLLERS, true)),
-            ..spec(id, dir)
-        };
+        let mut spec = spec(id, dir);
+        spec.features = feature_levels();
+        spec.records = vec![alice_credential_record()];
+        spec.initial_voters = Some(voters(&CONTROLLERS, true));
         add_controller(&mut replay, &spec);
         replay.cluster.start(spec.node);
     }

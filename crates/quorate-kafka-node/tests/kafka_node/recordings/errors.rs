@@ -19,10 +19,7 @@ const HMAC: &str = "the-hmac-of-a-token-";
 
 fn configure(config: &mut ControllerConfig) {
     let super_users = ["User:admin", "User:ANONYMOUS"].map(|user| user.parse().unwrap());
-    config.authorizer = Some(AuthorizerConfig {
-        super_users: super_users.into(),
-        allow_everyone_if_no_acl_found: false,
-    });
+    config.authorizer = Some(AuthorizerConfig::new(super_users));
     config.delegation_tokens = Some(DelegationTokenConfig::new("secret"));
 }
 

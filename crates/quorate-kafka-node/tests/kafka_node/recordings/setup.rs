@@ -39,15 +39,7 @@ pub fn voters(controllers: &[(i32, &str)], dynamic: bool) -> VoterSet {
 
 /// The format of a controller, without features.
 pub fn spec(id: i32, dir: &str) -> FormatSpec {
-    FormatSpec {
-        cluster_id: CLUSTER.to_owned(),
-        node: NodeId(id),
-        directory: directory(dir),
-        features: Vec::new(),
-        records: Vec::new(),
-        initial_voters: None,
-        at: WallTime(1_700_000_000_000),
-    }
+    FormatSpec::new(CLUSTER, NodeId(id), directory(dir), WallTime(1_700_000_000_000))
 }
 
 pub fn disk(spec: &FormatSpec) -> MemVfs {
@@ -67,12 +59,11 @@ pub fn add_controller(replay: &mut Replay, spec: &FormatSpec) {
     config.controller_factory = controller_factory;
     config.bootstrap_servers = (1..=3).map(address).collect();
     if snapshots {
-        config.snapshot_config = SnapshotConfig {
-            max_bytes_between_snapshots: 10_000,
-            retention: Retention { bytes: Some(1), age_ms: None },
-            clean_every: Duration::from_secs(1),
-            ..SnapshotConfig::default()
-        };
+        let mut snapshots = SnapshotConfig::default();
+        snapshots.max_bytes_between_snapshots = 10_000;
+        snapshots.retention = Retention::new(Some(1), None);
+        snapshots.clean_every = Duration::from_secs(1);
+        config.snapshot_config = snapshots;
         config.log_config.segment_bytes = 4096;
     }
 }

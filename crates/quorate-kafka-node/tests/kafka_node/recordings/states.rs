@@ -22,10 +22,7 @@ const LATER_EPOCH: &str = "4e4e4e4e";
 
 /// Denies everything to the test.
 fn deny_all(config: &mut ControllerConfig) {
-    config.authorizer = Some(AuthorizerConfig {
-        super_users: ["User:admin".parse().unwrap()].into(),
-        allow_everyone_if_no_acl_found: false,
-    });
+    config.authorizer = Some(AuthorizerConfig::new(["User:admin".parse().unwrap()]));
 }
 
 /// A cluster with a controller in that state, and the current or last leader.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_kafka::AuthorizerConfig;
 use quorate_node::io::Address;
-use quorate_storage::FormatSpec;
 use quorate_types::NodeId;
 
 use super::recording::{self, Entry};
@@ -45,12 +44,10 @@ fn replay(seed: u64) -> Replay {
     replay.cluster.start_recording();
     let super_users = ["User:admin", "User:ANONYMOUS"].map(|user| user.parse().unwrap());
     replay.has_frequent_snapshots = true;
-    replay.authorizer = Some(AuthorizerConfig {
-        super_users: super_users.into(),
-        allow_everyone_if_no_acl_found: false,
-    });
+    replay.authorizer = Some(AuthorizerConfig::new(super_users));
     for (id, dir) in CONTROLLERS {
-        let spec = FormatSpec { features: feature_levels(), ..spec(id, dir) };
+        let mut spec = spec(id, dir);
+        spec.features = feature_levels();
         add_controller(&mut replay, &spec);
         replay.cluster.config(spec.node).static_voters = Some(voters(&CONTROLLERS, false));
         replay.cluster.start(spec.node);
@@ -76,7 +73,8 @@ fn apply_event(replay: &mut Replay, event: &str) {
         }
         "join" => {
             let (id, dir) = JOINING_CONTROLLER;
-            let spec = FormatSpec { features: feature_levels(), ..spec(id, dir) };
+            let mut spec = spec(id, dir);
+            spec.features = feature_levels();
             add_controller(replay, &spec);
             replay.cluster.config(spec.node).auto_join = true;
             replay.cluster.start(spec.node);

@@ -1,6 +1,5 @@
 //! A single controller with a listener without authentication and one with SASL.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,21 +44,17 @@ pub const SASL: usize = 1;
 
 /// The SASL configuration of the second listener.
 pub fn sasl_config(session: Option<Duration>) -> SaslConfig {
-    let plain = MechanismConfig {
-        users: BTreeMap::from([
-            ("alice".to_owned(), Secret::new("alice-secret")),
-            ("bob".to_owned(), Secret::new("bob-secret")),
-        ]),
-        session_lifetime: session,
-    };
-    let scram = MechanismConfig { session_lifetime: session, ..Default::default() };
-    SaslConfig {
-        mechanisms: BTreeMap::from([
-            (Mechanism::Plain, plain),
-            (Mechanism::Scram(ScramHash::Sha256), scram),
-        ]),
-        failure_delay: FAILURE_DELAY,
-    }
+    let mut plain = MechanismConfig::new([
+        ("alice".to_owned(), Secret::new("alice-secret")),
+        ("bob".to_owned(), Secret::new("bob-secret")),
+    ]);
+    plain.session_lifetime = session;
+    let mut scram = MechanismConfig::default();
+    scram.session_lifetime = session;
+    let mut sasl =
+        SaslConfig::new([(Mechanism::Plain, plain), (Mechanism::Scram(ScramHash::Sha256), scram)]);
+    sasl.failure_delay = FAILURE_DELAY;
+    sasl
 }
 
 /// The configuration of a controller that registers with both listeners.
@@ -73,17 +68,13 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
     };
     let mut settings = ControllerConfig::new(NodeId(1), CLUSTER);
     settings.delegation_tokens = Some(DelegationTokenConfig::new("a key"));
+    let mut raft = Config::new(ReplicaKey::new(NodeId(1), None));
+    // Raft knows only the first listener.
+    raft.endpoints =
+        vec![Endpoint { name: LISTENER_NAMES[PLAINTEXT].into(), host: "here".into(), port: 9093 }];
     ControllerNodeConfig {
         quorum: QuorumConfig {
-            raft: Config {
-                // Raft knows only the first listener.
-                endpoints: vec![Endpoint {
-                    name: LISTENER_NAMES[PLAINTEXT].into(),
-                    host: "here".into(),
-                    port: 9093,
-                }],
-                ..Config::new(ReplicaKey::new(NodeId(1), None))
-            },
+            raft,
             cluster_id: CLUSTER.into(),
             listener: LISTENER_NAMES[PLAINTEXT].into(),
             bootstrap_servers: Vec::new(),

@@ -31,10 +31,10 @@ pub struct RunArgs {
     /// The number of brokers; by default the seed decides.
     #[arg(long)]
     brokers: Option<usize>,
-    /// Let every third fault be a mistake of an operator: an emptied disk, an old copy of a directory, or
+    /// Let every third fault be an operator error: an emptied disk, an old copy of a directory, or
     /// swapped addresses. Voters are removed at any time.
     #[arg(long)]
-    mistakes: bool,
+    operator_errors: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -63,13 +63,12 @@ struct SeedTotals {
 
 #[expect(clippy::disallowed_methods, reason = "measures the speed of the simulation")]
 pub fn run_seeds(args: &RunArgs) -> ExitCode {
-    let options = RunOptions {
-        steps: args.steps,
-        trace: args.trace,
-        broker_count: args.brokers,
-        interruption: args.interrupt,
-        has_mistakes: args.mistakes,
-    };
+    let mut options = RunOptions::default();
+    options.steps = args.steps;
+    options.trace = args.trace;
+    options.broker_count = args.brokers;
+    options.interruption = args.interrupt;
+    options.has_operator_errors = args.operator_errors;
 
     let start = Instant::now();
     let (end, until) = match args.seconds {
@@ -131,11 +130,16 @@ fn interrupted_runs(
     seed: u64,
     options: RunOptions,
 ) -> impl Iterator<Item = (u64, RunOptions)> + Send {
-    let events =
-        run_seed(seed, RunOptions { trace: false, ..options }).counts.events_before_recovery;
+    let mut untraced = options;
+    untraced.trace = false;
+    let events = run_seed(seed, untraced).counts.events_before_recovery;
     let interruptions = (0..events)
         .flat_map(|event| InterruptionKind::ALL.map(|kind| Interruption { event, kind }));
-    interruptions.map(move |one| (seed, RunOptions { interruption: Some(one), ..options }))
+    interruptions.map(move |one| {
+        let mut interrupted = options;
+        interrupted.interruption = Some(one);
+        (seed, interrupted)
+    })
 }
 
 fn print_report(report: &RunReport, options: RunOptions, as_json: bool) {

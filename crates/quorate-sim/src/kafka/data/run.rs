@@ -29,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options of a run with data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DataRunOptions {
     /// The number of faults.
     pub steps: u32,
@@ -135,8 +136,8 @@ fn random_spec(rng: &mut Rng) -> ClusterSpec {
     for (id, first) in &spec.brokers {
         let directories =
             vec![(*first, "/first".into()), (DirectoryId(rng.uuid()), "/second".into())];
-        let config =
-            ReplicaStorageConfig { replica_lag_time_max, ..ReplicaStorageConfig::new(directories) };
+        let mut config = ReplicaStorageConfig::new(directories);
+        config.replica_lag_time_max = replica_lag_time_max;
         spec.storages.insert(*id, config);
     }
     spec

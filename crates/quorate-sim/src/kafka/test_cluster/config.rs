@@ -23,6 +23,7 @@ use crate::kafka::process::KafkaProcess;
 use crate::machine::DIRECTORY;
 
 /// The configuration of the node on a machine. The cluster id and the directory id come from its disk.
+#[non_exhaustive]
 pub struct MachineConfig {
     /// `node.id`. At first it is the id of the machine.
     pub node_id: NodeId,

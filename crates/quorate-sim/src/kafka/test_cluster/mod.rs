@@ -104,15 +104,10 @@ pub fn format_spec(
     initial_voters: Option<VoterSet>,
 ) -> FormatSpec {
     let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
-    FormatSpec {
-        cluster_id: CLUSTER_ID.to_owned(),
-        node,
-        directory,
-        features: levels.map(|(name, level)| (name.to_owned(), level)).collect(),
-        records: Vec::new(),
-        initial_voters,
-        at: WallTime(FIRST_WALL_MS),
-    }
+    let mut spec = FormatSpec::new(CLUSTER_ID, node, directory, WallTime(FIRST_WALL_MS));
+    spec.features = levels.map(|(name, level)| (name.to_owned(), level)).collect();
+    spec.initial_voters = initial_voters;
+    spec
 }
 
 /// Controllers and brokers in a [`Simulation`] without random faults, and the test as their client.

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use quorate_client::{ClientError, Connection, ConnectionConfig};
+use quorate_client::{ClientError, Connection};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::broker::routing::RequestRouter;
 use quorate_kafka_node::events::PublishedMetadata;
@@ -30,7 +30,7 @@ use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, ClientConnection, Session};
-use crate::nodes::{LatestMetadata, MetadataWatch, RunningNode, connection_config};
+use crate::nodes::{LatestMetadata, MetadataWatch, RunningNode};
 
 /// How long a producer waits for a new block of ids before it is told to retry.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(10);
@@ -158,10 +158,8 @@ impl BrokerHandle {
             .ok_or(ClientError::UnknownBroker(broker))?;
         let address = Address::new(endpoint.host.clone(), endpoint.port).to_string();
 
-        let config = ConnectionConfig {
-            client_id: format!("broker-{}", self.0.node),
-            ..connection_config(&self.0.inter_broker_security)
-        };
+        let mut config = self.0.inter_broker_security.connection_config();
+        config.client_id = format!("broker-{}", self.0.node);
         Connection::open(&address, &config).await
     }
 
@@ -264,14 +262,16 @@ impl BrokerThreads {
     ) -> Result<(), NodeError> {
         let stopped = self.node.shutdown();
         let reason = shared.status.borrow().failure.clone();
-        let stopped = stopped.and(reason.map_or(Ok(()), |reason| Err(failure(reason))));
+        let stopped = stopped.and(reason.map_or(Ok(()), |reason| Err(NodeError::other(reason))));
 
         // After a cancellation the controller is dropped, which is its crash.
         let controller = self.controller.filter(|_| !is_cancelled());
         let timeout = if stopped.is_ok() { CLEAN_STOP_TIMEOUT } else { UNCLEAN_STOP_TIMEOUT };
         let marked = match self.storage.join(timeout) {
-            Some(result) => result.map_err(|error| failure(error.to_string())),
-            None => Err(failure("the storage has panicked or blocked when it was dropped".into())),
+            Some(result) => result.map_err(NodeError::other),
+            None => {
+                Err(NodeError::other("the storage has panicked or blocked when it was dropped"))
+            }
         };
 
         let controller = controller.map_or(Ok(()), RunningNode::shutdown_blocking);
@@ -296,7 +296,7 @@ impl Drop for ShutdownGuard {
 }
 
 /// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it is a
-/// [`crash`](RunningBroker::crash).
+/// [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
 pub struct RunningBroker {
     handle: BrokerHandle,
     metrics: MetricsReader<KafkaMetrics>,
@@ -360,7 +360,8 @@ impl RunningBroker {
             // Nobody may be waiting any more.
             let _ = sender.send(result);
         });
-        spawned.map_err(|error| failure(format!("no thread for the shutdown: {error}")))?;
+        spawned
+            .map_err(|error| NodeError::other(format!("no thread for the shutdown: {error}")))?;
         stopped.await.unwrap_or(Err(NodeError::Panicked))
     }
 
@@ -400,8 +401,4 @@ impl Deref for RunningBroker {
     fn deref(&self) -> &BrokerHandle {
         &self.handle
     }
-}
-
-fn failure(reason: String) -> NodeError {
-    NodeError::Failed(reason)
 }

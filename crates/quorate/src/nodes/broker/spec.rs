@@ -26,6 +26,7 @@ use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, parse_address
 
 /// A listener of a broker.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct BrokerListener {
     /// Its name, its advertised address and its security.
     pub spec: ListenerSpec,

@@ -15,7 +15,7 @@ use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_raft::{Config, PersistentState};
+use quorate_raft::PersistentState;
 use quorate_runtime::{
     BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, NodeError, NodeHandle, RuntimeConfig, Sockets,
     StartError, message_channel, os_random_bytes, os_seeded_rng,
@@ -85,9 +85,7 @@ impl BrokerSpec {
         }
         Err(match broker.shutdown().await {
             Err(error) => error.into(),
-            Ok(()) => {
-                NodeError::Failed("the broker has stopped before it was unfenced".into()).into()
-            }
+            Ok(()) => NodeError::other("the broker has stopped before it was unfenced").into(),
         })
     }
 
@@ -155,12 +153,10 @@ impl BrokerSpec {
 
         let min_insync_replicas = self.min_insync_replicas()?;
         let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
-        let storage_config = ReplicaStorageConfig {
-            replica_lag_time_max: self.replica_lag_time_max,
-            min_insync_replicas,
-            has_offline_directory: !offline.is_empty(),
-            ..ReplicaStorageConfig::new(directories)
-        };
+        let mut storage_config = ReplicaStorageConfig::new(directories);
+        storage_config.replica_lag_time_max = self.replica_lag_time_max;
+        storage_config.min_insync_replicas = min_insync_replicas;
+        storage_config.has_offline_directory = !offline.is_empty();
         let (mut rng, now) = (os_seeded_rng(), self.clock.now());
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
@@ -214,7 +210,7 @@ impl BrokerSpec {
 
         let mut rng = os_seeded_rng();
         let previous_epoch = take_previous_broker_epoch(&OsVfs, &self.metadata_log_dir)
-            .map_err(StartError::other)?;
+            .map_err(|error| StartError::Io(std::io::Error::other(error)))?;
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.directories = directories.iter().map(|(id, _)| *id).collect();
         let now = self.clock.now();
@@ -353,20 +349,22 @@ impl BrokerSpec {
             port: listener.spec.endpoint.port,
             security_protocol: listener.spec.security.security_protocol(),
         });
-        let lifecycle = LifecycleConfig {
-            listeners: listeners.collect(),
-            features: supported_features(),
-            rack: self.rack.clone(),
-            previous_broker_epoch,
-            heartbeat_interval: self.heartbeat_interval,
-            directory_failure_timeout: self.directory_failure_timeout,
-            controlled_shutdown_timeout: self.shutdown_timeout,
-            ..LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()))
-        };
+        let mut lifecycle =
+            LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
+        lifecycle.listeners = listeners.collect();
+        lifecycle.features = supported_features();
+        lifecycle.rack = self.rack.clone();
+        lifecycle.previous_broker_epoch = previous_broker_epoch;
+        lifecycle.heartbeat_interval = self.heartbeat_interval;
+        lifecycle.directory_failure_timeout = self.directory_failure_timeout;
+        lifecycle.controlled_shutdown_timeout = self.shutdown_timeout;
 
+        let mut raft = self.raft.clone();
+        raft.local = local;
+        raft.is_controller = false;
         BrokerNodeConfig {
             quorum: QuorumConfig {
-                raft: Config { local, is_controller: false, ..self.raft.clone() },
+                raft,
                 cluster_id: self.cluster_id.clone(),
                 listener: self.controller_listener.clone(),
                 bootstrap_servers: self.bootstrap_servers.clone(),

@@ -162,12 +162,10 @@ mod tests {
     use super::*;
 
     fn quotas_with(changes: &[(&str, &str)]) -> Result<ConnectionQuotaConfig, String> {
-        let configured = ConnectionQuotaConfig {
-            max_connections: 100,
-            max_per_ip: 5,
-            max_per_ip_overrides: [([127, 0, 0, 1].into(), 7)].into(),
-            ..ConnectionQuotaConfig::default()
-        };
+        let mut configured = ConnectionQuotaConfig::default();
+        configured.max_connections = 100;
+        configured.max_per_ip = 5;
+        configured.max_per_ip_overrides = [([127, 0, 0, 1].into(), 7)].into();
         let quotas =
             DynamicQuotas { node: NodeId(1), configured, listeners: vec!["CLIENTS".into()] };
         quotas.quotas_with(&changes.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect())

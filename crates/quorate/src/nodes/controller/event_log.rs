@@ -109,7 +109,7 @@ fn is_event_logged(event: &KafkaEvent) -> bool {
 /// Logs how many events of a kind were suppressed.
 fn log_suppressed_events(last: &KafkaEvent, count: u32) {
     info!(
-        target: CONNECTIONS, event = "repeated",
+        target: CONNECTIONS, event = "events_suppressed",
         count = count,
         "{count} more events of this kind within {} s, the last one: {last}",
         RATE_LIMIT_INTERVAL.as_secs()

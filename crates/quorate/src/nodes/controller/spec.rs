@@ -30,6 +30,7 @@ const LISTENER_NAME: &str = "CONTROLLER";
 
 /// How a listener's connections are encrypted and authenticated. By default they are neither.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct ListenerSecurity {
     /// The TLS configuration, if the listener uses TLS.
     pub tls: Option<ServerTls>,
@@ -38,6 +39,18 @@ pub struct ListenerSecurity {
 }
 
 impl ListenerSecurity {
+    /// Encrypts the connections.
+    #[must_use]
+    pub fn with_tls(self, tls: ServerTls) -> ListenerSecurity {
+        ListenerSecurity { tls: Some(tls), ..self }
+    }
+
+    /// Requires a login.
+    #[must_use]
+    pub fn with_sasl(self, sasl: SaslConfig) -> ListenerSecurity {
+        ListenerSecurity { sasl: Some(sasl), ..self }
+    }
+
     /// Kafka's name for this kind of security.
     pub fn security_protocol(&self) -> SecurityProtocol {
         match (&self.tls, &self.sasl) {
@@ -51,11 +64,19 @@ impl ListenerSecurity {
 
 /// A listener of a controller.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ListenerSpec {
     /// The listener's name, and the host and port that it is reached at.
     pub endpoint: Endpoint,
     /// How its connections are encrypted and authenticated.
     pub security: ListenerSecurity,
+}
+
+impl ListenerSpec {
+    /// A listener that is reached at `endpoint`.
+    pub fn new(endpoint: Endpoint, security: ListenerSecurity) -> ListenerSpec {
+        ListenerSpec { endpoint, security }
+    }
 }
 
 /// The configuration of a controller. Create it, chain its `with_` methods, and [`start`](Self::start) it. The fields

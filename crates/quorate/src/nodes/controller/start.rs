@@ -245,10 +245,11 @@ impl ControllerSpec {
         let path = &self.metadata_log_dir;
         let mut settings = self.settings.clone();
         settings.node_id = self.node;
-        match startup::bootstrap_records(&*files.vfs, path).map_err(StartError::other)? {
+        let invalid = |error| StartError::BootstrapRecords(Box::new(error));
+        match startup::bootstrap_records(&*files.vfs, path).map_err(invalid)? {
             Some(records) => {
                 startup::check_bootstrap_records(path, &files.recovered_state, &records)
-                    .map_err(StartError::other)?;
+                    .map_err(invalid)?;
                 settings.bootstrap_records = records;
             }
             None if files.recovered_state.end == Offset::ZERO => tracing::warn!(
@@ -297,12 +298,10 @@ impl ControllerSpec {
     fn raft_config(&self, files: &LogDirectory) -> Config {
         // A stock node terminates on a fetch response that does not fit into one of its segments.
         let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
-        let mut raft = Config {
-            local: ReplicaKey::new(self.node, Some(files.id)),
-            endpoints: self.listeners.iter().map(|it| it.endpoint.clone()).collect(),
-            max_fetch_bytes: self.raft.max_fetch_bytes.min(segment_bytes),
-            ..self.raft.clone()
-        };
+        let mut raft = self.raft.clone();
+        raft.local = ReplicaKey::new(self.node, Some(files.id));
+        raft.endpoints = self.listeners.iter().map(|it| it.endpoint.clone()).collect();
+        raft.max_fetch_bytes = self.raft.max_fetch_bytes.min(segment_bytes);
 
         // Also without auto-join, a controller with a new disk takes the place of the voter with its id.
         if self.can_be_joined() && !raft.auto_join {

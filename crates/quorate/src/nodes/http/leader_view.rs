@@ -17,8 +17,6 @@ use quorate_runtime::ClientSecurity;
 use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
-use crate::nodes::connection_config;
-
 /// The time limit for connecting and for the response together. The page is needed most when the leader hangs.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -86,7 +84,7 @@ impl LeaderClient {
         let connection = match kept.filter(|it| it.server() == address && it.is_usable()) {
             Some(connection) => connection,
             None => {
-                let config = connection_config(&self.security);
+                let config = self.security.connection_config();
                 Connection::open(&address.to_string(), &config).await.ok()?
             }
         };

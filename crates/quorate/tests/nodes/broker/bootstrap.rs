@@ -197,23 +197,25 @@ async fn a_controller_that_only_joins_bootstraps_nothing_and_a_standalone_one_is
 /// A controller whose listener requires a login. The user `controller` is a super user, and `guest` has no permission.
 fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
     let users = ["controller", "guest"].map(|user| (user.to_owned(), Secret::new("secret")));
-    let plain = MechanismConfig { users: users.into(), session_lifetime: None };
-    let scram = MechanismConfig { users: [].into(), session_lifetime: None };
+    let plain = MechanismConfig::new(users);
+    let scram = MechanismConfig::default();
     let mechanisms = [(Mechanism::Plain, plain), (Mechanism::Scram(ScramHash::Sha256), scram)];
 
     let mut spec = ControllerSpec::new(NodeId(id), log_dir(parent, id), addresses).unwrap();
-    spec.listeners[0].security.sasl =
-        Some(SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::ZERO });
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = Duration::ZERO;
+    spec.listeners[0].security.sasl = Some(sasl);
     spec.client_security.credentials =
         Some(Credentials::new(Mechanism::Plain, "controller", "secret"));
-    let super_users = [Principal::user("controller")].into();
-    spec.settings.authorizer = Some(AuthorizerConfig { super_users, ..Default::default() });
+    let super_users = [Principal::user("controller")];
+    spec.settings.authorizer = Some(AuthorizerConfig::new(super_users));
     spec
 }
 
 /// Whether the node at that address tells its status to a client with these credentials.
 fn tells_status(address: &str, credentials: Option<Credentials>) -> Result<bool, ClientError> {
-    let config = ConnectionConfig { credentials, ..ConnectionConfig::with_timeout(TIMEOUT) };
+    let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+    config.credentials = credentials;
     let request = StatusRequest { is_confirmation: false }.to_request();
     let response = Connection::open(address, &config)?.send(&request)?;
     Ok(matches!(Answer::from_response(&response), Answer::Status(_)))

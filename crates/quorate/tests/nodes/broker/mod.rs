@@ -29,9 +29,8 @@ use quorate::protocol::messages::{
     ApiKey, CreateTopicsRequest, MetadataRequest, ProduceRequest, ProduceResponse, Request,
 };
 use quorate::storage::vfs::MemVfs;
-use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, Offset, WallTime};
+use quorate::types::{Endpoint, ErrorCode, NodeId, Offset, WallTime};
 use quorate::{BrokerHandle, BrokerSpec, ClientRequest, FormatOptions, RunningBroker, RunningNode};
-use quorate_runtime::os_seeded_rng;
 
 use crate::common::*;
 
@@ -102,13 +101,7 @@ fn start_controller() -> (TestCluster, RunningNode) {
 }
 
 fn format_directory(path: PathBuf, id: i32) -> PathBuf {
-    let options = FormatOptions {
-        path,
-        cluster_id: CLUSTER_ID.into(),
-        node: NodeId(id),
-        directory: DirectoryId(os_seeded_rng().uuid()),
-        initial_voters: None,
-    };
+    let options = FormatOptions::new(path, CLUSTER_ID, NodeId(id));
     options.format(WallTime(0)).unwrap();
     options.path
 }

@@ -25,8 +25,8 @@ use crate::tls::{CA, SERVER, credentials, key_store, trust_store, use_tls_and_sa
 
 /// Only the user of brokers and controllers is a super user.
 fn authorizer() -> Option<AuthorizerConfig> {
-    let super_users = [Principal::user("quorum")].into();
-    Some(AuthorizerConfig { super_users, allow_everyone_if_no_acl_found: false })
+    let super_users = [Principal::user("quorum")];
+    Some(AuthorizerConfig::new(super_users))
 }
 
 fn client_tls() -> ClientTls {
@@ -51,22 +51,21 @@ pub(super) fn start_secure_controller() -> (TestCluster, RunningNode) {
 /// A broker without a storage whose first listener has TLS, PLAIN and SCRAM.
 fn secure_spec(cluster: &TestCluster, parent: &Path) -> BrokerSpec {
     let users = [("quorum", "quorum-secret"), ("alice", "alice-secret")];
-    let users = users.map(|(name, password)| (name.to_owned(), Secret::new(password))).into();
+    let users = users.map(|(name, password)| (name.to_owned(), Secret::new(password)));
     let mechanisms = [
-        (Mechanism::Plain, MechanismConfig { users, session_lifetime: None }),
-        (
-            Mechanism::Scram(ScramHash::Sha256),
-            MechanismConfig { users: BTreeMap::new(), session_lifetime: None },
-        ),
+        (Mechanism::Plain, MechanismConfig::new(users)),
+        (Mechanism::Scram(ScramHash::Sha256), MechanismConfig::default()),
     ];
-    let sasl =
-        SaslConfig { mechanisms: mechanisms.into(), failure_delay: Duration::from_millis(10) };
-    let security = ListenerSecurity { tls: server_tls(ClientAuth::None), sasl: Some(sasl) };
+    let mut sasl = SaslConfig::new(mechanisms);
+    sasl.failure_delay = Duration::from_millis(10);
+    let mut security = ListenerSecurity::default().with_sasl(sasl);
+    security.tls = server_tls(ClientAuth::None);
 
-    let listener = ListenerSpec { endpoint: endpoint("SASL_SSL"), security };
+    let listener = ListenerSpec::new(endpoint("SASL_SSL"), security);
     let mut spec = worker_spec(cluster, 4, parent).with_secure_listener(listener, bind_free_port());
-    let own =
-        ClientSecurity { tls: Some(client_tls()), credentials: Some(credentials("quorum-secret")) };
+    let own = ClientSecurity::default()
+        .with_tls(client_tls())
+        .with_credentials(credentials("quorum-secret"));
     (spec.controller_security, spec.inter_broker_security) = (own.clone(), own);
     spec.router.authorizer = authorizer();
     spec
@@ -77,7 +76,9 @@ pub(super) fn log_in(
     credentials: Option<Credentials>,
 ) -> Result<Connection, ClientError> {
     let tls = Some(client_tls().client_config());
-    let config = ConnectionConfig { tls, credentials, ..ConnectionConfig::with_timeout(TIMEOUT) };
+    let mut config = ConnectionConfig::with_timeout(TIMEOUT);
+    config.tls = tls;
+    config.credentials = credentials;
     Connection::open(&address.to_string(), &config)
 }
 
@@ -304,10 +305,11 @@ fn denials_beyond_the_limit_are_counted_at_the_end_of_the_interval_and_at_a_shut
 fn clients_and_brokers_authenticate_with_passwords_or_certificates() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, _controller) = start_secure_controller();
-    let security = ListenerSecurity { tls: server_tls(ClientAuth::Required), sasl: None };
+    let mut security = ListenerSecurity::default();
+    security.tls = server_tls(ClientAuth::Required);
     let socket = bind_free_port();
     let with_certificates = socket.local_addr().unwrap();
-    let listener = ListenerSpec { endpoint: endpoint("SSL"), security };
+    let listener = ListenerSpec::new(endpoint("SSL"), security);
     let spec = secure_spec(&cluster, data.path()).with_secure_listener(listener, socket);
     let broker = start_secure_broker(&cluster, spec);
     let address = broker.address().unwrap();

@@ -17,7 +17,7 @@
 //!    contains its history, unless Kafka has written the snapshot.
 //!
 //! A node that starts also checks all of its peers at once, and takes no part in elections meanwhile.
-//! Otherwise the larger epoch of an old directory would depose the leader of the new history. The old
+//! Otherwise the larger epoch of an old directory would depose the leader of the new log. The old
 //! directory would win the election, and all other nodes would stop instead of this one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ use quorate_types::{Epoch, EpochHistory, EpochStart, ErrorCode, MonoTime, Offset
 
 use super::conversions::pick_endpoint;
 use super::disk_reads::PendingRead;
-use super::history_conflict::{HistoryConflict, LeaderHistory};
+use super::divergence::{Divergence, LeaderHistory};
 use super::outbound_requests::PeerRequest;
 use super::{Quorum, QuorumEvent};
 use crate::io::{Address, ConnId, NodeFailure, Now};
@@ -44,7 +44,7 @@ const HEADER_CHUNK_BYTES: i32 = 64 * 1024;
 
 /// The running checks of a node, and the result of the last one.
 #[derive(Debug, Default)]
-pub(super) struct HistoryChecks {
+pub(super) struct DivergenceChecks {
     running: BTreeMap<OutboundId, Check>,
     started_count: u64,
     /// The connection and epoch of the last leader that has passed. The process behind another
@@ -103,16 +103,16 @@ enum Outcome {
     Passed,
     /// A log has changed during the check, or the response is not usable.
     Inconclusive,
-    Conflict(HistoryConflict),
+    Conflict(Divergence),
 }
 
-impl From<Result<(), HistoryConflict>> for Outcome {
-    fn from(comparison: Result<(), HistoryConflict>) -> Outcome {
+impl From<Result<(), Divergence>> for Outcome {
+    fn from(comparison: Result<(), Divergence>) -> Outcome {
         comparison.map_or_else(Outcome::Conflict, |()| Outcome::Passed)
     }
 }
 
-impl HistoryChecks {
+impl DivergenceChecks {
     /// Whether the request with that id belongs to a check.
     pub(super) fn is_check_request(id: OutboundId) -> bool {
         id.0 >= FIRST_CHECK_ID
@@ -156,7 +156,7 @@ impl Quorum {
             return;
         }
 
-        self.history_checks.startup = Some(Startup {
+        self.divergence_checks.startup = Some(Startup {
             deadline: now.mono + self.config.raft.election_timeout / 2,
             unchecked_peers: peers,
             received: Vec::new(),
@@ -167,7 +167,7 @@ impl Quorum {
     /// Begins the checks of a starting node, or ends the wait for them. They do not begin when the
     /// quorum is created, because its credentials are set afterwards.
     pub(super) fn continue_startup(&mut self, now: Now) {
-        let Some(startup) = &mut self.history_checks.startup else {
+        let Some(startup) = &mut self.divergence_checks.startup else {
             return;
         };
         for peer in std::mem::take(&mut startup.unchecked_peers) {
@@ -187,7 +187,7 @@ impl Quorum {
                 | rpc::Request::BeginQuorumEpoch(_)
                 | rpc::Request::EndQuorumEpoch(_)
         );
-        match &mut self.history_checks.startup {
+        match &mut self.divergence_checks.startup {
             Some(startup) if is_election => startup.received.push((from, body)),
             _ => self.step_raft(now, RaftInput::Request { from, body }),
         }
@@ -195,7 +195,7 @@ impl Quorum {
 
     /// Sends a request of Raft as soon as the checks allow it.
     pub(super) fn send_after_checks(&mut self, now: Now, request: PeerRequest) {
-        if let Some(startup) = &mut self.history_checks.startup {
+        if let Some(startup) = &mut self.divergence_checks.startup {
             return startup.outbound.push(request);
         }
 
@@ -205,7 +205,7 @@ impl Quorum {
             _ => return self.send_to_peer(now, request),
         };
         let leader = self.pool.connection(&request.to).map(|connection| (connection, epoch));
-        let is_verified = leader.is_some() && leader == self.history_checks.verified_leader;
+        let is_verified = leader.is_some() && leader == self.divergence_checks.verified_leader;
         if is_verified || self.raft.log_end() == Offset::ZERO {
             return self.send_to_peer(now, request);
         }
@@ -217,15 +217,15 @@ impl Quorum {
         let sender = self.pool.connection(leader).zip(Some(epoch));
         if self.raft.log_end() == Offset::ZERO {
             // All records that follow are its own, so there is nothing to check.
-            self.history_checks.verified_leader = sender;
-        } else if sender != self.history_checks.verified_leader {
-            self.history_checks.forget_verified_leader();
+            self.divergence_checks.verified_leader = sender;
+        } else if sender != self.divergence_checks.verified_leader {
+            self.divergence_checks.forget_verified_leader();
         }
     }
 
     /// Releases the messages of a starting node when all checks have ended or the time is up.
     fn end_startup_if_due(&mut self, now: Now) {
-        let checks = &mut self.history_checks;
+        let checks = &mut self.divergence_checks;
         let is_done = checks.running.is_empty() || checks.verified_leader.is_some();
         let is_due = |startup: &mut Startup| is_done || startup.deadline <= now.mono;
         if checks.has_found_conflict {
@@ -250,7 +250,7 @@ impl Quorum {
         leader_epoch: Epoch,
         pending_fetch: Option<PeerRequest>,
     ) {
-        let id = self.history_checks.next_id();
+        let id = self.divergence_checks.next_id();
         let check = Check {
             peer,
             leader_epoch,
@@ -270,7 +270,7 @@ impl Quorum {
         id: OutboundId,
         result: Result<PeerResponse<Bytes>, RpcError>,
     ) {
-        let Some(mut check) = self.history_checks.running.remove(&id) else {
+        let Some(mut check) = self.divergence_checks.running.remove(&id) else {
             return;
         };
         let (error, leadership) = match &result {
@@ -309,7 +309,7 @@ impl Quorum {
 
     /// The disk has read the batch of this node that a check compares.
     pub(super) fn on_own_batch_read(&mut self, now: Now, id: OutboundId, own: Option<&Bytes>) {
-        let Some(check) = self.history_checks.running.remove(&id) else {
+        let Some(check) = self.divergence_checks.running.remove(&id) else {
             return;
         };
         let outcome = match (&check.step, own) {
@@ -323,7 +323,7 @@ impl Quorum {
 
     /// Whether the check with that id can still reach a verdict.
     pub(super) fn is_check_running_and_current(&self, id: OutboundId) -> bool {
-        self.history_checks.running.get(&id).is_some_and(|check| self.is_check_current(check))
+        self.divergence_checks.running.get(&id).is_some_and(|check| self.is_check_current(check))
     }
 
     /// Whether the log and the peer's process are still those that the check began with.
@@ -344,7 +344,7 @@ impl Quorum {
             Outcome::Passed
                 if check.leader_epoch >= self.raft.epoch() && self.raft.role() != Role::Leader =>
             {
-                self.history_checks.verified_leader =
+                self.divergence_checks.verified_leader =
                     check.connection.zip(Some(check.leader_epoch));
                 if let Some(fetch) = check.pending_fetch {
                     self.send_to_peer(now, fetch);
@@ -358,9 +358,9 @@ impl Quorum {
             }
 
             Outcome::Conflict(conflict) => {
-                self.history_checks.has_found_conflict = true;
+                self.divergence_checks.has_found_conflict = true;
                 let (leader, leader_epoch) = (check.peer, check.leader_epoch);
-                let failure = NodeFailure::HistoryConflict { leader, leader_epoch, conflict };
+                let failure = NodeFailure::DivergedLog { leader, leader_epoch, conflict };
                 self.events.push_back(QuorumEvent::Fatal(failure));
             }
         }
@@ -427,13 +427,13 @@ impl Quorum {
             }
             Step::OwnBatch { offset, .. } => {
                 let range = *offset..self.raft.log_end();
-                self.history_checks.running.insert(id, check);
-                return self.read_from_disk(range, 1, PendingRead::HistoryCheck { id });
+                self.divergence_checks.running.insert(id, check);
+                return self.read_from_disk(range, 1, PendingRead::DivergenceCheck { id });
             }
         };
 
         let (to, timeout) = (check.peer.clone(), self.config.raft.request_timeout);
-        self.history_checks.running.insert(id, check);
+        self.divergence_checks.running.insert(id, check);
         self.send_to_peer(now, PeerRequest { id, to, body, timeout });
     }
 
@@ -469,7 +469,7 @@ impl Quorum {
             (Step::EpochStart(own), FetchResult::Diverging(_), _)
             | (Step::EpochStart(own), _, Some(_)) => {
                 let (epoch, offset) = (own.epoch, own.offset);
-                Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset })
+                Outcome::Conflict(Divergence::DifferentRecords { epoch, offset })
             }
 
             // From here on the leader must have all records that this node knows to be committed. That
@@ -500,7 +500,7 @@ impl Quorum {
     fn go_back_to(&self, end: Offset) -> Outcome {
         if end < self.known_committed_end() {
             let offset = self.known_committed_end() - 1;
-            return Outcome::Conflict(HistoryConflict::MissingCommittedRecord { offset });
+            return Outcome::Conflict(Divergence::MissingCommittedRecord { offset });
         }
 
         match self.epoch_before(end) {
@@ -521,7 +521,7 @@ impl Quorum {
             return self.go_back_to(offset);
         }
         if theirs.epoch() < epoch {
-            return Outcome::Conflict(HistoryConflict::DifferentRecords { epoch, offset });
+            return Outcome::Conflict(Divergence::DifferentRecords { epoch, offset });
         }
 
         if offset < self.raft.log_start() {
@@ -582,5 +582,5 @@ fn compare_batches(offset: Offset, own: &Bytes, theirs: &BatchView) -> Outcome {
     if own == theirs.bytes() {
         return Outcome::Passed;
     }
-    Outcome::Conflict(HistoryConflict::DifferentRecords { epoch: theirs.epoch(), offset })
+    Outcome::Conflict(Divergence::DifferentRecords { epoch: theirs.epoch(), offset })
 }

@@ -11,9 +11,9 @@ use crate::notes::{Notes, Request, add, start_notes, start_three};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The index of the first node that leads, and its epoch.
-async fn wait_for_leader(replicas: &[Service<Notes>]) -> (usize, i32) {
+async fn wait_for_leader(nodes: &[Service<Notes>]) -> (usize, i32) {
     let mut waiting = JoinSet::new();
-    for (index, leadership) in replicas.iter().map(Service::leadership).enumerate() {
+    for (index, leadership) in nodes.iter().map(Service::leadership).enumerate() {
         waiting.spawn(async move { (index, leadership.acquired().await.unwrap()) });
     }
     timeout(TIMEOUT, waiting.join_next()).await.expect("a leader").unwrap().unwrap()
@@ -23,11 +23,11 @@ async fn wait_for_leader(replicas: &[Service<Notes>]) -> (usize, i32) {
 async fn a_leader_that_stops_is_followed_by_one_with_a_larger_epoch_and_all_its_changes() {
     for is_clean in [true, false] {
         let directory = TempDir::new().unwrap();
-        let mut replicas = start_three(&directory, &peers(1..=3)).await;
-        replicas[0].submit(add("first")).await.unwrap();
-        let (leader, old_epoch) = wait_for_leader(&replicas).await;
-        let leader = replicas.remove(leader);
-        assert!(replicas.iter().all(|it| it.leadership().epoch() != Some(old_epoch)));
+        let mut nodes = start_three(&directory, &peers(1..=3)).await;
+        nodes[0].submit(add("first")).await.unwrap();
+        let (leader, old_epoch) = wait_for_leader(&nodes).await;
+        let leader = nodes.remove(leader);
+        assert!(nodes.iter().all(|it| it.leadership().epoch() != Some(old_epoch)));
 
         let leadership = leader.leadership();
         let waiter = leader.leadership();
@@ -41,40 +41,40 @@ async fn a_leader_that_stops_is_followed_by_one_with_a_larger_epoch_and_all_its_
         assert_eq!(leadership.acquired().await, None);
         timeout(TIMEOUT, waiter).await.unwrap().unwrap();
 
-        let (next, epoch) = wait_for_leader(&replicas).await;
+        let (next, epoch) = wait_for_leader(&nodes).await;
         assert!(epoch > old_epoch);
-        assert_eq!(replicas[next].local_state().unwrap().0.notes, ["first"]);
+        assert_eq!(nodes[next].local_state().unwrap().0.notes, ["first"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_loses_its_epoch_and_its_late_work_is_fenced() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-    let mut replicas = start_three(&directory, &peers).await;
-    replicas[0].submit(add("first")).await.unwrap();
-    let (index, old_epoch) = wait_for_leader(&replicas).await;
-    let leader = replicas.remove(index);
+    let mut nodes = start_three(&directory, &peers).await;
+    nodes[0].submit(add("first")).await.unwrap();
+    let (index, old_epoch) = wait_for_leader(&nodes).await;
+    let leader = nodes.remove(index);
     let leadership = leader.leadership();
 
-    drop(replicas);
+    drop(nodes);
     timeout(TIMEOUT, leadership.lost(old_epoch)).await.expect("the leader resigns");
     assert_eq!(leadership.epoch(), None);
 
     // Whichever node leads next, the old epoch is over, also for a caller that has missed the change.
     let other_id = (index as i32 + 1) % 3 + 1;
-    let replicas = [leader, start_notes(&directory, other_id, &peers).await];
-    let (_, epoch) = wait_for_leader(&replicas).await;
+    let nodes = [leader, start_notes(&directory, other_id, &peers).await];
+    let (_, epoch) = wait_for_leader(&nodes).await;
     assert!(epoch > old_epoch);
     timeout(TIMEOUT, leadership.lost(old_epoch)).await.unwrap();
 
     let late = Request::AddAsLeader { epoch: old_epoch, note: "late".into() };
-    assert_eq!(replicas[0].submit(late).await, Ok(None));
+    assert_eq!(nodes[0].submit(late).await, Ok(None));
     // A slow machine may have further elections.
     let current = async {
         loop {
-            let (_, epoch) = wait_for_leader(&replicas).await;
+            let (_, epoch) = wait_for_leader(&nodes).await;
             let request = Request::AddAsLeader { epoch, note: "current".into() };
-            if let Some(count) = replicas[0].submit(request).await.unwrap() {
+            if let Some(count) = nodes[0].submit(request).await.unwrap() {
                 return count;
             }
         }
@@ -83,22 +83,22 @@ async fn a_leader_that_is_cut_off_loses_its_epoch_and_its_late_work_is_fenced() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_replica_leads_until_it_stops_and_in_a_later_epoch_after_a_restart() {
+async fn a_single_node_leads_until_it_stops_and_in_a_later_epoch_after_a_restart() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
     crate::common::bootstrap_alone(Notes::<true>, &peers, &directory.path().join("1")).await;
     let mut last_epoch = 0;
     for count in 0..3 {
-        let replica = start_notes(&directory, 1, &peers).await;
-        let leadership = replica.leadership();
+        let node = start_notes(&directory, 1, &peers).await;
+        let leadership = node.leadership();
         let epoch = leadership.acquired().await.unwrap();
         assert!(epoch > last_epoch);
         last_epoch = epoch;
-        assert_eq!(replica.local_state().unwrap().0.notes.len(), count);
+        assert_eq!(node.local_state().unwrap().0.notes.len(), count);
 
         tokio::select! {
             biased;
             () = leadership.lost(epoch) => panic!("it still leads"),
-            response = replica.submit(add("note")) => assert_eq!(response, Ok(Some(count + 1))),
+            response = node.submit(add("note")) => assert_eq!(response, Ok(Some(count + 1))),
         }
         assert_eq!(leadership.epoch(), Some(epoch));
     }

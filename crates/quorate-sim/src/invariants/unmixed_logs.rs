@@ -1,7 +1,7 @@
 //! Invariants: the log of a node belongs to one history, and a node never leaves the history of the
 //! records that it knows to be committed.
 //!
-//! They hold also after mistakes that exceed Raft, when acknowledged records are lost and epochs are used
+//! They hold also after operator errors that exceed Raft, when acknowledged records are lost and epochs are used
 //! twice. All batches that were ever written then form a tree, with a branch for each leadership. A
 //! history is a path from the root of that tree.
 
@@ -42,12 +42,12 @@ struct NodePath {
 
 /// The tree of all batches, and the path of each node.
 #[derive(Debug, Default)]
-pub(super) struct OneHistory {
+pub(super) struct UnmixedLogs {
     branches: BTreeMap<EpochStart, Branch>,
     nodes: BTreeMap<NodeId, NodePath>,
 }
 
-impl OneHistory {
+impl UnmixedLogs {
     /// A process starts. It knows only of the commits that its files prove.
     pub(super) fn on_start(&mut self, id: NodeId, found: &StateOnDisk) -> CheckResult {
         let recovered = &found.recovered;
@@ -182,13 +182,13 @@ mod tests {
         encode_data_batch(Offset(base), Epoch(epoch), WallTime(1), &[value]).unwrap()
     }
 
-    fn write(invariant: &mut OneHistory, node: i32, op: DiskWrite) -> CheckResult {
+    fn write(invariant: &mut UnmixedLogs, node: i32, op: DiskWrite) -> CheckResult {
         invariant.on_disk_job(NodeId(node), &DiskJob::Write { seq: DiskSeq(1), op })
     }
 
     /// Nodes 1 and 2 have each led an epoch 1.
-    fn diverged_logs() -> OneHistory {
-        let mut invariant = OneHistory::default();
+    fn diverged_logs() -> UnmixedLogs {
+        let mut invariant = UnmixedLogs::default();
         for (node, value) in [(1, "alice"), (2, "bob")] {
             let batches = vec![leader_change(0, 1, node), data(1, 1, value)];
             write(&mut invariant, node, DiskWrite::Append { batches }).unwrap();

@@ -37,12 +37,11 @@ fn run_history(cluster: &mut TestCluster, nodes: &[NodeId], history: History, na
     for id in nodes {
         if history.is_compacted {
             cluster.config(*id).log_config.segment_bytes = 1024;
-            cluster.config(*id).snapshot_config = SnapshotConfig {
-                max_bytes_between_snapshots: 1024,
-                clean_every: Duration::from_secs(1),
-                retention: Retention { bytes: Some(1), age_ms: None },
-                ..SnapshotConfig::default()
-            };
+            let mut snapshots = SnapshotConfig::default();
+            snapshots.max_bytes_between_snapshots = 1024;
+            snapshots.clean_every = Duration::from_secs(1);
+            snapshots.retention = Retention::new(Some(1), None);
+            cluster.config(*id).snapshot_config = snapshots;
         } else {
             cluster.config(*id).snapshot_config = SnapshotConfig::default();
         }
@@ -118,7 +117,7 @@ fn leader_and_epoch(cluster: &mut TestCluster) -> (NodeId, Epoch) {
 fn assert_stops_for_diverged_log(cluster: &mut TestCluster, id: NodeId, case: &str) {
     cluster.run_until(Duration::from_secs(10), |cluster| !cluster.is_running(id));
     let failure = cluster.failure(id).unwrap_or_else(|| panic!("{case}: node {id} is running"));
-    assert!(matches!(failure, NodeFailure::HistoryConflict { .. }), "{case}: node {id}: {failure}");
+    assert!(matches!(failure, NodeFailure::DivergedLog { .. }), "{case}: node {id}: {failure}");
 
     // Operators look this text up in the documentation.
     assert!(failure.to_string().contains("has diverged from the log of this node"), "{failure}");

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use common::{Response, Words, free_port, peers, read_words, start_replica};
+use common::{Response, Words, free_port, peers, read_words, start_node};
 
 /// What a proxy does with the bytes of clients.
 #[derive(Clone, Copy, PartialEq)]
@@ -36,7 +36,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn start(replica: String) -> Proxy {
+    async fn start(node: String) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Proxy {
             address: listener.local_addr().unwrap().to_string(),
@@ -47,13 +47,11 @@ impl Proxy {
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (from_client, mut to_client) = client.into_split();
-                let Ok(replica) = TcpStream::connect(&replica).await else { continue };
-                let (mut from_replica, to_replica) = replica.into_split();
+                let Ok(node) = TcpStream::connect(&node).await else { continue };
+                let (mut from_node, to_node) = node.into_split();
                 let received_bytes = Arc::clone(&received_bytes);
-                tokio::spawn(forward(from_client, to_replica, mode.clone(), received_bytes));
-                tokio::spawn(
-                    async move { tokio::io::copy(&mut from_replica, &mut to_client).await },
-                );
+                tokio::spawn(forward(from_client, to_node, mode.clone(), received_bytes));
+                tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
             }
         });
         proxy
@@ -87,7 +85,7 @@ async fn forward(
 
     while let Some(chunk) = chunks.recv().await {
         let current = *mode.wait_for(|mode| *mode != Mode::Frozen).await?;
-        let is_forwarded = chunk.windows(8).any(|bytes| bytes == b"replica@");
+        let is_forwarded = chunk.windows(8).any(|bytes| bytes == b"node@");
         match current {
             Mode::Delay(delay) => sleep(delay).await,
             Mode::DelayForwarded(delay) if is_forwarded => sleep(delay).await,
@@ -100,7 +98,7 @@ async fn forward(
 
 /// Three running nodes, each behind a proxy.
 struct ProxiedService {
-    replicas: Vec<Service<Words>>,
+    nodes: Vec<Service<Words>>,
     proxies: Vec<Proxy>,
     _directory: TempDir,
 }
@@ -108,18 +106,18 @@ struct ProxiedService {
 impl ProxiedService {
     async fn start() -> ProxiedService {
         let (directory, peers) = (TempDir::new().unwrap(), peers(1..=3));
-        let (mut replicas, mut proxies) = (Vec::new(), Vec::new());
+        let (mut nodes, mut proxies) = (Vec::new(), Vec::new());
         for id in 1..=3 {
-            let replica = start_replica(&directory, id, &peers).await;
+            let node = start_node(&directory, id, &peers).await;
             let address = format!("127.0.0.1:{}", free_port());
-            replica.listen(&address).unwrap();
-            replicas.push(replica);
+            node.listen(&address).unwrap();
+            nodes.push(node);
             proxies.push(Proxy::start(address).await);
         }
-        for replica in &replicas {
-            replica.read().await.unwrap();
+        for node in &nodes {
+            node.read().await.unwrap();
         }
-        ProxiedService { replicas, proxies, _directory: directory }
+        ProxiedService { nodes, proxies, _directory: directory }
     }
 
     fn client(&self) -> Client<Words> {
@@ -129,7 +127,7 @@ impl ProxiedService {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_passes_replicas_that_froze_before_the_client_connected() {
+async fn a_request_passes_nodes_that_froze_before_the_client_connected() {
     let service = ProxiedService::start().await;
     for frozen in [&service.proxies[..1], &service.proxies[..2]] {
         frozen.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
@@ -143,7 +141,7 @@ async fn a_request_passes_replicas_that_froze_before_the_client_connected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_leaves_a_replica_that_freezes_at_any_position_and_takes_effect_once() {
+async fn a_request_leaves_a_node_that_freezes_at_any_position_and_takes_effect_once() {
     let service = ProxiedService::start().await;
     let client = service.client().with_timeout(Duration::from_secs(1));
     let mut words = Vec::new();
@@ -160,16 +158,16 @@ async fn a_request_leaves_a_replica_that_freezes_at_any_position_and_takes_effec
         add_word().await;
         proxy.take_was_used();
         add_word().await;
-        assert!(!proxy.take_was_used(), "the next request has started at the frozen replica");
+        assert!(!proxy.take_was_used(), "the next request has started at the frozen node");
         // The node now gets the attempt that the client has given up.
         proxy.set_mode(Mode::Forward);
     }
     add_word().await;
-    assert_eq!(read_words(&service.replicas[0]).await, words);
+    assert_eq!(read_words(&service.nodes[0]).await, words);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_request_after_a_cancelled_one_starts_at_another_replica() {
+async fn the_request_after_a_cancelled_one_starts_at_another_node() {
     let service = ProxiedService::start().await;
     let client = service.client();
     client.submit(String::new()).await.unwrap();
@@ -185,20 +183,20 @@ async fn the_request_after_a_cancelled_one_starts_at_another_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_succeeds_if_every_replica_needs_much_of_the_timeout() {
+async fn a_request_succeeds_if_every_node_needs_much_of_the_timeout() {
     let service = ProxiedService::start().await;
     // Connecting takes one delay, and the request another. The client turns to the next node after a second.
     let delay = Mode::Delay(Duration::from_millis(600));
     service.proxies.iter().for_each(|proxy| proxy.set_mode(delay));
     let client = service.client().with_timeout(Duration::from_secs(4));
     assert_eq!(client.submit("slow".into()).await, Ok(Response::Added { count: 1 }));
-    assert_eq!(read_words(&service.replicas[0]).await, ["slow"]);
+    assert_eq!(read_words(&service.nodes[0]).await, ["slow"]);
 }
 
 /// Three running nodes that reach each other through proxies.
 async fn start_with_proxied_peers(directory: &TempDir) -> (Vec<Service<Words>>, Vec<Proxy>) {
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let (mut replicas, mut proxies, mut peers) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut nodes, mut proxies, mut peers) = (Vec::new(), Vec::new(), Vec::new());
     for (id, address) in (1..).zip(&addresses) {
         let proxy = Proxy::start(address.clone()).await;
         peers.push(format!("{id}@{}", proxy.address));
@@ -209,23 +207,23 @@ async fn start_with_proxied_peers(directory: &TempDir) -> (Vec<Service<Words>>, 
     for (id, address) in (1..).zip(&addresses) {
         let files = directory.path().join(id.to_string());
         let spec = ServiceSpec::new(Words, NodeId(id), files, &peers);
-        replicas.push(spec.with_bind_address(address).start().await.unwrap());
+        nodes.push(spec.with_bind_address(address).start().await.unwrap());
     }
-    for replica in &replicas {
-        replica.read().await.unwrap();
+    for node in &nodes {
+        node.read().await.unwrap();
     }
-    (replicas, proxies)
+    (nodes, proxies)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_succeeds_through_a_follower_if_the_leader_needs_more_than_a_second() {
     let directory = TempDir::new().unwrap();
-    let (replicas, proxies) = start_with_proxied_peers(&directory).await;
+    let (nodes, proxies) = start_with_proxied_peers(&directory).await;
     let delay = Mode::DelayForwarded(Duration::from_millis(1300));
     proxies.iter().for_each(|proxy| proxy.set_mode(delay));
 
-    for (count, replica) in (1..).zip(&replicas) {
-        assert_eq!(replica.submit(format!("word {count}")).await, Ok(Response::Added { count }));
+    for (count, node) in (1..).zip(&nodes) {
+        assert_eq!(node.submit(format!("word {count}")).await, Ok(Response::Added { count }));
     }
 }
 
@@ -251,16 +249,16 @@ async fn requests_beyond_the_limit_of_a_client_wait_or_fail_without_an_effect() 
     for response in patient.join_all().await {
         response.unwrap();
     }
-    assert_eq!(read_words(&service.replicas[0]).await, ["patient"; 1000]);
+    assert_eq!(read_words(&service.nodes[0]).await, ["patient"; 1000]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_busy_client_moves_to_the_leader_although_another_replica_is_frozen() {
+async fn a_busy_client_moves_to_the_leader_although_another_node_is_frozen() {
     let mut service = ProxiedService::start().await;
-    let leads = |replica: &Service<Words>| replica.leadership().epoch().is_some();
-    let leader = service.replicas.iter().position(leads).unwrap();
+    let leads = |node: &Service<Words>| node.leadership().epoch().is_some();
+    let leader = service.nodes.iter().position(leads).unwrap();
     service.proxies.swap(leader, 2);
-    service.replicas.swap(leader, 2);
+    service.nodes.swap(leader, 2);
     service.proxies[1].set_mode(Mode::Frozen);
 
     let client = service.client();
@@ -273,7 +271,7 @@ async fn a_busy_client_moves_to_the_leader_although_another_replica_is_frozen() 
             requests.join_all().await;
 
             let used: Vec<bool> = service.proxies.iter().map(Proxy::take_was_used).collect();
-            if used == service.replicas.iter().map(leads).collect::<Vec<_>>() {
+            if used == service.nodes.iter().map(leads).collect::<Vec<_>>() {
                 return;
             }
         }

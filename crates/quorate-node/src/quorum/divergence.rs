@@ -9,7 +9,7 @@ use super::Quorum;
 /// A difference between two logs that crashes and network faults cannot cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum HistoryConflict {
+pub enum Divergence {
     /// Both logs have records of an epoch, but they are not the same.
     DifferentRecords {
         /// The epoch.
@@ -49,14 +49,14 @@ impl Quorum {
     }
 
     /// Compares the epochs of both logs. The rules hold also for a leader that has been replaced.
-    pub(super) fn compare_epochs(&self, leader: &LeaderHistory) -> Result<(), HistoryConflict> {
+    pub(super) fn compare_epochs(&self, leader: &LeaderHistory) -> Result<(), Divergence> {
         // An epoch has one leader, so it begins with the same batch in every log that has it.
         for theirs in leader.epochs.starts_before(Offset(i64::MAX)) {
             if let Some(own) = self.epoch_history.start_of_epoch(theirs.epoch)
                 && own != *theirs
             {
                 let (epoch, offset) = (own.epoch, own.offset);
-                return Err(HistoryConflict::DifferentRecords { epoch, offset });
+                return Err(Divergence::DifferentRecords { epoch, offset });
             }
         }
 
@@ -77,19 +77,19 @@ impl Quorum {
             None => leader.last_epoch < own_epoch,
         };
         if differs {
-            return Err(HistoryConflict::MissingCommittedRecord { offset: end - 1 });
+            return Err(Divergence::MissingCommittedRecord { offset: end - 1 });
         }
         Ok(())
     }
 }
 
-impl fmt::Display for HistoryConflict {
+impl fmt::Display for Divergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HistoryConflict::DifferentRecords { epoch, offset } => {
+            Divergence::DifferentRecords { epoch, offset } => {
                 write!(f, "its records of epoch {epoch} differ from those here at offset {offset}")
             }
-            HistoryConflict::MissingCommittedRecord { offset } => {
+            Divergence::MissingCommittedRecord { offset } => {
                 write!(f, "it lacks the record at offset {offset}, which was committed")
             }
         }

@@ -78,9 +78,9 @@ pub async fn start_notes(directory: &TempDir, id: i32, peers: &Peers) -> Service
 }
 
 pub async fn start_three(directory: &TempDir, peers: &Peers) -> Vec<Service<Notes>> {
-    let mut replicas = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        replicas.push(start_notes(directory, id, peers).await);
+        nodes.push(start_notes(directory, id, peers).await);
     }
-    replicas
+    nodes
 }

@@ -1,4 +1,4 @@
-"""A majority is formatted again and begins a second history. Our controller of the first one stops."""
+"""A majority is formatted again and begins a new log. Our controller with the old log stops."""
 
 import shutil
 
@@ -50,10 +50,10 @@ class SurvivorAndOthers(Controllers):
         )  # fmt: skip
 
 
-class HistoriesSuite:
+class DivergedLogsSuite:
     """Two of three controllers are formatted again with the same ids."""
 
-    NAME = "histories"
+    NAME = "diverged-logs"
     CONTROLLER_KINDS = ("quorate",)
 
     def __init__(self, context):
@@ -91,16 +91,16 @@ class HistoriesSuite:
             quorum.crash()
             shutil.rmtree(quorum.data_dir, ignore_errors=True)
 
-    @step("our controller stops when our two others have begun a second history")
+    @step("our controller stops when our two others have begun a new log")
     def ours(self):
         return self.survivor_stops("quorate", static=False)
 
-    @step("our controller stops when two stock controllers have begun a second history")
+    @step("our controller stops when two stock controllers have begun a new log")
     def stock(self):
         return self.survivor_stops("jvm", static=True)
 
-    @step("our controller does not stop when a stock leader of its own history offers only a snapshot")
-    def same_history(self):
+    @step("our controller does not stop when a stock leader of its own log offers only a snapshot")
+    def same_log(self):
         quorum = SurvivorAndOthers(self.context, "jvm", static=True)
         survivor = quorum.nodes[SURVIVOR]
         try:

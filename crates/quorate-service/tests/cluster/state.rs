@@ -13,13 +13,13 @@ use crate::notes::{INVALID, Notes, Request, add, start_notes, start_three};
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_do_not_clone_the_state() {
     let directory = TempDir::new().unwrap();
-    let replicas = start_three(&directory, &peers(1..=3)).await;
+    let nodes = start_three(&directory, &peers(1..=3)).await;
     for count in 1..=100 {
-        assert_eq!(replicas[0].submit(add("note")).await, Ok(Some(count)));
+        assert_eq!(nodes[0].submit(add("note")).await, Ok(Some(count)));
     }
 
-    for replica in &replicas {
-        let (list, _) = replica.read().await.unwrap();
+    for node in &nodes {
+        let (list, _) = node.read().await.unwrap();
         // This read clones it, and so does each election.
         let clone_count = list.clone_count.load(Ordering::Relaxed);
         assert!(clone_count < 10, "{clone_count}");
@@ -29,11 +29,11 @@ async fn requests_do_not_clone_the_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_requests_between_uncommitted_ones_leave_no_trace() {
     let directory = TempDir::new().unwrap();
-    let replicas = Arc::new(start_three(&directory, &peers(1..=3)).await);
+    let nodes = Arc::new(start_three(&directory, &peers(1..=3)).await);
 
     let mut tasks = JoinSet::new();
     for number in 0..300 {
-        let replicas = Arc::clone(&replicas);
+        let nodes = Arc::clone(&nodes);
         tasks.spawn(async move {
             let (request, error) = match number {
                 150 => (Request::Add(vec![String::new(); 10_001]), RequestError::TooLarge),
@@ -43,13 +43,13 @@ async fn failed_requests_between_uncommitted_ones_leave_no_trace() {
                 _ if number % 20 == 9 => (add(INVALID), RequestError::Failed),
                 _ => {
                     let pair = vec![number.to_string(); 2];
-                    let count = replicas[0].submit(Request::Add(pair.clone())).await.unwrap();
-                    let lengths = replicas.iter().filter_map(Service::local_state);
+                    let count = nodes[0].submit(Request::Add(pair.clone())).await.unwrap();
+                    let lengths = nodes.iter().filter_map(Service::local_state);
                     assert!(lengths.map(|(list, _)| list.notes.len()).all(|len| len % 2 == 0));
                     return Some((count.unwrap(), pair));
                 }
             };
-            assert_eq!(replicas[0].submit(request).await, Err(error));
+            assert_eq!(nodes[0].submit(request).await, Err(error));
             None
         });
     }
@@ -59,13 +59,13 @@ async fn failed_requests_between_uncommitted_ones_leave_no_trace() {
     added.sort();
     assert!(added.iter().map(|(count, _)| *count).eq((1..=added.len()).map(|pairs| 2 * pairs)));
     let expected: Vec<String> = added.into_iter().flat_map(|(_, pair)| pair).collect();
-    for replica in replicas.iter() {
-        assert_eq!(replica.read().await.unwrap().0.notes, expected);
+    for node in nodes.iter() {
+        assert_eq!(node.read().await.unwrap().0.notes, expected);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_cannot_apply_a_committed_record_stops_and_shows_no_state() {
+async fn a_node_that_cannot_apply_a_committed_record_stops_and_shows_no_state() {
     let (directory, peers) = (TempDir::new().unwrap(), peers(1..=1));
     let files = directory.path().join("1");
     let lenient = ServiceSpec::new(Notes::<false>, NodeId(1), &files, &peers)

@@ -48,7 +48,7 @@ const APIS: [ApiKey; 11] = [
 ];
 
 /// The index of the listener for the other nodes.
-const REPLICA_LISTENER_INDEX: usize = 0;
+const PEER_LISTENER_INDEX: usize = 0;
 
 /// How long forwarded requests still wait after a change of the leader. The earlier one may respond, or be frozen.
 const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ const ROUND_REQUESTS_MAX: usize = 32;
 const REQUEST_ENTRIES_MAX: usize = 1000;
 
 /// A node of a service.
-pub(crate) struct RunningReplica<S: StateMachine> {
+pub(crate) struct ServiceMember<S: StateMachine> {
     replica: Replica<ServiceController<S>>,
     connections: AcceptedConnections,
     forwarder: RequestForwarder,
@@ -98,7 +98,7 @@ pub(crate) struct NodeConfig<S: StateMachine> {
     pub(crate) on_handled: Option<OnHandled>,
 }
 
-impl<S: StateMachine> RunningReplica<S> {
+impl<S: StateMachine> ServiceMember<S> {
     /// Continues with the accepted `connections`, and the ids of earlier outbound ones.
     pub(crate) fn new(
         config: NodeConfig<S>,
@@ -106,17 +106,17 @@ impl<S: StateMachine> RunningReplica<S> {
         connections: AcceptedConnections,
         conn_ids: ConnIdAllocator,
         now: Now,
-    ) -> Result<RunningReplica<S>, PersistentStateError> {
+    ) -> Result<ServiceMember<S>, PersistentStateError> {
         let NodeConfig { service, quorum, mut rng, dropper, on_handled, .. } = config;
         let controller = ServiceController { service, dropper, on_handled };
-        let engine =
-            EngineConfig { round_commands_max: ROUND_REQUESTS_MAX, ..EngineConfig::default() };
+        let mut engine = EngineConfig::default();
+        engine.round_commands_max = ROUND_REQUESTS_MAX;
         let client_id = quorum.raft.local.id.to_string();
         let backoff = quorum.raft.retry_backoff;
 
         let replica =
             Replica::new(quorum, controller, engine, state, conn_ids.clone(), &mut rng, now)?;
-        Ok(RunningReplica {
+        Ok(ServiceMember {
             replica,
             connections,
             forwarder: RequestForwarder::new(ConnectionPool::new(client_id, backoff, conn_ids)),
@@ -171,7 +171,7 @@ impl<S: StateMachine> RunningReplica<S> {
 
         let api = ApiKey::from_code(header.api_key);
         let is_for_clients = matches!(api, ApiKey::ApiVersions | ApiKey::Envelope);
-        let is_peer = self.connections.listener_index(conn) == REPLICA_LISTENER_INDEX;
+        let is_peer = self.connections.listener_index(conn) == PEER_LISTENER_INDEX;
         // Only the nodes' listener takes requests of Raft, so that a client cannot vote or fetch
         // the log.
         if !APIS.contains(&api) || !(is_for_clients || is_peer) {
@@ -274,8 +274,7 @@ impl<S: StateMachine> RunningReplica<S> {
         let (_, committed) =
             raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
         let Some(voter) = raft.voters().get(id).or(committed.get(id)) else {
-            let reason =
-                if is_retry { String::new() } else { format!("replica {id} is not a voter") };
+            let reason = if is_retry { String::new() } else { format!("node {id} is not a voter") };
             return self.respond_to_client(&to, Ok(reason.into()));
         };
 
@@ -363,7 +362,7 @@ impl<S: StateMachine> RunningReplica<S> {
                 ReplicaEvent::Warning(text) => self.report_event(NodeEvent::Warning(text)),
 
                 ReplicaEvent::EngineError(error @ EngineError::Committed { .. }) => {
-                    self.stop_on_apply_error(NodeFailure::other(error))
+                    self.stop_on_apply_error(NodeFailure::CannotApply(error.to_string()))
                 }
                 ReplicaEvent::EngineError(error) => {
                     self.report_event(NodeEvent::Fault(error.to_string()))
@@ -404,7 +403,7 @@ impl<S: StateMachine> RunningReplica<S> {
         match applied {
             Ok(Some(replaced)) => dropper.drop_state(replaced),
             Ok(None) => {}
-            Err(error) => self.stop_on_apply_error(NodeFailure::other(error)),
+            Err(error) => self.stop_on_apply_error(NodeFailure::CannotApply(error.to_string())),
         }
     }
 
@@ -523,7 +522,7 @@ pub(crate) fn api_versions_response(status: Option<&NodeStatus>) -> ApiVersionsR
     response
 }
 
-impl<S: StateMachine> Node for RunningReplica<S> {
+impl<S: StateMachine> Node for ServiceMember<S> {
     type Event = NodeEvent;
     type Metrics = NodeMetrics;
 

@@ -7,34 +7,34 @@ use quorate_node::io::Now;
 use quorate_node::metrics::NodeMetrics;
 use quorate_raft::{PersistentState, PersistentStateError};
 
-use crate::running_replica::{NodeConfig, RunningReplica, api_versions_response};
+use crate::member::{NodeConfig, ServiceMember, api_versions_response};
 use crate::state_machine::StateMachine;
 
 /// A node that runs, or that does not know its deployment yet.
-pub(crate) type ReplicaNode<S> = BootstrapNode<ReplicaParts<S>>;
+pub(crate) type ServiceNode<S> = BootstrapNode<ServiceParts<S>>;
 
 /// A node before it knows its deployment.
-pub(crate) struct ReplicaParts<S: StateMachine> {
+pub(crate) struct ServiceParts<S: StateMachine> {
     pub(crate) config: NodeConfig<S>,
     pub(crate) state: PersistentState,
     /// Whether empty nodes are told about the deployment, so that they join it.
     pub(crate) can_be_joined: bool,
 }
 
-impl<S: StateMachine> ReplicaParts<S> {
+impl<S: StateMachine> ServiceParts<S> {
     pub(crate) fn into_node(
         self,
         discovery: Discovery,
         now: Now,
-    ) -> Result<ReplicaNode<S>, PersistentStateError> {
+    ) -> Result<ServiceNode<S>, PersistentStateError> {
         let backoff = self.config.quorum.raft.retry_backoff;
         let discovery = DiscoveryNode::new(discovery, api_versions_response(None), backoff);
         BootstrapNode::new(self, discovery, now)
     }
 }
 
-impl<S: StateMachine> MemberConfig for ReplicaParts<S> {
-    type Member = RunningReplica<S>;
+impl<S: StateMachine> MemberConfig for ServiceParts<S> {
+    type Member = ServiceMember<S>;
 
     fn into_member(
         self,
@@ -42,17 +42,17 @@ impl<S: StateMachine> MemberConfig for ReplicaParts<S> {
         status: NodeStatus,
         handover: Handover,
         now: Now,
-    ) -> Result<RunningReplica<S>, PersistentStateError> {
-        let ReplicaParts { mut config, mut state, can_be_joined } = self;
+    ) -> Result<ServiceMember<S>, PersistentStateError> {
+        let ServiceParts { mut config, mut state, can_be_joined } = self;
         config.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
         bootstrap.add_initial_voters(status.key(), &config.quorum.listener, &mut state);
 
         let Handover { connections, conn_ids, events, outputs } = handover;
-        let mut replica = RunningReplica::new(config, state, connections, conn_ids, now)?;
-        replica.status = can_be_joined.then_some(status);
-        replica.events = events;
-        replica.outputs = outputs;
-        Ok(replica)
+        let mut member = ServiceMember::new(config, state, connections, conn_ids, now)?;
+        member.status = can_be_joined.then_some(status);
+        member.events = events;
+        member.outputs = outputs;
+        Ok(member)
     }
 
     fn discovery_metrics() -> Option<NodeMetrics> {

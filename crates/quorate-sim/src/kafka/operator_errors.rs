@@ -29,12 +29,12 @@ use crate::machine::MachineRole;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
-/// The mistakes of a run.
+/// The operator errors of a run.
 #[derive(Debug, Default)]
-pub struct Mistakes {
+pub struct OperatorErrors {
     /// How many were made.
     pub count: u64,
-    /// Whether the run may have mistakes that exceed Raft.
+    /// Whether the run may have operator errors that exceed Raft.
     pub can_exceed_raft: bool,
     /// The voter that has got an empty disk, with its old directory.
     pub emptied_voter: Option<ReplicaKey>,
@@ -43,11 +43,11 @@ pub struct Mistakes {
 }
 
 impl Simulation<KafkaCluster> {
-    /// Makes a random mistake.
+    /// Makes a random operator error.
     ///
     /// # Errors
     /// If an invariant is violated.
-    pub fn make_random_mistake(&mut self) -> CheckResult {
+    pub fn make_random_operator_error(&mut self) -> CheckResult {
         let spec = &self.cluster.spec;
         let controllers: Vec<NodeId> = spec.controllers.iter().map(|(id, _)| *id).collect();
         let (broker, _) = spec.brokers[self.rng.index(spec.brokers.len())];
@@ -55,8 +55,8 @@ impl Simulation<KafkaCluster> {
         let other = controllers[self.rng.index(controllers.len())];
         let all_but_one: Vec<NodeId> = controllers.into_iter().filter(|id| *id != one).collect();
 
-        self.cluster.mistakes.count += 1;
-        let kinds = if self.cluster.mistakes.can_exceed_raft { 12 } else { 6 };
+        self.cluster.operator_errors.count += 1;
+        let kinds = if self.cluster.operator_errors.can_exceed_raft { 12 } else { 6 };
         match self.rng.below(kinds) {
             0 | 1 => self.swap_addresses(one, other),
             2 | 3 => self.empty_dynamic_voter(one)?,
@@ -74,9 +74,9 @@ impl Simulation<KafkaCluster> {
     /// Copies the directories of some nodes, as a backup of a disk does.
     pub fn copy_random_directories(&mut self) {
         for id in self.replicas() {
-            if !self.cluster.mistakes.old_copies.contains_key(&id) || self.rng.one_in(4) {
+            if !self.cluster.operator_errors.old_copies.contains_key(&id) || self.rng.one_in(4) {
                 let copy = self.machines[&id].disk.vfs().copy();
-                self.cluster.mistakes.old_copies.insert(id, copy);
+                self.cluster.operator_errors.old_copies.insert(id, copy);
             }
         }
     }
@@ -84,11 +84,11 @@ impl Simulation<KafkaCluster> {
     /// Gives a dynamic voter an empty disk. It joins again with a new directory id.
     fn empty_dynamic_voter(&mut self, id: NodeId) -> CheckResult {
         // A second one can be the majority of three.
-        if !self.cluster.spec.dynamic || self.cluster.mistakes.emptied_voter.is_some() {
+        if !self.cluster.spec.dynamic || self.cluster.operator_errors.emptied_voter.is_some() {
             return Ok(());
         }
         let old = ReplicaKey::new(id, Some(self.cluster.spec.directory(id)));
-        self.cluster.mistakes.emptied_voter = Some(old);
+        self.cluster.operator_errors.emptied_voter = Some(old);
 
         self.note(Some(id), || "gets an empty disk and a new directory id");
         self.replace_disk(id, MemVfs::new());
@@ -125,7 +125,7 @@ impl Simulation<KafkaCluster> {
     }
 
     fn restore_old_copy(&mut self, id: NodeId) -> CheckResult {
-        let Some(copy) = self.cluster.mistakes.old_copies.get(&id).map(MemVfs::copy) else {
+        let Some(copy) = self.cluster.operator_errors.old_copies.get(&id).map(MemVfs::copy) else {
             return Ok(());
         };
         self.note(Some(id), || "is started from an old copy of its directory");
@@ -143,7 +143,7 @@ impl Simulation<KafkaCluster> {
 
     /// Whether the emptied disk was needed for a majority. No leader can replace it then.
     pub(super) fn has_emptied_disk_cost_the_majority(&self) -> bool {
-        let Some(emptied) = self.cluster.mistakes.emptied_voter else {
+        let Some(emptied) = self.cluster.operator_errors.emptied_voter else {
             return false;
         };
         let initial_voters = self.cluster.spec.initial_voters();
@@ -161,7 +161,7 @@ impl Simulation<KafkaCluster> {
             return Ok(false);
         };
         let voters = quorum.raft().voters().clone();
-        let emptied = self.cluster.mistakes.emptied_voter;
+        let emptied = self.cluster.operator_errors.emptied_voter;
         if !self.cluster.spec.dynamic || voters.len() < 3 || emptied.is_some() {
             return Ok(false);
         }
