@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate::KafkaEvent;
+use quorate::NodeEvent;
 use quorate_kafka_node::delta_events::delta_events;
-use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::{Delta, MetadataImage};
-use quorate_node::events::NodeEvent;
 use quorate_types::{Epoch, NodeId, Offset};
 
 use crate::nodes::ReportedEvent;

@@ -7,11 +7,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quorate::HttpServer;
+use quorate::types::Address;
 use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningNode};
-use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
-use quorate_node::io::Address;
+use quorate::{KafkaEvent, PublishedMetadata};
 use quorate_runtime::Clock;
-use quorate_runtime::http::HttpServer;
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};

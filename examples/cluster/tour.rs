@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate_kafka_node::events::PublishedMetadata;
+use quorate::PublishedMetadata;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::NodeId;
 use serde_json::json;

@@ -33,9 +33,9 @@ impl Deployment {
         Deployment { children: Vec::new(), controllers, directory: tempfile::tempdir().unwrap() }
     }
 
-    /// A shell in which `router` is the example.
+    /// A shell in which `secure_manager` and `$ROUTER` are the example.
     fn shell(&self, script: &str) -> Command {
-        let script = script.replace("target/debug/router", "\"$ROUTER\"");
+        let script = script.replace("secure_manager --as", "\"$ROUTER\" --as");
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(self.directory.path());
         shell.env("CONTROLLERS", &self.controllers).env("ROUTER", program("secure_manager"));
@@ -99,8 +99,12 @@ impl Drop for Deployment {
 
 #[test]
 fn the_guide_has_the_code_of_its_example() {
-    let (_header, code) = include_str!("../secure_manager.rs").split_once("\n\n").unwrap();
-    assert!(code_block("rust", "fn main") == code, "change both in the same way");
+    let unindent = |code: &str| Vec::from_iter(code.lines().map(str::trim)).join("\n");
+    let example = unindent(include_str!("../secure_manager.rs"));
+    for text in ["ControllerSpec", "ClientSecurity"] {
+        let excerpt = unindent(code_block("rust,ignore", text));
+        assert!(example.contains(&excerpt), "change both in the same way:\n{excerpt}");
+    }
 }
 
 #[test]

@@ -210,8 +210,9 @@ async fn nodes_keep_their_memory_limit() {
     run_floods(floods(), Duration::from_secs(6)).await;
 }
 
+/// Without optimizations, decoding and encoding 8 MiB takes more than a second, and a leader that is so slow is replaced.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes four minutes"]
+#[ignore = "takes four minutes, and needs a release build"]
 async fn nodes_keep_their_memory_limit_and_their_leader_for_a_minute() {
     let mut floods = floods();
     let work = Work::Store(vec![vec![100_000, 200_000, 30_000]; 380_000]);
