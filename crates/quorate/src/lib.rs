@@ -4,7 +4,8 @@
 //! |---|---|
 //! | run controllers in your process | [`ControllerSpec`] |
 //! | add requests and tables of your own to them | [`manager`] |
-//! | run a worker, or a Kafka broker with your own storage | [`BrokerSpec`] |
+//! | give each shard to one worker, and route requests to it | [`shards`] |
+//! | run a Kafka broker with your own replicated storage | [`BrokerSpec`] |
 //! | follow the metadata of a running cluster | [`ObserverSpec`] |
 //! | take a backup, or ask whether a node may stop | [`backup`], [`health`] |
 //! | find the leader of a partition, or send any request | [`client::Client`] |
@@ -82,6 +83,10 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Add a manager with `with_plugins`, as above. Workers, observers and clients get their certificates from
+//! `ClientSecurity::from_pem`: pass it to `with_client_security` of a spec, and its
+//! [`connection_config`](ClientSecurity::connection_config) to a client or to [`backup::take_backup`].
+//!
 //! # Features
 //!
 //! | Feature | adds |
@@ -97,6 +102,7 @@
 //! [`raft`], [`engine`], [`controller`], [`metadata`], [`placement`], [`broker`], [`protocol`], [`storage`], [`client`]
 //! and [`types`] are crates that you can also use alone. The `quorate` binary is in the crate `quorate-cli`.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod backup;
 pub mod health;
@@ -105,6 +111,7 @@ pub mod manager;
 mod nodes;
 #[cfg(feature = "properties")]
 pub mod settings;
+pub mod shards;
 
 #[cfg(feature = "tls")]
 pub use nodes::controller::certificates::CertificateError;
@@ -121,6 +128,10 @@ pub use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 pub use quorate_node::bootstrap::StartMode;
 #[doc(inline)]
 pub use quorate_node::events::NodeEvent;
+#[doc(inline)]
+pub use quorate_node::io::NodeFailure;
+#[doc(inline)]
+pub use quorate_node::snapshots::SnapshotConfig;
 #[cfg(feature = "http")]
 #[doc(inline)]
 pub use quorate_runtime::http::HttpServer;

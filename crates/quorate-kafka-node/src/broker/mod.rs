@@ -66,6 +66,7 @@ pub struct BrokerNode {
     forwarder: RequestForwarder,
     registration_error: Option<ErrorCode>,
     is_stopping: bool,
+    has_shutdown_timed_out: bool,
     events: VecDeque<KafkaEvent>,
     outputs: VecDeque<NodeOutput>,
 }
@@ -154,6 +155,7 @@ impl BrokerNode {
             forwarder,
             registration_error: None,
             is_stopping: false,
+            has_shutdown_timed_out: false,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         })
@@ -198,6 +200,11 @@ impl BrokerNode {
     /// The error of the last registration that was reported as rejected, until one succeeds.
     pub fn registration_error(&self) -> Option<ErrorCode> {
         self.registration_error
+    }
+
+    /// Whether the broker has stopped without the controller, which has not responded in time.
+    pub fn has_shutdown_timed_out(&self) -> bool {
+        self.has_shutdown_timed_out
     }
 
     fn push_event(&mut self, event: NodeEvent) {
@@ -281,6 +288,7 @@ impl BrokerNode {
                     let text = format!("the broker shuts down on its own: {reason:?}");
                     self.push_event(NodeEvent::Warning(text));
                 } else if reason == ShutdownReason::ControlledShutdownTimedOut {
+                    self.has_shutdown_timed_out = true;
                     let text = "the controller did not grant the shutdown in time";
                     self.push_event(NodeEvent::Warning(text.to_owned()));
                 }

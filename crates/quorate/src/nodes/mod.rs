@@ -10,24 +10,26 @@ pub(crate) mod log_directories;
 mod metadata_watch;
 mod observer;
 mod observer_updates;
+mod routes;
 mod running_node;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
 
-use quorate_client::ConnectionConfig;
 use quorate_node::io::Address;
-use quorate_runtime::{ClientSecurity, StartError};
+use quorate_runtime::StartError;
 
 pub use broker::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
+    Worker, WorkerHandle, WorkerSpec,
 };
 pub use controller::{ControllerSpec, ListenerSecurity, ListenerSpec};
 pub use format::FormatOptions;
 use metadata_watch::LatestMetadata;
 pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, Observer, ObserverError, ObserverSpec};
+pub use routes::{Route, RouteError, Routes};
 pub use running_node::RunningNode;
 
 /// Parses the addresses of controllers: `host:port`, separated by commas.
@@ -52,14 +54,4 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
         Ok(panic) => resume_unwind(panic),
         Err(cancelled) => io::Error::other(cancelled),
     })
-}
-
-/// The configuration of a client's connections with the current certificates.
-pub(crate) fn connection_config(security: &ClientSecurity) -> ConnectionConfig {
-    ConnectionConfig {
-        #[cfg(feature = "tls")]
-        tls: security.tls.as_ref().map(quorate_runtime::tls::ClientTls::client_config),
-        credentials: security.credentials.clone(),
-        ..ConnectionConfig::default()
-    }
 }

@@ -18,8 +18,7 @@ impl BrokerSpec {
     pub(super) fn find_cluster_id(
         &self,
     ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
-        let observer = ObserverSpec::from_servers(self.bootstrap_servers.clone())
-            .with_client_security(self.controller_security.clone());
+        let requested = self.request_cluster_id();
         let (node, clock) = (self.node, self.clock);
         let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
         let (log_dirs, metadata_dir) = (self.log_dirs.clone(), self.metadata_log_dir.clone());
@@ -30,8 +29,7 @@ impl BrokerSpec {
                 return Ok(configured.unwrap_or(cluster_id));
             }
 
-            let reported = observer.wait_for_cluster_id(&format!("broker {node}")).await;
-            let cluster_id = choose_cluster_id(node, configured, reported)?;
+            let cluster_id = requested.await?;
             run_blocking(move || {
                 // The directory of the metadata is the last, so an interrupted start is repeated.
                 let others = log_dirs.iter().filter(|path| **path != metadata_dir);
@@ -41,6 +39,21 @@ impl BrokerSpec {
                 Ok(cluster_id)
             })
             .await?
+        }
+    }
+
+    /// The cluster id of the controllers, which must be the configured one if there is any.
+    pub(super) fn request_cluster_id(
+        &self,
+    ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
+        let observer = ObserverSpec::from_servers(self.bootstrap_servers.clone())
+            .with_client_security(self.controller_security.clone());
+        let node = self.node;
+        let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
+
+        async move {
+            let reported = observer.wait_for_cluster_id(&format!("broker {node}")).await;
+            choose_cluster_id(node, configured, reported)
         }
     }
 }

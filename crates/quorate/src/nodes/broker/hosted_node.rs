@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use quorate_broker::replicas::StorageJobResult;
+use quorate_broker::shards::{ShardCall, ShardCallResult};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::broker::routing::TopicCreation;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
@@ -15,7 +16,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::{MessageHandler, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_protocol::messages::{Request, Response};
-use quorate_types::{BrokerEpoch, MonoTime};
+use quorate_types::{BrokerEpoch, ErrorCode, MonoTime};
 use tokio::sync::oneshot;
 
 use super::handle::SharedBroker;
@@ -27,10 +28,18 @@ type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
 /// A message to the event loop.
 pub(super) enum BrokerMessage {
     JobDone(StorageJobResult),
+    CallDone(ShardCallResult),
     SendToController(Box<Request>, ResponseSender),
     CreateTopics(TopicCreation),
     /// Nobody waits for the shutdown any more, so the node ends at once.
     CancelShutdown,
+}
+
+/// Where the user's code runs.
+pub(super) enum UserCode {
+    Storage(Sender<StorageCommand>),
+    /// Spawns a call of a worker's owner.
+    Owner(Box<dyn Fn(ShardCall) + Send>),
 }
 
 /// The state of the node, for other threads.
@@ -39,6 +48,8 @@ pub(super) struct BrokerStatus {
     pub(super) epoch: Option<BrokerEpoch>,
     /// Whether the broker's own metadata shows it as unfenced, so that its clients can find it.
     pub(super) is_unfenced: bool,
+    /// Why the controller rejects the registration.
+    pub(super) registration_error: Option<ErrorCode>,
     /// Why the broker has stopped by itself, or why its stop is not clean.
     pub(super) failure: Option<String>,
 }
@@ -46,7 +57,7 @@ pub(super) struct BrokerStatus {
 pub(super) struct HostedNode {
     node: BrokerNode,
     shared: Arc<SharedBroker>,
-    storage: Sender<StorageCommand>,
+    user_code: UserCode,
     publisher: MetadataPublisher,
     /// The tasks that wait for the active controller, by the ids of their requests.
     callers: BTreeMap<u64, ResponseSender>,
@@ -61,13 +72,13 @@ impl HostedNode {
     pub(super) fn new(
         node: BrokerNode,
         shared: Arc<SharedBroker>,
-        storage: Sender<StorageCommand>,
+        user_code: UserCode,
         publisher: MetadataPublisher,
     ) -> HostedNode {
         HostedNode {
             node,
             shared,
-            storage,
+            user_code,
             publisher,
             callers: BTreeMap::new(),
             last_request_id: 0,
@@ -79,7 +90,9 @@ impl HostedNode {
 
     fn send_to_storage(&self, command: StorageCommand) {
         // Jobs contain their panics, so the thread runs for as long as this sender exists.
-        let _ = self.storage.send(command);
+        if let UserCode::Storage(storage) = &self.user_code {
+            let _ = storage.send(command);
+        }
     }
 
     /// Publishes the router, the status and the metadata in this order, so that a task that sees one also sees the
@@ -97,8 +110,9 @@ impl HostedNode {
         let is_unfenced = !lifecycle.is_fenced()
             && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
         self.shared.status.send_if_modified(|status| {
-            let is_new = (status.epoch, status.is_unfenced) != (epoch, is_unfenced);
-            (status.epoch, status.is_unfenced) = (epoch, is_unfenced);
+            let new = (epoch, is_unfenced, self.node.registration_error());
+            let is_new = (status.epoch, status.is_unfenced, status.registration_error) != new;
+            (status.epoch, status.is_unfenced, status.registration_error) = new;
             is_new
         });
 
@@ -112,6 +126,9 @@ impl HostedNode {
     fn record_failure(&mut self) {
         let failure = if !self.is_shutdown_requested {
             std::mem::take(&mut self.last_warning)
+        } else if self.node.broker().is_worker() && self.node.has_shutdown_timed_out() {
+            "no controller has responded, so the worker has closed its shards without a handover"
+                .to_owned()
         } else if !self.node.broker().is_storage_closed() {
             "the stop is not marked as clean: a directory has failed, or the storage has not closed in time"
                 .to_owned()
@@ -138,6 +155,11 @@ impl Node for HostedNode {
         self.publish();
         if let Some(job) = self.node.poll_storage_job() {
             self.send_to_storage(StorageCommand::Run(job));
+        }
+        if let UserCode::Owner(spawn) = &self.user_code {
+            while let Some(call) = self.node.poll_shard_call(now) {
+                spawn(call);
+            }
         }
 
         while let Some((id, result)) = self.node.poll_controller_response() {
@@ -192,6 +214,7 @@ impl MessageHandler for HostedNode {
     fn handle_message(&mut self, now: Now, message: BrokerMessage) {
         match message {
             BrokerMessage::JobDone(result) => self.node.on_storage_job_done(now, result),
+            BrokerMessage::CallDone(result) => self.node.on_shard_call_done(result),
             BrokerMessage::SendToController(request, caller) => {
                 self.last_request_id += 1;
                 self.callers.insert(self.last_request_id, caller);

@@ -1,4 +1,4 @@
-//! A broker with the user's storage.
+//! A broker with the user's storage, or a worker with the user's owner of shards.
 //!
 //! | Runs on | Part | File |
 //! |---|---|---|
@@ -6,6 +6,7 @@
 //! | the socket thread | the node's connections to controllers; those of a controller in this process | `socket_thread.rs` |
 //! | the storage thread | the jobs of the `ReplicaStorage`, one at a time; the clean-shutdown files | `storage_thread.rs` |
 //! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
+//! | the user's runtime | the calls of a `ShardOwner`, concurrently | `worker.rs` |
 //!
 //! The event loop publishes an immutable router, which the user's tasks read without a lock. They send it a message
 //! only for what needs the active controller.
@@ -21,8 +22,10 @@ mod socket_thread;
 mod spec;
 mod start;
 mod storage_thread;
+mod worker;
 
 pub use connection::ClientConnection;
 pub use handle::{BrokerHandle, RunningBroker};
 pub use session::{Routed, Session};
 pub use spec::{BrokerListener, BrokerSpec};
+pub use worker::{Worker, WorkerHandle, WorkerSpec};

@@ -15,10 +15,11 @@ use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_raft::{Config, PersistentState};
+use quorate_raft::PersistentState;
 use quorate_runtime::{
-    BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, NodeError, NodeHandle, RuntimeConfig, Sockets,
-    StartError, message_channel, os_random_bytes, os_seeded_rng,
+    BATCH_CACHE_BYTES, ListenerSocket, LogDirectory, MessageReceiver, MessageSender, NodeError,
+    NodeHandle, RuntimeConfig, Sockets, StartError, message_channel, os_random_bytes,
+    os_seeded_rng,
 };
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
@@ -27,7 +28,7 @@ use quorate_types::{BrokerEpoch, IncarnationId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
 use super::handle::{BrokerThreads, SharedBroker};
-use super::hosted_node::HostedNode;
+use super::hosted_node::{BrokerMessage, HostedNode, UserCode};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
@@ -44,10 +45,46 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600)
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A broker's copy of the metadata log.
-struct OpenedLog {
-    log: MetadataLog,
-    state: PersistentState,
-    local: ReplicaKey,
+pub(super) struct OpenedLog {
+    pub(super) log: MetadataLog,
+    pub(super) state: PersistentState,
+    pub(super) local: ReplicaKey,
+}
+
+/// A broker or a worker before its event loop starts.
+pub(super) struct NodeParts {
+    pub(super) node: BrokerNode,
+    pub(super) log: MetadataLog,
+    pub(super) listeners: Listeners,
+    pub(super) socket_thread: SocketThread,
+    pub(super) channel: (MessageSender<BrokerMessage>, MessageReceiver<BrokerMessage>),
+    pub(super) user_code: UserCode,
+    pub(super) storage_thread: Option<StorageThread>,
+    pub(super) controller: Option<RunningNode>,
+}
+
+/// Waits until the broker is unfenced, and logs why that takes long. Returns `false` if it stops first.
+pub(super) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Address]) -> bool {
+    let node = broker.node();
+    loop {
+        match tokio::time::timeout(PROGRESS_INTERVAL, broker.wait_until_unfenced()).await {
+            Ok(is_unfenced) => return is_unfenced,
+            Err(_) if broker.epoch().is_none() => {
+                let servers =
+                    bootstrap.iter().map(Address::to_string).collect::<Vec<_>>().join(", ");
+                tracing::warn!("broker {node} waits to register at the controllers {servers}");
+            }
+            Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
+        }
+    }
+}
+
+/// The error of a broker that has stopped before it was unfenced.
+pub(super) async fn failed_start(broker: RunningBroker) -> StartError {
+    match broker.shutdown().await {
+        Err(error) => error.into(),
+        Ok(()) => NodeError::other("the broker has stopped before it was unfenced").into(),
+    }
 }
 
 impl BrokerSpec {
@@ -67,28 +104,14 @@ impl BrokerSpec {
             self.cluster_id = self.find_cluster_id().await?;
         }
 
-        let (node, bootstrap) = (self.node, self.bootstrap_servers.clone());
+        let bootstrap = self.bootstrap_servers.clone();
         let tokio = Handle::current();
         let broker = run_blocking(move || self.start_threads(&tokio)).await??;
 
-        loop {
-            match tokio::time::timeout(PROGRESS_INTERVAL, broker.wait_until_unfenced()).await {
-                Ok(true) => return Ok(broker),
-                Ok(false) => break,
-                Err(_) if broker.epoch().is_none() => {
-                    let servers =
-                        bootstrap.iter().map(Address::to_string).collect::<Vec<_>>().join(", ");
-                    tracing::warn!("broker {node} waits to register at the controllers {servers}");
-                }
-                Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
-            }
+        if !wait_until_started(&broker, &bootstrap).await {
+            return Err(failed_start(broker).await);
         }
-        Err(match broker.shutdown().await {
-            Err(error) => error.into(),
-            Ok(()) => {
-                NodeError::Failed("the broker has stopped before it was unfenced".into()).into()
-            }
-        })
+        Ok(broker)
     }
 
     /// A combined node must not ask the controllers for the cluster's id, because its own has not started yet.
@@ -129,7 +152,7 @@ impl BrokerSpec {
     fn start_threads(mut self, tokio: &Handle) -> Result<RunningBroker, StartError> {
         let Some(storage) = self.storage.take() else {
             return Err(StartError::invalid_config(
-                "the broker needs a storage; call BrokerSpec::with_storage",
+                "the broker needs a storage; call BrokerSpec::with_storage, or use WorkerSpec for a node without replicas",
             ));
         };
         if let Some(controller) = &self.controller {
@@ -137,10 +160,10 @@ impl BrokerSpec {
         }
         let mut checked = self.check_and_complete()?;
         let listeners = Listeners::new(&mut self.listeners, tokio)?;
-        let name = format!("broker-{}", self.node);
+        let name = self.thread_name();
         let socket_thread = SocketThread::start(&name)?;
         let limits = self.limits.clone();
-        let mut runtime = RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits };
+        let runtime = RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits };
 
         // The log locks its own directory. The storage shares that lock, because it may outlive the log.
         let mut locks = checked.lock(&self.metadata_log_dir)?;
@@ -155,36 +178,57 @@ impl BrokerSpec {
 
         let min_insync_replicas = self.min_insync_replicas()?;
         let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
-        let storage_config = ReplicaStorageConfig {
-            replica_lag_time_max: self.replica_lag_time_max,
-            min_insync_replicas,
-            has_offline_directory: !offline.is_empty(),
-            ..ReplicaStorageConfig::new(directories)
-        };
+        let mut storage_config = ReplicaStorageConfig::new(directories);
+        storage_config.replica_lag_time_max = self.replica_lag_time_max;
+        storage_config.min_insync_replicas = min_insync_replicas;
+        storage_config.has_offline_directory = !offline.is_empty();
         let (mut rng, now) = (os_seeded_rng(), self.clock.now());
-        let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
-        config.lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
-        let mut node = BrokerNode::with_storage(config, storage_config, opened.state, rng, now)
+        let config = self.hosted_node_config(opened.local, previous_epoch, &mut rng);
+        let node = BrokerNode::with_storage(config, storage_config, opened.state, rng, now)
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
-        self.set_security(&mut node);
 
         let (messages, receiver) = message_channel();
-        node.set_waker(messages.waker());
         let (jobs, storage) =
             StorageThread::start(&name, storage, paths, locks, messages.clone(), tokio.clone())?;
-        let (publisher, published) = LatestMetadata::channel();
-        let shared = Arc::new(SharedBroker::new(&self, &node, listeners, messages, published));
-        let node = HostedNode::new(node, shared.clone(), jobs, publisher);
+        self.start_event_loop(NodeParts {
+            node,
+            log: opened.log,
+            listeners,
+            socket_thread,
+            channel: (messages, receiver),
+            user_code: UserCode::Storage(jobs),
+            storage_thread: Some(storage),
+            controller,
+        })
+    }
 
+    pub(super) fn thread_name(&self) -> String {
+        format!("broker-{}", self.node)
+    }
+
+    pub(super) fn start_event_loop(self, parts: NodeParts) -> Result<RunningBroker, StartError> {
+        let NodeParts { mut node, socket_thread, channel: (messages, receiver), .. } = parts;
+        self.set_security(&mut node);
+        node.set_waker(messages.waker());
+
+        let (publisher, published) = LatestMetadata::channel();
+        let shared =
+            Arc::new(SharedBroker::new(&self, &node, parts.listeners, messages, published));
+        let node = HostedNode::new(node, shared.clone(), parts.user_code, publisher);
+
+        let name = self.thread_name();
+        let mut runtime =
+            RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits: self.limits };
         // This node accepts no connections, so their memory limit would only halve the size of its frames. The response
         // to a forwarded request can be several times as large as the request.
         runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
-        let worker = DiskWorker::for_observer(opened.log);
+        let worker = DiskWorker::for_observer(parts.log);
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
         let on_event = self.event_handler.before(log_broker_events(self.node));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;
+        let (controller, storage) = (parts.controller, parts.storage_thread);
         Ok(RunningBroker::new(
             shared,
             BrokerThreads { node, controller, storage, _sockets: socket_thread },
@@ -214,7 +258,7 @@ impl BrokerSpec {
 
         let mut rng = os_seeded_rng();
         let previous_epoch = take_previous_broker_epoch(&OsVfs, &self.metadata_log_dir)
-            .map_err(StartError::other)?;
+            .map_err(|error| StartError::Io(std::io::Error::other(error)))?;
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.directories = directories.iter().map(|(id, _)| *id).collect();
         let now = self.clock.now();
@@ -242,8 +286,8 @@ impl BrokerSpec {
         Ok(RunningNode::start(&name, node, worker, sockets, &runtime, on_event)?)
     }
 
-    /// Checks the listeners and the directories, and fills in the ports that the system has chosen.
-    fn check_and_complete(&mut self) -> Result<CheckedDirectories, StartError> {
+    /// Checks the listeners and their authorizer, and fills in the ports that the system has chosen.
+    pub(super) fn complete_listeners(&mut self) -> Result<(), StartError> {
         self.complete_authorizer()?;
 
         let mut names = BTreeSet::new();
@@ -259,6 +303,12 @@ impl BrokerSpec {
                 endpoint.port = socket.local_addr()?.port();
             }
         }
+        Ok(())
+    }
+
+    /// Completes the listeners, and checks the directories.
+    fn check_and_complete(&mut self) -> Result<CheckedDirectories, StartError> {
+        self.complete_listeners()?;
 
         if self.bootstrap_servers.is_empty()
             && self.static_voters.is_none()
@@ -331,7 +381,7 @@ impl BrokerSpec {
         Ok(OpenedLog { log: files.log, state, local: ReplicaKey::new(id, Some(files.id)) })
     }
 
-    fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
+    pub(super) fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
         let (log, recovered, snapshots) = open_memory_log()?;
         self.snapshots = snapshots;
         let state = initial_raft_state(&recovered, None, false)?;
@@ -339,6 +389,18 @@ impl BrokerSpec {
         // With the id of the controller, the leader would count the broker's fetches as that voter's
         // acknowledgements, although nothing is on its disk.
         Ok(OpenedLog { log, state, local: ReplicaKey::new(ANONYMOUS_REPLICA_ID, None) })
+    }
+
+    /// The configuration of a node that never gives up its first registration.
+    pub(super) fn hosted_node_config(
+        &self,
+        local: ReplicaKey,
+        previous_broker_epoch: Option<BrokerEpoch>,
+        rng: &mut Rng,
+    ) -> BrokerNodeConfig {
+        let mut config = self.node_config(local, previous_broker_epoch, rng);
+        config.lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
+        config
     }
 
     fn node_config(
@@ -353,20 +415,22 @@ impl BrokerSpec {
             port: listener.spec.endpoint.port,
             security_protocol: listener.spec.security.security_protocol(),
         });
-        let lifecycle = LifecycleConfig {
-            listeners: listeners.collect(),
-            features: supported_features(),
-            rack: self.rack.clone(),
-            previous_broker_epoch,
-            heartbeat_interval: self.heartbeat_interval,
-            directory_failure_timeout: self.directory_failure_timeout,
-            controlled_shutdown_timeout: self.shutdown_timeout,
-            ..LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()))
-        };
+        let mut lifecycle =
+            LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
+        lifecycle.listeners = listeners.collect();
+        lifecycle.features = supported_features();
+        lifecycle.rack = self.rack.clone();
+        lifecycle.previous_broker_epoch = previous_broker_epoch;
+        lifecycle.heartbeat_interval = self.heartbeat_interval;
+        lifecycle.directory_failure_timeout = self.directory_failure_timeout;
+        lifecycle.controlled_shutdown_timeout = self.shutdown_timeout;
 
+        let mut raft = self.raft.clone();
+        raft.local = local;
+        raft.is_controller = false;
         BrokerNodeConfig {
             quorum: QuorumConfig {
-                raft: Config { local, is_controller: false, ..self.raft.clone() },
+                raft,
                 cluster_id: self.cluster_id.clone(),
                 listener: self.controller_listener.clone(),
                 bootstrap_servers: self.bootstrap_servers.clone(),

@@ -30,6 +30,7 @@ const LISTENER_NAME: &str = "CONTROLLER";
 
 /// How a listener's connections are encrypted and authenticated. By default they are neither.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct ListenerSecurity {
     /// The TLS configuration, if the listener uses TLS.
     pub tls: Option<ServerTls>,
@@ -38,6 +39,18 @@ pub struct ListenerSecurity {
 }
 
 impl ListenerSecurity {
+    /// Encrypts the connections.
+    #[must_use]
+    pub fn with_tls(self, tls: ServerTls) -> ListenerSecurity {
+        ListenerSecurity { tls: Some(tls), ..self }
+    }
+
+    /// Requires a login.
+    #[must_use]
+    pub fn with_sasl(self, sasl: SaslConfig) -> ListenerSecurity {
+        ListenerSecurity { sasl: Some(sasl), ..self }
+    }
+
     /// Kafka's name for this kind of security.
     pub fn security_protocol(&self) -> SecurityProtocol {
         match (&self.tls, &self.sasl) {
@@ -51,11 +64,19 @@ impl ListenerSecurity {
 
 /// A listener of a controller.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ListenerSpec {
     /// The listener's name, and the host and port that it is reached at.
     pub endpoint: Endpoint,
     /// How its connections are encrypted and authenticated.
     pub security: ListenerSecurity,
+}
+
+impl ListenerSpec {
+    /// A listener that is reached at `endpoint`.
+    pub fn new(endpoint: Endpoint, security: ListenerSecurity) -> ListenerSpec {
+        ListenerSpec { endpoint, security }
+    }
 }
 
 /// The configuration of a controller. Create it, chain its `with_` methods, and [`start`](Self::start) it. The fields
@@ -221,6 +242,13 @@ impl ControllerSpec {
     /// Sets your manager, placer, policies and authorizer. All controllers need the same.
     pub fn with_plugins(mut self, plugins: Plugins) -> ControllerSpec {
         self.settings.plugins = plugins;
+        self
+    }
+
+    /// `quorate.shards.enable`: allows [workers and single-owner topics](crate::shards), as a manager does too. All
+    /// controllers need it. From then on, Kafka's own brokers and controllers cannot join the cluster.
+    pub fn with_shards(mut self) -> ControllerSpec {
+        self.settings.shards_enable = true;
         self
     }
 

@@ -1,0 +1,368 @@
+//! A worker: a broker without directories, whose shards the user's [`ShardOwner`] opens.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_broker::shards::{
+    LeaseClock, NotOwner, OpenShard, ShardOwner, ShardRunner, WorkerConfig,
+};
+use quorate_kafka_node::broker::BrokerNode;
+use quorate_kafka_node::events::PublishedMetadata;
+use quorate_protocol::codec::Message;
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_runtime::{ClientSecurity, NodeError, StartError, message_channel, os_seeded_rng};
+use quorate_types::{ErrorCode, MonoTime, NodeId};
+use tokio::runtime::Handle;
+
+use super::hosted_node::{BrokerMessage, UserCode};
+use super::listeners::Listeners;
+use super::socket_thread::SocketThread;
+use super::start::{NodeParts, failed_start, wait_until_started};
+use super::{BrokerHandle, BrokerSpec, RunningBroker};
+use crate::nodes::{MetadataWatch, run_blocking};
+
+/// Drawn ids begin here, far from those that people choose.
+const FIRST_DRAWN_ID: i32 = 1 << 30;
+
+/// How long a worker that leaves waits for controllers that do not respond.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The configuration of a worker. Create it, chain its `with_` methods, and [`start`](Self::start) it. The
+/// [module](crate::shards) has an example.
+///
+/// A worker needs neither an id nor a directory. Its controllers need a manager, or
+/// [`with_shards`](crate::ControllerSpec::with_shards).
+#[must_use]
+pub struct WorkerSpec {
+    broker: BrokerSpec,
+    config: WorkerConfig,
+}
+
+impl WorkerSpec {
+    /// A worker of the controllers at these addresses: `host:port`, separated by commas.
+    ///
+    /// # Errors
+    /// If an address is invalid or repeated.
+    pub fn new(controllers: &str) -> Result<WorkerSpec, StartError> {
+        let id = FIRST_DRAWN_ID + os_seeded_rng().index(FIRST_DRAWN_ID as usize - 1) as i32;
+        let broker =
+            BrokerSpec::new(NodeId(id), "", controllers)?.with_shutdown_timeout(LEAVE_TIMEOUT);
+
+        let mut config = WorkerConfig::default();
+        config.is_ephemeral = true;
+        Ok(WorkerSpec { broker, config })
+    }
+
+    /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it is.
+    pub fn with_address(mut self, address: impl Into<String>) -> WorkerSpec {
+        self.config.address = address.into();
+        self
+    }
+
+    /// Adds a label, which a manager reads with [`MetadataImage::worker`](quorate_metadata::MetadataImage::worker). The
+    /// address and the labels have at most 8 KiB together.
+    pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
+        self.config.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets the id, in place of a random one. A new process with the same id waits for the session of the previous one,
+    /// and the registration of a dead one stays until it is unregistered.
+    pub fn with_id(mut self, id: NodeId) -> WorkerSpec {
+        (self.broker.node, self.config.is_ephemeral) = (id, false);
+        self
+    }
+
+    /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an outage of any length, but
+    /// **they can be stale**: another worker may have the shard.
+    pub fn without_lease(mut self) -> WorkerSpec {
+        self.config.has_lease = false;
+        self
+    }
+
+    /// Sets how long `open`, `close` and `discard` may take; 30 seconds by default.
+    pub fn with_call_timeout(mut self, timeout: Duration) -> WorkerSpec {
+        self.config.call_timeout = timeout;
+        self
+    }
+
+    /// Sets how long `prepare` may take; two minutes by default.
+    pub fn with_prepare_timeout(mut self, timeout: Duration) -> WorkerSpec {
+        self.config.prepare_timeout = timeout;
+        self
+    }
+
+    /// Sets how many shards are prepared at a time, and how many are opened or closed; 256 each by default.
+    pub fn with_concurrent_calls_max(mut self, count: usize) -> WorkerSpec {
+        self.config.concurrent_calls_max = count;
+        self
+    }
+
+    /// Sets how connections to controllers are encrypted and authenticated. If they have an authorizer, the worker needs
+    /// Write on the topics with the prefix `quorate:worker:`, or on `quorate:worker:ID` if it has [an id](Self::with_id).
+    pub fn with_client_security(mut self, security: ClientSecurity) -> WorkerSpec {
+        self.broker = self.broker.with_client_security(security);
+        self
+    }
+
+    /// Changes the broker that this worker is, for example to serve Kafka's clients on a listener, or to set its rack.
+    /// The directories and the heartbeat interval are not used.
+    pub fn with_broker(mut self, change: impl FnOnce(BrokerSpec) -> BrokerSpec) -> WorkerSpec {
+        self.broker = change(self.broker);
+        self
+    }
+
+    /// Starts the worker. Returns when it can get shards. The calls of `owner` run on the current tokio runtime, and
+    /// heartbeats on threads of their own.
+    ///
+    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the worker.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or the controllers do not allow workers or this client.
+    pub async fn start<O: ShardOwner>(mut self, owner: O) -> Result<Worker<O>, StartError> {
+        self.check()?;
+        self.broker.cluster_id = self.broker.request_cluster_id().await?;
+
+        let (bootstrap, is_ephemeral) =
+            (self.broker.bootstrap_servers.clone(), self.config.is_ephemeral);
+        let (runner, tokio) = (ShardRunner::new(owner), Handle::current());
+        let shared_runner = runner.clone();
+        let broker = run_blocking(move || self.start_threads(shared_runner, tokio)).await??;
+
+        let refusal = tokio::select! {
+            has_started = wait_until_started(&broker, &bootstrap) => match has_started {
+                true => None,
+                false => return Err(failed_start(broker).await),
+            },
+            reason = wait_for_final_refusal(&broker, is_ephemeral) => Some(reason),
+        };
+        if let Some(reason) = refusal {
+            // It has never registered, so the stop has nothing to report.
+            let _ = broker.shutdown().await;
+            return Err(StartError::Rejected(reason.into()));
+        }
+        Ok(Worker { handle: WorkerHandle { broker: broker.handle(), runner }, broker })
+    }
+
+    fn check(&self) -> Result<(), StartError> {
+        if self.broker.storage.is_some() || self.broker.controller.is_some() {
+            return Err(StartError::invalid_config(
+                "a worker has neither a storage nor a controller; start a controller with its own spec",
+            ));
+        }
+        if self.broker.node.0 < 0 {
+            return Err(StartError::invalid_config("the id of a worker must not be negative"));
+        }
+
+        // The rest of the limit is for the listeners and features in the same request.
+        let bytes_max = WorkerRegistration::BYTES_MAX / 2;
+        let encoded = WorkerRegistration::from(&self.config).to_bytes(0);
+        if !encoded.is_ok_and(|bytes| bytes.len() <= bytes_max) {
+            return Err(StartError::invalid_config(format!(
+                "the address and the labels of the worker exceed {bytes_max} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    fn start_threads<O: ShardOwner>(
+        self,
+        runner: Arc<ShardRunner<O>>,
+        tokio: Handle,
+    ) -> Result<RunningBroker, StartError> {
+        let WorkerSpec { broker: mut spec, config } = self;
+        spec.complete_listeners()?;
+        let listeners = Listeners::new(&mut spec.listeners, &tokio)?;
+        let socket_thread = SocketThread::start(&spec.thread_name())?;
+
+        let opened = spec.open_log_in_memory()?;
+        let (mut rng, now) = (os_seeded_rng(), spec.clock.now());
+        let node_config = spec.hosted_node_config(opened.local, None, &mut rng);
+        let node =
+            BrokerNode::for_worker(node_config, config, lease_clock(), opened.state, rng, now)
+                .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
+
+        let (messages, receiver) = message_channel();
+        let results = messages.clone();
+        let user_code = UserCode::Owner(Box::new(move |call| {
+            let (call, results) = (runner.clone().run(call), results.clone());
+            tokio.spawn(async move { results.send(BrokerMessage::CallDone(call.await)) });
+        }));
+
+        let parts = NodeParts {
+            node,
+            log: opened.log,
+            listeners,
+            socket_thread,
+            channel: (messages, receiver),
+            user_code,
+            storage_thread: None,
+            controller: None,
+        };
+        spec.start_event_loop(parts)
+    }
+}
+
+/// Waits until the controller rejects the registration for a reason that no retry removes.
+async fn wait_for_final_refusal(broker: &RunningBroker, is_ephemeral: bool) -> String {
+    let (id, mut status, mut images) = (broker.node(), broker.status(), broker.watch());
+    loop {
+        // The controllers of a new cluster have not registered yet.
+        let image = broker.metadata().image;
+        let has_no_shards = image.controllers().next().is_some() && !image.has_manager();
+
+        let error = status.borrow_and_update().registration_error;
+        match error {
+            Some(ErrorCode::UnsupportedVersion) if has_no_shards => {
+                return "the controllers allow no workers; give all of them a manager, ControllerSpec::with_shards or \
+                        quorate.shards.enable=true"
+                    .to_owned();
+            }
+            Some(ErrorCode::DuplicateBrokerRegistration) if is_ephemeral => {
+                return format!("another worker has drawn the same id {id}; start this one again");
+            }
+            Some(ErrorCode::InvalidRegistration) => {
+                return format!(
+                    "the id {id} has replicas, a listener is invalid, or the active controller is one of Kafka's"
+                );
+            }
+            _ => {}
+        }
+
+        tokio::select! {
+            Ok(()) = status.changed() => {}
+            Some(_) = images.next() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// A clock that keeps counting while the machine is suspended. Rust's `Instant` does not, on Linux and macOS.
+#[cfg(unix)]
+fn lease_clock() -> LeaseClock {
+    use nix::time::ClockId;
+
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
+
+    // If the clock cannot be read, no lease is valid.
+    Arc::new(|| {
+        CLOCK.now().map_or(MonoTime(u64::MAX), |time| MonoTime::ZERO + Duration::from(time))
+    })
+}
+
+/// The performance counter of Windows keeps counting while the machine is suspended.
+#[cfg(not(unix))]
+fn lease_clock() -> LeaseClock {
+    let clock = quorate_runtime::Clock::new();
+    Arc::new(move || -> MonoTime { clock.mono() })
+}
+
+/// A running worker, for the tasks that serve its clients. Clones share the worker, but do not keep it running.
+pub struct WorkerHandle<O: ShardOwner> {
+    broker: BrokerHandle,
+    runner: Arc<ShardRunner<O>>,
+}
+
+impl<O: ShardOwner> WorkerHandle<O> {
+    /// A shard, for one request. After a read from it, [check its grant](crate::shards::Grant::check).
+    ///
+    /// # Errors
+    /// If it is not open here, has begun to close, or the lease has expired.
+    pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
+        self.runner.shard(topic, index)
+    }
+
+    /// The topic and the index of each shard that is open here, in order.
+    pub fn open_shards(&self) -> Vec<(Arc<str>, i32)> {
+        self.runner.open_shards()
+    }
+
+    /// The owner that the worker was started with.
+    pub fn owner(&self) -> &O {
+        self.runner.owner()
+    }
+
+    /// The worker's id.
+    pub fn id(&self) -> NodeId {
+        self.broker.node()
+    }
+
+    /// The newest metadata, with a manager's tables.
+    pub fn metadata(&self) -> PublishedMetadata {
+        self.broker.metadata()
+    }
+
+    /// Waits for changes of the metadata.
+    pub fn watch(&self) -> MetadataWatch {
+        self.broker.watch()
+    }
+
+    /// Completes when the worker has stopped: by itself, after it has left, or in a crash.
+    pub async fn stopped(&self) {
+        self.broker.stopped().await;
+    }
+
+    /// The broker that this worker is, to accept the connections of Kafka's clients.
+    pub fn broker(&self) -> &BrokerHandle {
+        &self.broker
+    }
+}
+
+impl<O: ShardOwner> Clone for WorkerHandle<O> {
+    fn clone(&self) -> WorkerHandle<O> {
+        WorkerHandle { broker: self.broker.clone(), runner: self.runner.clone() }
+    }
+}
+
+impl<O: ShardOwner> fmt::Debug for WorkerHandle<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkerHandle").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+/// The owner of a running worker. It has all methods of a [`WorkerHandle`].
+///
+/// Dropping it is a crash, which blocks the calling thread: its grants end, no shard is closed, and the controller waits
+/// for its session. Await [`leave`](Self::leave) instead.
+pub struct Worker<O: ShardOwner> {
+    handle: WorkerHandle<O>,
+    broker: RunningBroker,
+}
+
+impl<O: ShardOwner> Worker<O> {
+    /// A handle for other tasks.
+    pub fn handle(&self) -> WorkerHandle<O> {
+        self.handle.clone()
+    }
+
+    /// Hands all shards over to other workers, and unregisters. Keep serving requests until this returns: each shard is
+    /// open here until its next owner has prepared.
+    ///
+    /// Dropping the future is a crash, so you can use `tokio::time::timeout`.
+    ///
+    /// # Errors
+    /// If the worker had stopped by itself. Also if no controller has responded for ten seconds; the worker has closed its
+    /// shards anyway, and the controller waits for its session.
+    pub async fn leave(self) -> Result<(), NodeError> {
+        self.broker.shutdown().await
+    }
+}
+
+impl<O: ShardOwner> Deref for Worker<O> {
+    type Target = WorkerHandle<O>;
+
+    fn deref(&self) -> &WorkerHandle<O> {
+        &self.handle
+    }
+}
+
+impl<O: ShardOwner> fmt::Debug for Worker<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
