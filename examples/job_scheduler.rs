@@ -75,9 +75,19 @@ impl Manager for Scheduler {
         let mut idle: BTreeSet<Worker> =
             active.map(|broker| Worker { id: broker.id.0, epoch: broker.epoch.0 }).collect();
 
-        // `flatten` skips a job that this version cannot decode, so that it does not stop the others.
+        let image = tx.image().clone();
         let mut unassigned = Vec::new();
-        for (name, job) in JOBS.iter(tx.image()).flatten() {
+        for entry in JOBS.iter(&image) {
+            let (name, job) = match entry {
+                Ok(entry) => entry,
+                // A job that this version cannot decode must not stop the others. Each leader reports it once.
+                Err(error) => {
+                    if tx.leader_state::<BTreeSet<String>>().insert(error.to_string()) {
+                        eprintln!("a job is not scheduled: {error}");
+                    }
+                    continue;
+                }
+            };
             match job.state {
                 State::Running(worker) if idle.remove(&worker) => {}
                 State::Running(_) | State::Waiting => unassigned.push((name, job)),
@@ -132,7 +142,14 @@ async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
 
 /// The job of a worker, according to its copy of the metadata.
 fn job_of(worker: Worker, image: &MetadataImage) -> Option<(String, Job)> {
-    JOBS.iter(image).flatten().find(|(_, job)| job.state == State::Running(worker))
+    for entry in JOBS.iter(image) {
+        match entry {
+            Ok((name, job)) if job.state == State::Running(worker) => return Some((name, job)),
+            Ok(_) => {}
+            Err(error) => eprintln!("worker {} skips a job: {error}", worker.id),
+        }
+    }
+    None
 }
 
 async fn run_jobs(broker: &BrokerHandle, client: &ManagerClient<Scheduler>) {
