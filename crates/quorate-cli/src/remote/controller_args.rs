@@ -3,8 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use clap::Args;
 use quorate::client::ConnectionConfig;
+use quorate::metadata::MetadataImage;
+use quorate::{ObserverSpec, settings};
+use tokio::time::{Instant, timeout_at};
 
 use super::{block_on, connection_config, parse_server};
 
@@ -38,6 +42,31 @@ impl ControllerArgs {
     /// Runs a command with the configuration of its connections.
     pub fn run<T>(&self, command: impl AsyncFnOnce(&ConnectionConfig) -> T) -> anyhow::Result<T> {
         block_on(command(&connection_config(self.command_config.as_deref(), self.timeout())?))
+    }
+
+    /// Reads the metadata as an observer. It has every change that was acknowledged before.
+    pub fn read_metadata(&self) -> anyhow::Result<MetadataImage> {
+        let servers = self.bootstrap_controller.join(",");
+        let security = self.command_config.as_deref().map(settings::load_client_security);
+        let security = security.transpose()?.unwrap_or_default();
+        let spec = ObserverSpec::new(&servers)?.with_client_security(security);
+
+        // An observer waits without a limit for controllers that are down or have no leader.
+        let timed_out = |_| {
+            anyhow!(
+                "no metadata from {servers} within {} s; `quorate health` says why",
+                self.timeout
+            )
+        };
+        block_on(async {
+            let deadline = Instant::now() + self.timeout();
+            let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
+            let first = timeout_at(deadline, observer.recv()).await;
+            observer.shutdown().await?;
+
+            let update = first.map_err(timed_out)?.context("the observer has stopped")??;
+            Ok(update.image().clone())
+        })?
     }
 
     /// The named controllers.

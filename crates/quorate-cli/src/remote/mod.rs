@@ -6,10 +6,12 @@
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
 pub mod backup;
+pub mod brokers;
 mod controller_args;
 pub mod health;
 pub mod quorum;
 pub mod rebalance;
+pub mod table;
 pub mod topics;
 mod transfer_leader;
 mod voters;

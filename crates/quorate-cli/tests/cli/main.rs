@@ -17,6 +17,7 @@ mod recover;
 mod recover_embedded;
 mod snapshot;
 mod untrusted_text;
+mod workers;
 
 use std::path::PathBuf;
 

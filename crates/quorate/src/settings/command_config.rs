@@ -19,7 +19,19 @@ pub fn load_connection_config(file: &Path) -> Result<ConnectionConfig, SettingsE
     connection_config(&Settings::load_file(file, &[])?)
 }
 
+/// The same for an [observer](crate::ObserverSpec::with_client_security).
+///
+/// # Errors
+/// Invalid settings, with file and line.
+pub fn load_client_security(file: &Path) -> Result<ClientSecurity, SettingsError> {
+    client_security(&Settings::load_file(file, &[])?)
+}
+
 fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsError> {
+    Ok(client_security(settings)?.connection_config())
+}
+
+fn client_security(settings: &Settings) -> Result<ClientSecurity, SettingsError> {
     let named = settings.text_value(SECURITY_PROTOCOL).unwrap_or("PLAINTEXT");
     let protocol = SecurityProtocol::from_name(named).ok_or_else(|| {
         settings.setting_error(
@@ -36,7 +48,7 @@ fn connection_config(settings: &Settings) -> Result<ConnectionConfig, SettingsEr
     let mut security = ClientSecurity::default();
     security.tls = tls.transpose()?;
     security.credentials = credentials.transpose()?;
-    Ok(security.connection_config())
+    Ok(security)
 }
 
 #[cfg(test)]
