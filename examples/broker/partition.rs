@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate::broker::replicas::{
     AssignedReplica, FollowedLeader, ReplicaDirectory, ReplicaRole, SharedIsr,
 };
+use quorate::metadata::PartitionId;
 use quorate::protocol::batch::{UserBatch, UserBatchHeader};
 use quorate::protocol::messages::fetch::{EpochEndOffset, FetchPartition, PartitionData};
 use quorate::protocol::messages::list_offsets::ListOffsetsPartitionResponse;
@@ -23,6 +24,7 @@ const FETCH_BYTES_MAX: i32 = 1 << 20;
 /// A replica on this broker.
 #[derive(Debug)]
 pub struct PartitionReplica {
+    id: PartitionId,
     log: PartitionLog,
     directory: ReplicaDirectory,
     /// The topic and the partition's number, for log lines.
@@ -63,8 +65,13 @@ pub enum FetchSender {
 
 impl PartitionReplica {
     /// A replica without a role.
-    pub fn new(log: PartitionLog, directory: ReplicaDirectory) -> PartitionReplica {
+    pub fn new(
+        id: PartitionId,
+        log: PartitionLog,
+        directory: ReplicaDirectory,
+    ) -> PartitionReplica {
         PartitionReplica {
+            id,
             log,
             directory,
             name: String::new(),
@@ -117,11 +124,13 @@ impl PartitionReplica {
         }
     }
 
-    /// Gives up the directory after an I/O error. The controller then elects other leaders.
+    /// Gives up this replica if its records are damaged, and the directory after any other I/O error. The controller then elects other leaders.
     fn fail(&self, error: io::Error) -> ErrorCode {
         // Too many open files (ENFILE, EMFILE) are no fault of the disk, and nothing was written.
         if matches!(error.raw_os_error(), Some(23 | 24)) {
             tracing::warn!("{}: {error}; raise the limit with `ulimit -n`", self.name);
+        } else if error.kind() == io::ErrorKind::InvalidData {
+            self.directory.fail_replica(self.id, error);
         } else {
             self.directory.fail(format_args!("{}: {error}", self.name));
         }

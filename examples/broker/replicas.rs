@@ -47,8 +47,11 @@ impl ReplicaStorage for Replicas {
         let mut found = Vec::new();
         for entry in self.files.list(directory.path())? {
             if let Some(id) = parse_file_name(&entry.name) {
-                if assigned.contains(&id) {
-                    self.open(id, directory)?;
+                // An error of this method would cost the other replicas too.
+                if assigned.contains(&id)
+                    && let Err(error) = self.open(id, directory)
+                {
+                    directory.fail_replica(id, error);
                 }
                 found.push(id);
             } else if entry.name == "replication-offset-checkpoint" {
@@ -234,7 +237,7 @@ impl Replicas {
 
         let path = directory.path().join(file_name(id));
         let log = PartitionLog::open(self.files.clone(), path, directory.was_closed_cleanly())?;
-        let replica = Arc::new(Mutex::new(PartitionReplica::new(log, directory.clone())));
+        let replica = Arc::new(Mutex::new(PartitionReplica::new(id, log, directory.clone())));
         self.by_id.write().insert(id, replica.clone());
         Ok(replica)
     }

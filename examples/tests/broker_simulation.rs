@@ -6,6 +6,8 @@ use quorate::broker::replicas::conformance::check_replica_storage;
 use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
 use quorate::metadata::MetadataImage;
 use quorate::placement::StripedPlacer;
+use quorate::protocol::messages::CreateTopicsRequest;
+use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::{Crash, MemVfs, replace_file};
 use quorate::types::Rng;
 use quorate_sim::kafka::SourceDisk;
@@ -134,6 +136,43 @@ fn a_topic_that_a_backup_lacks_is_set_aside_and_logged() {
     assert!(cluster.run_until(std::time::Duration::from_secs(60), is_set_aside));
     assert_eq!(files.read_all(&file("2-stray"), 99).unwrap(), b"records");
     assert!(format!("{:?}", cluster.events(broker(1))).contains("are set aside"));
+}
+
+#[test]
+fn a_damaged_partition_is_offline_until_the_next_start_repairs_it() {
+    const MINUTE: std::time::Duration = std::time::Duration::from_secs(60);
+    let mut cluster = TestCluster::formatted(1, 1);
+    let files = Arc::new(MemVfs::new());
+    files.create_dir_all(STORAGE_DIRECTORY.as_ref()).unwrap();
+    let of_broker = files.clone();
+    cluster.set_storage(move |_, _| Box::new(Replicas::new(of_broker.clone(), || {})));
+    cluster.start_all();
+    let active = cluster.wait_until_ready();
+    let orders = CreatableTopic {
+        name: "orders".to_owned(),
+        num_partitions: 2,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let create = CreateTopicsRequest { topics: vec![orders], ..Default::default() };
+    cluster.call(active, &create.into()).unwrap();
+    cluster.run_for(MINUTE);
+    let topic = cluster.image(active).unwrap().topics().by_name("orders").unwrap().id();
+    let have_leaders = |cluster: &TestCluster| {
+        let topics = cluster.image(active).unwrap().topics();
+        [0, 1]
+            .map(|index| topics.partition(PartitionId::new(topic, index)).unwrap().leader.is_some())
+    };
+
+    let file = PathBuf::from(format!("{STORAGE_DIRECTORY}/topic-{topic}-0.records"));
+    for expected in [[false, true], [true, true]] {
+        cluster.stop(broker(1));
+        cluster.run_for(MINUTE);
+        replace_file(&*files, &file, b"damage").unwrap();
+        cluster.start(broker(1));
+        cluster.run_for(MINUTE);
+        assert_eq!(have_leaders(&cluster), expected);
+    }
 }
 
 #[test]

@@ -286,10 +286,10 @@ impl Broker {
         .min()
     }
 
-    /// Whether the storage has closed, and no directory has failed. Then all records are durable, and the
+    /// Whether the storage has closed, and no directory or replica has failed. Then all records are durable, and the
     /// driver may write the [clean-shutdown file](crate::clean_shutdown).
     pub fn is_storage_closed(&self) -> bool {
-        self.replicas.is_closed() && !self.replicas.directories().any(ReplicaDirectory::has_failed)
+        self.replicas.is_closed() && self.replicas.directories().all(ReplicaDirectory::is_intact)
     }
 
     /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be written.
@@ -497,6 +497,9 @@ impl Broker {
                          {used}; delete the copy while the broker is stopped",
                         path.display()
                     );
+                    self.outputs.push_back(BrokerOutput::Warning(text));
+                }
+                ReplicasOutput::ReplicaOffline(text) => {
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
                 ReplicasOutput::UnknownReplicas(replicas) => {

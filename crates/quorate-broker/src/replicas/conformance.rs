@@ -32,7 +32,7 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaStorageProperty {
-    /// No call fails on a working disk.
+    /// No call, directory or replica fails on a working disk.
     Succeeds,
     /// `assign` starts the ISR of a leader.
     StartsLeaders,
@@ -219,8 +219,15 @@ impl Model {
     }
 
     fn close(&self, storage: &mut dyn ReplicaStorage) -> Outcome {
-        let mut directories = self.directories.iter();
-        directories.try_for_each(|directory| succeeds("close", storage.close(directory)))
+        for directory in &self.directories {
+            succeeds("close", storage.close(directory))?;
+            if !directory.is_intact() {
+                let detail =
+                    format!("{} or a replica in it was failed", directory.path().display());
+                return Err((ReplicaStorageProperty::Succeeds, detail));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -10,7 +10,6 @@
 //! | `WaitingForRegistration` | `Closed` | the broker stops |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -21,44 +20,16 @@ use quorate_types::{
     Address, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset,
 };
 
+use super::found_replicas::choose_directories;
 use super::notifications::{Notification, Notifications};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
 use super::storage_jobs::{Job, Removal};
 use super::{
     AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
-    ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
+    ReplicaStorageConfig, ReplicasOutput, SharedIsr, StorageJob, StorageJobResult,
 };
-use crate::isr::{CommittedIsr, IsrChange};
-
-/// What the other parts of the broker have to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ReplicasOutput {
-    RecoveryStarted,
-    /// The storage has done the jobs of the metadata before `end`.
-    Applied {
-        end: Offset,
-        registered_epoch: Option<BrokerEpoch>,
-        is_recovered: bool,
-    },
-    ProposeIsr(PartitionId, IsrChange),
-    WithdrawIsr(PartitionId),
-    /// The replica is in another directory than the metadata says.
-    ReportDirectory(PartitionId, DirectoryId),
-    /// The directory at `path` has a second copy of a replica.
-    CopyIgnored {
-        partition: PartitionId,
-        path: PathBuf,
-        used: DirectoryId,
-    },
-    /// The storage is told to set these replicas aside.
-    UnknownReplicas(Vec<(PartitionId, PathBuf)>),
-    DirectoryFailed {
-        directory: DirectoryId,
-        path: PathBuf,
-        reason: String,
-    },
-}
+use crate::isr::CommittedIsr;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -106,6 +77,8 @@ pub struct LocalReplicas {
     replicas: BTreeMap<PartitionId, Replica>,
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
     under_replicated: BTreeSet<PartitionId>,
+    /// The replicas that are [lost](DirectoryId::LOST) here and not in the metadata, or the reverse.
+    misreported: BTreeSet<PartitionId>,
     /// The changes for the next Assign.
     to_remove: Vec<Removal>,
     to_assign: BTreeSet<PartitionId>,
@@ -139,6 +112,7 @@ impl LocalReplicas {
             ),
             replicas: BTreeMap::new(),
             under_replicated: BTreeSet::new(),
+            misreported: BTreeSet::new(),
             to_remove: Vec::new(),
             to_assign: BTreeSet::new(),
             removals: RemovalContext::default(),
@@ -234,8 +208,44 @@ impl LocalReplicas {
                     self.outputs.push_back(output);
                     self.update_all_replicas();
                 }
+                Notification::ReplicaFailed { partition, directory, reason } => {
+                    self.on_replica_failed(partition, directory, &reason);
+                }
             }
         }
+    }
+
+    fn on_replica_failed(&mut self, id: PartitionId, directory: DirectoryId, reason: &str) {
+        let name = self.partition_name(id);
+        if !self.image.features().metadata_version().has_directories() {
+            // The controller would keep the replica as the leader.
+            if let Some(directory) = self.directories.get(directory) {
+                directory.fail(format_args!("the replica of {name} has failed: {reason}"));
+            }
+            return;
+        }
+        if !self.directories.on_replica_failed(id, directory) {
+            return;
+        }
+
+        self.outputs.push_back(ReplicasOutput::ReplicaOffline(format!(
+            "the replica of {name} in {} is offline: {reason}; remove the cause and restart the broker; if the \
+             partition has no leader, copy its files first, because that start may remove damaged records",
+            self.directories.path(directory).display()
+        )));
+
+        if self.phase == Phase::Running
+            && self.replicas.get(&id).is_some_and(|replica| replica.directory == directory)
+        {
+            // This also replaces a report of its real directory that still waits.
+            self.outputs.push_back(ReplicasOutput::ReportDirectory(id, DirectoryId::LOST));
+            self.update_replica(id);
+        }
+    }
+
+    fn partition_name(&self, id: PartitionId) -> String {
+        let topic = self.image.topics().by_id(id.topic);
+        topic.map_or_else(|| id.to_string(), |topic| format!("{}-{}", topic.name(), id.index))
     }
 
     /// The latest time for the next [`tick`](Self::tick).
@@ -339,39 +349,23 @@ impl LocalReplicas {
     }
 
     fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
-        let found = self.remove_unassigned(found);
-        let image = self.image.clone();
-        let named = |id| {
-            let partition = image.topics().partition(id);
-            partition.and_then(|it| it.directory(self.broker)).unwrap_or(DirectoryId::UNASSIGNED)
-        };
+        let found = BTreeSet::from_iter(self.remove_unassigned(found));
+        let has_offline = self.config.has_offline_directory
+            || self.directories().any(ReplicaDirectory::has_failed);
+        let chosen =
+            choose_directories(self.broker, &self.image, &found, &self.directories, has_offline);
 
-        // Of two copies, the one that the metadata names has been in use.
-        let mut chosen = BTreeMap::new();
-        for &(id, directory) in &found {
-            if named(id) == directory || !chosen.contains_key(&id) {
-                chosen.insert(id, directory);
-            }
-        }
-
-        // A replica may be in a directory that cannot be read. An empty or older one in its place would
-        // look like a replica with all records to the controller, so it stays offline.
-        if self.config.has_offline_directory || self.directories().any(ReplicaDirectory::has_failed)
-        {
-            for id in self.assigned() {
-                let named = named(id);
-                if named.is_reserved() {
-                    chosen.entry(id).or_insert(DirectoryId::LOST);
-                } else if !self.directories.is_online(named) {
-                    chosen.insert(id, named);
-                }
-            }
-        }
-
-        let found = BTreeSet::from_iter(found);
         for &(partition, directory) in found.iter().filter(|(id, it)| chosen[id] != *it) {
             let (path, used) = (self.directories.path(directory), chosen[&partition]);
-            self.outputs.push_back(ReplicasOutput::CopyIgnored { partition, path, used });
+            self.outputs.push_back(match used {
+                DirectoryId::LOST => ReplicasOutput::ReplicaOffline(format!(
+                    "the replica of {} stays offline, because another directory may have a newer copy than {}; \
+                     repair or remove all offline directories, keep only the newest copy, and restart the broker",
+                    self.partition_name(partition),
+                    path.display()
+                )),
+                _ => ReplicasOutput::CopyIgnored { partition, path, used },
+            });
         }
         for (id, directory) in chosen {
             self.add_replica(id, directory, found.contains(&(id, directory)));
@@ -421,7 +415,7 @@ impl LocalReplicas {
                     PartitionId::new(topic.id(), 0)..=PartitionId::new(topic.id(), i32::MAX);
                 for (id, replica) in self.replicas.range(of_topic) {
                     changed.insert(*id);
-                    if self.directories.is_online(replica.directory) {
+                    if self.directories.is_replica_online(*id, replica.directory) {
                         self.to_assign.insert(*id);
                     }
                 }
@@ -460,7 +454,7 @@ impl LocalReplicas {
             self.add_replica(id, directory, false);
         }
 
-        let is_online = self.directories.is_online(self.replicas[&id].directory);
+        let is_online = self.directories.is_replica_online(id, self.replicas[&id].directory);
         let role = if is_online { self.next_role(id, &partition) } else { ReplicaRole::Idle };
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
@@ -473,7 +467,7 @@ impl LocalReplicas {
             self.outputs.push_back(ReplicasOutput::WithdrawIsr(id));
         }
 
-        // In a failed directory the storage is only told to stop.
+        // After a failure the storage is only told to stop.
         let is_new = !replica.is_in_storage || replica.leader_epoch != partition.leader_epoch;
         if !is_online && !replica.is_in_storage {
             self.to_assign.remove(&id);
@@ -490,16 +484,26 @@ impl LocalReplicas {
         }
 
         // The controller needs the directory to know which replicas a failure affects.
-        if self.image.features().metadata_version().has_directories()
-            && std::mem::replace(&mut replica.directory_in_metadata, named) != named
-            && named != Some(replica.directory)
-            && replica.directory != DirectoryId::UNASSIGNED
+        if !self.image.features().metadata_version().has_directories()
+            || replica.directory == DirectoryId::UNASSIGNED
         {
-            self.outputs.push_back(ReplicasOutput::ReportDirectory(id, replica.directory));
+            return;
+        }
+        let actual = self.directories.reported(id, replica.directory);
+        if std::mem::replace(&mut replica.directory_in_metadata, named) != named
+            && named != Some(actual)
+        {
+            self.outputs.push_back(ReplicasOutput::ReportDirectory(id, actual));
+        }
+
+        if (named == Some(DirectoryId::LOST)) == (actual == DirectoryId::LOST) {
+            self.misreported.remove(&id);
+        } else {
+            self.misreported.insert(id);
         }
     }
 
-    /// The role of a replica in a working directory. A leader that stays gets the new metadata.
+    /// The role of a replica that is online. A leader that stays gets the new metadata.
     fn next_role(&mut self, id: PartitionId, partition: &Partition) -> ReplicaRole {
         // With another registration, the roles in the metadata are those of another process.
         let (Some(leader), Some(epoch), true) =
@@ -567,6 +571,7 @@ impl LocalReplicas {
             return;
         };
         self.under_replicated.remove(&id);
+        self.misreported.remove(&id);
         self.to_assign.remove(&id);
 
         if let Some(isr) = replica.isr() {
@@ -574,7 +579,7 @@ impl LocalReplicas {
             self.outputs.push_back(ReplicasOutput::WithdrawIsr(id));
         }
 
-        self.directories.on_replica_removed(replica.directory);
+        self.directories.on_replica_removed(id, replica.directory);
         if replica.is_in_storage
             && let Some(directory) = self.directories.get(replica.directory)
         {
@@ -626,7 +631,8 @@ impl LocalReplicas {
         ReplicasOutput::Applied {
             end: self.image_end,
             registered_epoch: self.registered_epoch(),
-            is_recovered: self.phase == Phase::Running,
+            // The controller elects leaders when it unfences the broker, and not when a lost replica returns.
+            is_recovered: self.phase == Phase::Running && self.misreported.is_empty(),
         }
     }
 

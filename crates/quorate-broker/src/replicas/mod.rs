@@ -23,13 +23,23 @@
 //!
 //! # Directories
 //! A replica stays in the directory in which Recover finds it. A new one goes to the directory that
-//! the metadata names, or else to the one with the fewest replicas. An error or a panic of the
-//! storage costs the directory: its replicas become [`Idle`](ReplicaRole::Idle), and the controller
+//! the metadata names, or else to the one with the fewest replicas. An error or a panic in `recover`,
+//! `remove` or `close` costs the directory: its replicas become [`Idle`](ReplicaRole::Idle), and the controller
 //! moves their leaderships (KIP-858). A broker without a working directory shuts down.
 //!
 //! Of two copies, the one that the metadata names is used, and the other is logged. While a directory
 //! is offline at the start, a replica that may be in it stays offline: an empty or older copy in its
 //! place could become the leader.
+//!
+//! # Failed replicas
+//! An error or a panic in `assign` [costs only that replica](ReplicaDirectory::fail_replica):
+//! 1. It becomes `Idle`, and the broker logs a warning.
+//! 2. The broker reports it in the directory [`LOST`](quorate_types::DirectoryId::LOST). The controller removes it from
+//!    the ISR and does not elect it.
+//! 3. The broker's stop is not clean, since the replica may lack records. So the next process is in no ELR, and its
+//!    storage may remove damaged records.
+//! 4. The next process assigns the replica again and reports its real directory. It requests unfencing when the
+//!    metadata shows that directory, because a report causes no election.
 //!
 //! # Removals
 //! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover finds without an
@@ -49,12 +59,14 @@ pub mod conformance;
 mod dataless_replicas;
 mod empty_storage;
 mod follower_fetch;
+mod found_replicas;
 mod local_replicas;
 mod notifications;
 mod partition_isr;
 mod removals;
 mod replica_directory;
 mod replica_storage;
+mod replicas_output;
 mod shared_isr;
 mod storage_jobs;
 #[cfg(test)]
@@ -64,12 +76,12 @@ pub use config::ReplicaStorageConfig;
 pub use dataless_replicas::{DatalessReplicas, FollowerFetch, REQUEST_TIMEOUT};
 pub use empty_storage::EmptyStorage;
 pub use local_replicas::LocalReplicas;
-pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;
 pub(crate) use removals::unknown_replica_warnings;
 pub use replica_directory::ReplicaDirectory;
 pub use replica_storage::{
     AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
 };
+pub(crate) use replicas_output::ReplicasOutput;
 pub use shared_isr::SharedIsr;
 pub use storage_jobs::{StorageJob, StorageJobResult};

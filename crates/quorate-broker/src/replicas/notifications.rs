@@ -1,6 +1,6 @@
 //! Messages from the threads of a storage to the broker.
 //!
-//! Only rare events take this lock, which all partitions share: a proposed ISR and a failed directory.
+//! Only rare events take this lock, which all partitions share: a proposed ISR, and a failed directory or replica.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -14,6 +14,7 @@ use quorate_types::DirectoryId;
 pub(super) enum Notification {
     IsrProposed(PartitionId),
     DirectoryFailed { directory: DirectoryId, reason: String },
+    ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },
 }
 
 /// The events that the broker has not handled yet. Clones share them.

@@ -1,12 +1,12 @@
-//! The log directories of a broker: their failure, and the choice of one for a new replica.
+//! The log directories of a broker: their failure and that of single replicas, and the choice of one for a new replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_metadata::BrokerRegistration;
+use quorate_metadata::{BrokerRegistration, PartitionId};
 use quorate_types::DirectoryId;
 
 use super::notifications::{Notification, Notifications};
@@ -20,6 +20,7 @@ struct Shared {
     path: PathBuf,
     was_closed_cleanly: bool,
     has_failed: AtomicBool,
+    has_failed_replica: AtomicBool,
     notifications: Notifications,
 }
 
@@ -30,12 +31,12 @@ impl ReplicaDirectory {
         was_closed_cleanly: bool,
         notifications: Notifications,
     ) -> Self {
-        let has_failed = AtomicBool::new(false);
         ReplicaDirectory(Arc::new(Shared {
             id,
             path,
             was_closed_cleanly,
-            has_failed,
+            has_failed: AtomicBool::new(false),
+            has_failed_replica: AtomicBool::new(false),
             notifications,
         }))
     }
@@ -51,7 +52,7 @@ impl ReplicaDirectory {
     }
 
     /// Whether the previous process has marked its stop as clean. The controller then trusts that this
-    /// broker has all its records, so damage must [fail](Self::fail) the directory instead of being
+    /// broker has all its records, so damage must [fail the replica](Self::fail_replica) instead of being
     /// repaired. The next start is not clean, and may repair it.
     pub fn was_closed_cleanly(&self) -> bool {
         self.0.was_closed_cleanly
@@ -71,6 +72,23 @@ impl ReplicaDirectory {
     pub fn has_failed(&self) -> bool {
         self.0.has_failed.load(Ordering::SeqCst)
     }
+
+    /// Takes one replica in this directory offline until the broker restarts, for example because its records are
+    /// damaged. The broker logs the first `reason`, and assigns it the role [`Idle`](super::ReplicaRole::Idle). The
+    /// controller removes it from the ISR, and elects another leader if an eligible replica runs.
+    ///
+    /// The broker's next stop is not clean. Before metadata.version 3.7-IV2 the whole directory fails,
+    /// because the controller cannot be told of one replica.
+    pub fn fail_replica(&self, partition: PartitionId, reason: impl fmt::Display) {
+        let (directory, reason) = (self.id(), reason.to_string());
+        self.0.has_failed_replica.store(true, Ordering::SeqCst);
+        self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
+    }
+
+    /// Whether neither the directory nor one of its replicas has ever failed.
+    pub(crate) fn is_intact(&self) -> bool {
+        !self.has_failed() && !self.0.has_failed_replica.load(Ordering::SeqCst)
+    }
 }
 
 impl fmt::Debug for ReplicaDirectory {
@@ -83,9 +101,14 @@ impl fmt::Debug for ReplicaDirectory {
     }
 }
 
-/// All directories of a broker, each with its number of replicas.
+/// All directories of a broker.
 #[derive(Debug)]
-pub(super) struct ReplicaDirectories(BTreeMap<DirectoryId, (ReplicaDirectory, usize)>);
+pub(super) struct ReplicaDirectories {
+    /// Each with its number of replicas.
+    by_id: BTreeMap<DirectoryId, (ReplicaDirectory, usize)>,
+    /// The replicas that have failed on their own.
+    failed_replicas: BTreeSet<(PartitionId, DirectoryId)>,
+}
 
 impl ReplicaDirectories {
     pub(super) fn new(
@@ -97,15 +120,15 @@ impl ReplicaDirectories {
             let (path, notifications) = (path.clone(), notifications.clone());
             (*id, (ReplicaDirectory::new(*id, path, was_closed_cleanly, notifications), 0))
         });
-        ReplicaDirectories(directories.collect())
+        ReplicaDirectories { by_id: directories.collect(), failed_replicas: BTreeSet::new() }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ReplicaDirectory> {
-        self.0.values().map(|(directory, _)| directory)
+        self.by_id.values().map(|(directory, _)| directory)
     }
 
     pub(super) fn get(&self, id: DirectoryId) -> Option<&ReplicaDirectory> {
-        self.0.get(&id).map(|(directory, _)| directory)
+        self.by_id.get(&id).map(|(directory, _)| directory)
     }
 
     /// The path of a directory, for messages.
@@ -115,6 +138,22 @@ impl ReplicaDirectories {
 
     pub(super) fn is_online(&self, id: DirectoryId) -> bool {
         self.get(id).is_some_and(|directory| !directory.has_failed())
+    }
+
+    /// Whether neither the replica nor its directory has failed.
+    pub(super) fn is_replica_online(&self, partition: PartitionId, id: DirectoryId) -> bool {
+        self.is_online(id) && !self.failed_replicas.contains(&(partition, id))
+    }
+
+    /// The directory that the metadata must name for a replica in `id`. For a failed replica it is
+    /// [`DirectoryId::LOST`], which the controller treats as offline (KIP-858).
+    pub(super) fn reported(&self, partition: PartitionId, id: DirectoryId) -> DirectoryId {
+        if self.failed_replicas.contains(&(partition, id)) { DirectoryId::LOST } else { id }
+    }
+
+    /// Returns whether the replica was online until now.
+    pub(super) fn on_replica_failed(&mut self, partition: PartitionId, id: DirectoryId) -> bool {
+        self.is_online(id) && self.failed_replicas.insert((partition, id))
     }
 
     /// The directory for a new replica: the one that the metadata names, or else the emptiest. Cordoned
@@ -129,7 +168,7 @@ impl ReplicaDirectories {
         }
 
         let cordoned = registration.and_then(|broker| broker.cordoned_directories.as_deref());
-        self.0
+        self.by_id
             .iter()
             .filter(|(_, (directory, _))| !directory.has_failed())
             .min_by_key(|(id, (_, count))| (cordoned.unwrap_or_default().contains(id), *count))
@@ -137,10 +176,11 @@ impl ReplicaDirectories {
     }
 
     pub(super) fn on_replica_added(&mut self, id: DirectoryId) {
-        self.0.entry(id).and_modify(|(_, count)| *count += 1);
+        self.by_id.entry(id).and_modify(|(_, count)| *count += 1);
     }
 
-    pub(super) fn on_replica_removed(&mut self, id: DirectoryId) {
-        self.0.entry(id).and_modify(|(_, count)| *count -= 1);
+    pub(super) fn on_replica_removed(&mut self, partition: PartitionId, id: DirectoryId) {
+        self.failed_replicas.remove(&(partition, id));
+        self.by_id.entry(id).and_modify(|(_, count)| *count -= 1);
     }
 }

@@ -11,8 +11,8 @@ use super::{ReplicaDirectory, SharedIsr};
 
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
-/// The methods are called one at a time and may block. An error or a panic costs the directory of the
-/// call. The module `conformance`, with the feature of that name, tests an implementation.
+/// The methods are called one at a time and may block. An error or a panic in `assign` costs that replica, and in
+/// the other methods the directory. The module `conformance`, with the feature of that name, tests an implementation.
 pub trait ReplicaStorage: Send {
     /// Returns all replicas in a directory. Called once for each directory, before all other methods.
     ///
@@ -21,7 +21,8 @@ pub trait ReplicaStorage: Send {
     /// may also hold the metadata log. A replica without records may be left out of the result.
     ///
     /// Remove damaged records only if the directory was not
-    /// [closed cleanly](ReplicaDirectory::was_closed_cleanly); otherwise return an error. If several
+    /// [closed cleanly](ReplicaDirectory::was_closed_cleanly). Otherwise [fail that replica](ReplicaDirectory::fail_replica)
+    /// and still return it, or let `assign` return an error for it. If several
     /// directories have a replica, return it for each: [`assign`](Self::assign) names the copy to use.
     ///
     /// # Errors
@@ -38,10 +39,12 @@ pub trait ReplicaStorage: Send {
     /// as before. The leader epoch never decreases.
     ///
     /// # Errors
-    /// If the directory cannot be used.
+    /// If the replica cannot be used. It is [offline](ReplicaDirectory::fail_replica) until the broker restarts, and
+    /// gets no other role than [`Idle`](ReplicaRole::Idle) meanwhile. If the cause is the whole directory,
+    /// [fail](ReplicaDirectory::fail) that as well.
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
-    /// Stops a replica, and deletes its records or sets them aside, as `reason` says. It may never have been
+    /// Stops a replica, and deletes its records or sets them aside, as `reason` says. It may have failed, or never have been
     /// assigned. Afterwards [`recover`](Self::recover) must not return it.
     ///
     /// # Errors
@@ -105,7 +108,7 @@ pub enum ReplicaRole {
     /// It copies the leader's log. In a new leader epoch it first truncates what the leader does not have.
     Follower(FollowedLeader),
     /// It does nothing: the partition has no leader, the broker is shutting down or has lost its
-    /// registration, or the directory has failed.
+    /// registration, or the replica or its directory has failed.
     Idle,
 }
 

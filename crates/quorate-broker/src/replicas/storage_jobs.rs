@@ -35,8 +35,8 @@ pub struct StorageJobResult {
 impl StorageJob {
     /// Makes the calls of the job. It blocks as long as they do.
     ///
-    /// A call that returns an error or panics [fails](ReplicaDirectory::fail) its directory. The calls
-    /// for other directories are still made.
+    /// An `assign` that returns an error or panics [fails its replica](ReplicaDirectory::fail_replica), and any other
+    /// call [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
     pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
         let mut found = Vec::new();
         match self.0 {
@@ -74,8 +74,7 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
         return;
     }
 
-    let (topic, index) = (&replica.topic_name, replica.partition.index);
-    call(&replica.directory, format_args!("assign {topic}-{index}"), || {
+    let assigned = catch_failure(|| {
         storage.assign(replica)?;
 
         // Otherwise the partition would have a leader that refuses everything, and nobody would know why.
@@ -86,6 +85,11 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
             _ => Ok(()),
         }
     });
+
+    if let Err(reason) = assigned {
+        let reason = format_args!("the storage could not assign it: {reason}");
+        replica.directory.fail_replica(replica.partition, reason);
+    }
 }
 
 /// Makes one call of the storage. `None` if it has failed, and with it the directory.
@@ -94,13 +98,13 @@ fn call<T>(
     action: fmt::Arguments<'_>,
     work: impl FnOnce() -> io::Result<T>,
 ) -> Option<T> {
-    let reason = match catch_panic(work) {
-        Ok(Ok(result)) => return Some(result),
-        Ok(Err(error)) => error.to_string(),
-        Err(panic) => panic.to_string(),
-    };
-    directory.fail(format_args!("the storage could not {action}: {reason}"));
-    None
+    let fail = |reason| directory.fail(format_args!("the storage could not {action}: {reason}"));
+    catch_failure(work).map_err(fail).ok()
+}
+
+/// Turns an error or a panic of the storage into its message.
+fn catch_failure<T>(work: impl FnOnce() -> io::Result<T>) -> Result<T, String> {
+    catch_panic(work).map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())
 }
 
 impl fmt::Display for StorageJob {

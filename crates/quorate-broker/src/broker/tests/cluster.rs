@@ -13,6 +13,7 @@ use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, Crea
 use quorate_protocol::messages::{CreateTopicsRequest, UnregisterBrokerRequest};
 use quorate_types::{BrokerEpoch, IncarnationId, Rng, Uuid};
 
+use super::storage::DamagedStorage;
 use crate::broker::*;
 use crate::lifecycle::ShutdownReason;
 use crate::testing::broker_directory;
@@ -62,6 +63,8 @@ pub(super) struct Cluster {
     sent_count: u64,
     pub(super) stopped_brokers: BTreeMap<i32, ShutdownReason>,
     pub(super) warnings: Vec<String>,
+    /// The storage cannot open the partitions with this index.
+    pub(super) damaged_index: Option<i32>,
     /// The number of requests that the controller has received.
     pub(super) request_count: usize,
 }
@@ -82,6 +85,7 @@ impl Cluster {
             sent_count: 0,
             stopped_brokers: BTreeMap::new(),
             warnings: Vec::new(),
+            damaged_index: None,
             request_count: 0,
         };
         for id in BROKER_IDS {
@@ -122,7 +126,7 @@ impl Cluster {
     pub(super) fn run_storage_jobs(&mut self, id: i32) {
         let broker = self.brokers.get_mut(&id).expect("a running broker");
         while let Some(job) = broker.poll_storage_job() {
-            let result = job.run(&mut DatalessReplicas::default());
+            let result = job.run(&mut DamagedStorage(self.damaged_index));
             broker.on_storage_job_done(self.controller.now(), result);
         }
         self.send_outputs(id);

@@ -1,10 +1,51 @@
 //! A broker whose storage is slow or fails.
 
+use std::collections::BTreeSet;
+use std::io;
+
+use quorate_metadata::{Partition, PartitionId};
+use quorate_protocol::messages::CreateTopicsRequest;
+use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_types::{DirectoryId, NodeId};
 
 use super::cluster::Cluster;
+use crate::replicas::{
+    AssignedReplica, DatalessReplicas, RemovalReason, ReplicaDirectory, ReplicaStorage,
+};
 use crate::testing::broker_directory;
 use crate::{BrokerInput, ShutdownReason};
+
+/// A storage without records that cannot open the partitions with this index.
+pub(super) struct DamagedStorage(pub(super) Option<i32>);
+
+impl ReplicaStorage for DamagedStorage {
+    fn recover(
+        &mut self,
+        _: &ReplicaDirectory,
+        _: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        Ok(Vec::new())
+    }
+
+    fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
+        if self.0 == Some(replica.partition.index) {
+            return Err(io::Error::other("bad checksum"));
+        }
+        DatalessReplicas::default().assign(replica)
+    }
+
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn partition(cluster: &Cluster, topic: &str, index: i32) -> Partition {
+    cluster.image().topics().by_name(topic).and_then(|it| it.partition(index)).expect("a partition")
+}
 
 fn is_fenced(cluster: &Cluster, id: i32) -> bool {
     cluster.image().broker(NodeId(id)).expect("a registration").fenced
@@ -109,4 +150,53 @@ fn a_stop_before_the_recovery_does_not_make_up_for_a_crash() {
     cluster.send_input(1, BrokerInput::Stop);
     assert!(cluster.brokers[&1].is_storage_closed());
     assert_eq!(cluster.brokers[&1].clean_shutdown_epoch(), None);
+}
+
+#[test]
+fn a_partition_that_cannot_be_opened_gets_another_leader_and_makes_the_stop_unclean() {
+    let mut cluster = Cluster::new(1, 0);
+    cluster.damaged_index = Some(0);
+    cluster.start_broker_with_storage(1, &[broker_directory(1)]);
+    run_with_jobs(&mut cluster, 15_000);
+    cluster.create_topic("orders", 6);
+    run_with_jobs(&mut cluster, 5000);
+
+    assert!(cluster.stopped_brokers.is_empty(), "{:?}", cluster.stopped_brokers);
+    assert_eq!(cluster.isr_sizes(), [2, 3, 3, 3, 3, 3]);
+    assert_eq!(partition(&cluster, "orders", 0).leader, Some(NodeId(2)));
+    assert_eq!(partition(&cluster, "orders", 3).leader, Some(NodeId(1)));
+    let [warning] = &cluster.warnings[..] else { panic!("{:?}", cluster.warnings) };
+    for part in ["orders-0", "/data", "bad checksum", "restart the broker"] {
+        assert!(warning.contains(part), "{warning}");
+    }
+
+    cluster.send_input(1, BrokerInput::Stop);
+    cluster.run_storage_jobs(1);
+    assert_eq!(cluster.stopped_brokers.get(&1), Some(&ShutdownReason::Requested));
+    assert_eq!(cluster.brokers[&1].clean_shutdown_epoch(), None);
+}
+
+#[test]
+fn every_start_tries_a_failed_replica_again_and_the_only_one_leads_as_soon_as_it_opens() {
+    let mut cluster = cluster_with_storage(&[broker_directory(1)]);
+    cluster.damaged_index = Some(0);
+    let assignment = CreatableReplicaAssignment { broker_ids: vec![1], ..Default::default() };
+    let topic = CreatableTopic {
+        name: "alone".to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![assignment],
+        ..Default::default()
+    };
+    cluster.send_request(CreateTopicsRequest { topics: vec![topic], ..Default::default() });
+    run_with_jobs(&mut cluster, 1000);
+    assert_eq!(partition(&cluster, "alone", 0).leader, None);
+
+    for (damaged_index, leader) in [(Some(0), None), (None, Some(NodeId(1)))] {
+        cluster.damaged_index = damaged_index;
+        cluster.start_broker_with_storage(1, &[broker_directory(1)]);
+        run_with_jobs(&mut cluster, 15_000);
+        assert!(!is_fenced(&cluster, 1));
+        assert_eq!(partition(&cluster, "alone", 0).leader, leader);
+    }
 }

@@ -6,20 +6,20 @@ use super::*;
 use crate::testing::partition_id;
 
 /// Adds a partition whose only replica the metadata has in that directory.
-fn add_partition(test: &mut TestReplicas, index: i32, directory: DirectoryId) {
+pub(super) fn add_partition(test: &mut TestReplicas, index: i32, directory: DirectoryId) {
     test.log.add_partition_with(1, index, &[1], &[1], |partition| {
         partition.directories = vec![directory.0];
     });
 }
 
 /// Broker 1 with directories 1 and 9, and a topic without partitions.
-fn with_two_directories() -> TestReplicas {
+pub(super) fn with_two_directories() -> TestReplicas {
     let mut test = TestReplicas::with_directories(&[1, 9]);
     test.log.add_topic(1, "t");
     test
 }
 
-fn reported_directories(test: &mut TestReplicas) -> Vec<(i32, DirectoryId)> {
+pub(super) fn reported_directories(test: &mut TestReplicas) -> Vec<(i32, DirectoryId)> {
     let reported = |output| match output {
         ReplicasOutput::ReportDirectory(partition, directory) => Some((partition.index, directory)),
         _ => None,
@@ -27,7 +27,7 @@ fn reported_directories(test: &mut TestReplicas) -> Vec<(i32, DirectoryId)> {
     test.take_outputs().into_iter().filter_map(reported).collect()
 }
 
-fn failure_reasons(test: &mut TestReplicas) -> Vec<String> {
+pub(super) fn failure_reasons(test: &mut TestReplicas) -> Vec<String> {
     let reason = |output| match output {
         ReplicasOutput::DirectoryFailed { reason, .. } => Some(reason),
         _ => None,
@@ -68,16 +68,20 @@ fn a_replica_stays_where_it_is_found_and_the_metadata_decides_between_two_copies
 }
 
 #[test]
-fn an_error_or_a_panic_costs_only_its_directory() {
+fn an_error_or_a_panic_in_a_removal_costs_only_its_directory() {
     for (panics, problem) in [(false, "bad sector"), (true, "panicked: a bug")] {
         let mut test = with_two_directories();
+        add_partition(&mut test, 0, broker_directory(9));
+        test.log.add_topic(2, "u").add_partition_with(2, 0, &[1], &[1], |partition| {
+            partition.directories = vec![broker_directory(9).0];
+        });
         test.publish();
         (test.storage.broken, test.storage.panics) = (Some(broker_directory(9)), panics);
-        add_partition(&mut test, 0, broker_directory(9));
+        test.log.remove_topic(2);
         add_partition(&mut test, 1, broker_directory(1));
 
-        assert_eq!(test.publish(), ["lead t-0@0", "lead t-1@0", "idle t-0@0"]);
-        let reason = format!("the storage could not assign t-0: {problem}");
+        assert_eq!(test.publish(), ["remove u-0", "lead t-1@0", "idle t-0@0"]);
+        let reason = format!("the storage could not remove {}: {problem}", partition_id(2, 0));
         assert_eq!(failure_reasons(&mut test), [reason]);
 
         add_partition(&mut test, 2, broker_directory(9));

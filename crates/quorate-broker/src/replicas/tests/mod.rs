@@ -2,6 +2,7 @@
 
 mod dataless_replicas;
 mod directories;
+mod failed_replicas;
 mod isr;
 mod jobs;
 mod removals;

@@ -113,7 +113,7 @@ impl HostedNode {
         let failure = if !self.is_shutdown_requested {
             std::mem::take(&mut self.last_warning)
         } else if !self.node.broker().is_storage_closed() {
-            "the stop is not marked as clean: a directory has failed, or the storage has not closed in time"
+            "the stop is not marked as clean: a directory or a replica has failed, or the storage has not closed in time"
                 .to_owned()
         } else {
             return;

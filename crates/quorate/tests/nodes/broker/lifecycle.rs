@@ -59,7 +59,7 @@ fn a_blocked_storage_delays_neither_heartbeats_nor_metadata() {
 }
 
 #[test]
-fn a_panic_of_the_storage_costs_its_directory_and_the_last_directory_stops_the_broker() {
+fn a_panic_in_assign_costs_its_replica_and_the_last_directory_stops_the_broker() {
     let data = tempfile::tempdir().unwrap();
     let (cluster, controller) = start_controller();
     let (storage, events) = (TestStorage::default(), Arc::new(Mutex::new(Vec::new())));
@@ -80,14 +80,19 @@ fn a_panic_of_the_storage_costs_its_directory_and_the_last_directory_stops_the_b
         image.broker(NodeId(4)).unwrap().directories.to_vec()
     };
     let healthy = storage.replica("orders").unwrap().directory;
-    assert!(eventually(|| online() == [healthy.id()]));
     assert!(eventually(|| partition(&controller, "panics").leader.is_none()));
     assert_eq!(partition(&controller, "orders").leader, Some(NodeId(4)));
+    assert_eq!(online().len(), 2);
 
     let failed = directories.iter().find(|path| *path != healthy.path()).unwrap();
     let parts = [failed.to_str().unwrap(), "panics-0", "a bug in the storage"];
     let events = events.lock().clone();
     assert!(events.iter().any(|line| parts.iter().all(|it| line.contains(it))), "{events:?}");
+
+    assert!(eventually(|| storage.replica("panics").is_some()), "it is told to stop");
+    storage.replica("panics").unwrap().directory.fail("the disk is full");
+    assert!(eventually(|| online() == [healthy.id()]));
+    assert_eq!(partition(&controller, "orders").leader, Some(NodeId(4)));
 
     healthy.fail("the disk is gone");
     cluster
