@@ -86,7 +86,7 @@ impl ReplicaDirectory {
     }
 
     /// Whether neither the directory nor one of its replicas has ever failed.
-    pub(crate) fn is_intact(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         !self.has_failed() && !self.0.has_failed_replica.load(Ordering::SeqCst)
     }
 }
@@ -97,6 +97,7 @@ impl fmt::Debug for ReplicaDirectory {
             .field("id", &self.id())
             .field("path", &self.path())
             .field("has_failed", &self.has_failed())
+            .field("is_intact", &self.is_intact())
             .finish()
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct DataProcess<R: Replication> {
     pub(super) appends: Vec<PendingAppend<R>>,
     job: Option<StorageJob>,
     has_recovered: bool,
-    /// Whether the simulator has failed one of its directories or filled its disk.
+    /// Whether the simulator has failed one of its directories or replicas, or filled its disk.
     pub(super) has_storage_fault: bool,
     is_woken: Arc<WakeFlag>,
 }
@@ -207,11 +207,11 @@ impl<R: Replication> DataSimulation<R> {
 
         let now = self.nodes.clock(id);
         if let Some((node, _)) = broker_node(&mut self.nodes, id) {
-            let failed = node.broker().replicas().directories().find(|it| it.has_failed());
+            let failed = node.broker().replicas().directories().find(|it| !it.is_intact());
             if let Some(directory) = failed.filter(|_| !has_storage_fault) {
                 let detail = format!("{directory:?} of {id}, at the job to {text}");
                 return Err(InvariantViolation::new(
-                    "a directory fails only after a fault",
+                    "a directory or a replica fails only after a fault",
                     detail,
                 ));
             }

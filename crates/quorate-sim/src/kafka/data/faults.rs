@@ -52,14 +52,14 @@ impl<R: Replication> DataSimulation<R> {
         self.react_to_nodes()
     }
 
-    /// Ends all faults. A broker with a failed directory is restarted, as its log demands.
+    /// Ends all faults. A broker with a failed directory or replica is restarted, as its log demands.
     pub(super) fn heal_all(&mut self) -> CheckResult {
         self.is_expansion_hidden = false;
         for (id, broker) in &mut self.brokers {
             broker.job_slowdown = 1;
             broker.files.set_space_left(None);
             if let Some((node, _)) = broker_node(&mut self.nodes, *id)
-                && node.broker().replicas().directories().any(|it| it.has_failed())
+                && node.broker().replicas().directories().any(|it| !it.is_intact())
             {
                 self.nodes.kill(*id);
             }
@@ -113,7 +113,7 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.note(Some(id), || format!("its storage is {slowdown} times as slow"));
     }
 
-    /// Fails one directory, or lets the disk of both become full.
+    /// Fails one directory or one replica, or lets the disk of both directories become full.
     fn fail_storage(&mut self, id: NodeId) {
         self.update_processes();
         if let Some(process) = self.process(id) {
@@ -124,6 +124,17 @@ impl<R: Replication> DataSimulation<R> {
             let bytes = self.nodes.rng.below(1000);
             self.brokers[&id].files.set_space_left(Some(bytes));
             return self.nodes.note(Some(id), || format!("its storage has {bytes} bytes left"));
+        }
+
+        if self.nodes.rng.one_in(2) {
+            let partition = self.partitions[self.nodes.rng.index(self.partitions.len())];
+            if let Some((node, _)) = broker_node(&mut self.nodes, id) {
+                // Only the broker knows which directory has the replica.
+                for directory in node.broker().replicas().directories() {
+                    directory.fail_replica(partition, "a simulated fault");
+                }
+            }
+            return;
         }
 
         let index = self.nodes.rng.index(2);

@@ -11,7 +11,7 @@
 //! | No record is doubled, skipped or reordered. | the same |
 //! | No election is unclean while at most one replica has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |
-//! | A directory fails only after a fault. | after jobs |
+//! | A directory or a replica fails only after a fault. | after jobs |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
