@@ -114,7 +114,7 @@ pub fn format_spec(
 ///
 /// # Panics
 /// Methods panic if there is no machine with the given id. They also panic, and so fail the test, if a node violates
-/// an [invariant of Raft](crate::invariants) or reports a bug.
+/// an invariant of Raft or reports a bug.
 pub struct TestCluster {
     simulation: Simulation<TestNodes>,
     last_conn: u64,
@@ -300,7 +300,7 @@ impl TestCluster {
     }
 
     /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses its state, so
-    /// for a controller this [exceeds Raft](crate::invariants::Invariants::exceed_raft).
+    /// for a controller this exceeds Raft.
     pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
         self.kill(id);
         let is_replaced_by_recovery = self.simulation.invariants.lacks_recovered_log(id);
