@@ -130,7 +130,7 @@ impl HostedNode {
             "no controller has responded, so the worker has closed its shards without a handover"
                 .to_owned()
         } else if !self.node.broker().is_storage_closed() {
-            "the stop is not marked as clean: a directory has failed, or the storage has not closed in time"
+            "the stop is not marked as clean: a directory or a replica has failed, or the storage has not closed in time"
                 .to_owned()
         } else {
             return;
