@@ -91,7 +91,7 @@ fn set_min_isr<C: ControllerContext>(
 
 fn records_reach_image<C: ControllerContext>(driver: &Driver<C>) -> Result<(), String> {
     let records = [
-        topic_record(TOPIC, TopicId(Rng::new(3).uuid())),
+        topic_record(TOPIC, TopicId(Rng::new(3).uuid()), false),
         config_record(&ConfigResource::topic(TOPIC), "retention.ms", Some("1000")),
     ];
 

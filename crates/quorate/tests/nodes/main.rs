@@ -16,5 +16,6 @@ mod lifecycle;
 mod manager;
 mod observer;
 mod operations;
+mod shards;
 mod silent_servers;
 mod tls;

@@ -1,0 +1,316 @@
+//! Workers with shards, on a real controller.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate::client::Client;
+use quorate::protocol::messages::delete_topics::DeleteTopicState;
+use quorate::protocol::messages::{DeleteTopicsRequest, UnregisterBrokerRequest};
+use quorate::shards::{
+    CloseReason, Grant, NotOwner, RouteError, Routes, ShardError, ShardInfo, ShardOwner, Worker,
+    WorkerSpec, create_topic,
+};
+use quorate::types::ErrorCode;
+use quorate::{ControllerSpec, RunningNode, StartError};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+const SESSION: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The calls of all workers in the order of their ends: the worker, the call and the shard.
+type Calls = Arc<Mutex<Vec<(&'static str, String, i32)>>>;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    None,
+    OpenFails(i32),
+    OpenPanics(i32),
+    OpenHangs(i32),
+    CloseHangs(i32),
+}
+
+struct Recorder {
+    name: &'static str,
+    calls: Calls,
+    fault: Fault,
+}
+
+impl Recorder {
+    fn record(&self, call: impl Into<String>, shard: i32) {
+        self.calls.lock().push((self.name, call.into(), shard));
+    }
+}
+
+impl ShardOwner for Recorder {
+    type Shard = i32;
+
+    async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
+        sleep(Duration::from_millis(20)).await;
+        self.record("prepare", shard.index());
+        Ok(())
+    }
+
+    async fn open(&self, shard: &ShardInfo, _: Grant) -> Result<i32, ShardError> {
+        match self.fault {
+            Fault::OpenFails(index) if index == shard.index() => return Err("no such file".into()),
+            Fault::OpenPanics(index) if index == shard.index() => panic!("a damaged file"),
+            Fault::OpenHangs(index) if index == shard.index() => std::future::pending().await,
+            _ => {}
+        }
+        self.record("open", shard.index());
+        Ok(shard.index())
+    }
+
+    async fn close(&self, index: i32, reason: CloseReason) -> Result<(), ShardError> {
+        if self.fault == Fault::CloseHangs(index) {
+            std::future::pending::<()>().await;
+        }
+        sleep(Duration::from_millis(20)).await;
+        self.record(format!("close {reason:?}"), index);
+        Ok(())
+    }
+}
+
+struct Cluster {
+    controller: RunningNode,
+    address: String,
+    client: Client,
+    routes: Routes,
+    calls: Calls,
+    _directory: TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Cluster {
+        let directory = TempDir::new().unwrap();
+        let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
+        let controller =
+            spec.with_shards().with_broker_session_timeout(SESSION).start().await.unwrap();
+
+        let address = controller.address().to_string();
+        let client = Client::connect_lazily(&address, Default::default()).unwrap();
+        let routes = Routes::follow(&address).await.unwrap();
+        Cluster {
+            controller,
+            address,
+            client,
+            routes,
+            calls: Calls::default(),
+            _directory: directory,
+        }
+    }
+
+    async fn start_worker(&self, name: &'static str, fault: Fault) -> Worker<Recorder> {
+        let spec = WorkerSpec::new(&self.address).unwrap().with_address(name);
+        let owner = Recorder { name, calls: self.calls.clone(), fault };
+        spec.with_call_timeout(Duration::from_secs(2)).start(owner).await.unwrap()
+    }
+
+    /// Creates the topic `t`, and waits until its shards are open.
+    async fn open_topic(&self, shards: i32) {
+        create_topic(&self.client, "t", shards).await.unwrap();
+        wait_until("all shards are open", || self.routes.all().len() == shards as usize).await;
+    }
+
+    async fn wait_for_all_on(&self, name: &str, shards: usize) {
+        let count = || self.routes.all().iter().filter(|route| route.address == name).count();
+        wait_until("one worker has all shards", || count() == shards).await;
+    }
+
+    fn calls_for(&self, shard: i32) -> Vec<String> {
+        let calls = self.calls.lock();
+        let of_shard = calls.iter().filter(|(_, _, index)| *index == shard);
+        of_shard.map(|(worker, call, _)| format!("{worker} {call}")).collect()
+    }
+}
+
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < PATIENCE, "timed out before {what}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_leaves_closes_each_shard_between_its_prepare_and_its_open() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::None).await;
+    cluster.open_topic(600).await;
+    let b = cluster.start_worker("b", Fault::None).await;
+
+    let id = a.id();
+    a.leave().await.unwrap();
+    cluster.wait_for_all_on("b", 600).await;
+    assert!(cluster.routes.image().broker(id).is_none(), "it is unregistered");
+
+    b.leave().await.unwrap();
+    for shard in 0..600 {
+        let expected = ["a open", "b prepare", "a close Moved", "b open", "b close WorkerStops"];
+        assert_eq!(cluster.calls_for(shard), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_is_closed_only_when_its_last_request_has_ended() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::None).await;
+    cluster.open_topic(1).await;
+
+    let (request, handle) = (a.shard("t", 0).unwrap(), a.handle());
+    let leaving = tokio::spawn(a.leave());
+    wait_until("new requests are refused", || handle.shard("t", 0).is_err()).await;
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(cluster.calls_for(0), ["a open"]);
+    assert_eq!(request.grant().check(), Ok(()));
+
+    let grant = request.grant().clone();
+    drop(request);
+    leaving.await.unwrap().unwrap();
+    assert_eq!(cluster.calls_for(0), ["a open", "a close WorkerStops"]);
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shards_of_a_dead_worker_open_elsewhere_and_it_cannot_be_unregistered_before() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::None).await;
+    cluster.open_topic(20).await;
+    let _b = cluster.start_worker("b", Fault::None).await;
+
+    let unregister = UnregisterBrokerRequest { broker_id: a.id().0, ..Default::default() };
+    let refused = cluster.client.send_to_controller(&unregister).await.unwrap();
+    assert!(refused.error_message.unwrap().contains("lease"));
+
+    drop(a);
+    cluster.wait_for_all_on("b", 20).await;
+    assert_eq!(cluster.calls_for(7), ["a open", "b open"]);
+
+    let accepted = cluster.client.send_to_controller(&unregister).await.unwrap();
+    assert_eq!(accepted.error_code, ErrorCode::None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_that_fails_panics_or_hangs_costs_only_its_shard() {
+    for fault in [Fault::OpenFails(1), Fault::OpenPanics(1), Fault::OpenHangs(1)] {
+        let cluster = Cluster::start().await;
+        let a = cluster.start_worker("a", fault).await;
+        create_topic(&cluster.client, "t", 3).await.unwrap();
+
+        let failure = || {
+            let image = cluster.routes.image();
+            let topic = image.topics().by_name("t")?.id();
+            image.shard_failure(quorate::metadata::PartitionId::new(topic, 1))
+        };
+        wait_until("the failure is recorded", || failure().is_some()).await;
+        assert!(failure().unwrap().reason.starts_with("open has"), "{:?}", failure());
+        cluster.wait_for_all_on("a", 2).await;
+        assert_eq!(a.shard("t", 1).unwrap_err(), NotOwner::NotOpen);
+
+        let _b = cluster.start_worker("b", Fault::None).await;
+        let route = timeout(PATIENCE, cluster.routes.owner("t", 1)).await.unwrap().unwrap();
+        assert_eq!((route.address.as_str(), failure()), ("b", None));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_close_that_hangs_ends_its_grant_before_the_next_owner_opens() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::CloseHangs(0)).await;
+    cluster.open_topic(2).await;
+    let _b = cluster.start_worker("b", Fault::None).await;
+
+    let grant = a.shard("t", 0).unwrap().grant().clone();
+    let leaving = tokio::spawn(a.leave());
+    cluster.wait_for_all_on("b", 2).await;
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+    leaving.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_shard_is_closed_as_lost_and_opens_on_another_worker() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::None).await;
+    cluster.open_topic(1).await;
+    let _b = cluster.start_worker("b", Fault::None).await;
+
+    a.shard("t", 0).unwrap().grant().release("the disk is full");
+    cluster.wait_for_all_on("b", 1).await;
+    assert_eq!(cluster.calls_for(0), ["a open", "a close Lost", "b open"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_topic_is_removed_after_an_owner_has_deleted_each_shard() {
+    let cluster = Cluster::start().await;
+    create_topic(&cluster.client, "t", 5).await.unwrap();
+
+    let topic = DeleteTopicState { name: Some("t".into()), ..Default::default() };
+    let request =
+        DeleteTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
+    let response = cluster.client.send_to_controller(&request).await.unwrap();
+    assert_eq!(response.responses[0].error_code, ErrorCode::None);
+    let again = create_topic(&cluster.client, "t", 5).await.unwrap_err();
+    assert!(again.to_string().contains("is being deleted"), "{again}");
+
+    let _a = cluster.start_worker("a", Fault::None).await;
+    wait_until("the shards are deleted", || cluster.calls.lock().len() == 10).await;
+    wait_until("the topic is removed", || cluster.routes.image().topics().is_empty()).await;
+    assert_eq!(cluster.calls_for(4), ["a open", "a close Deleted"]);
+    assert!(cluster.routes.image().tables().is_empty());
+
+    let unknown = cluster.routes.owner("t", 0).await;
+    assert!(matches!(unknown, Err(RouteError::UnknownShard { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_controllers_only_a_worker_without_a_lease_keeps_serving() {
+    let cluster = Cluster::start().await;
+    let with_lease = WorkerSpec::new(&cluster.address).unwrap().start(()).await.unwrap();
+    let without_lease =
+        WorkerSpec::new(&cluster.address).unwrap().without_lease().start(()).await.unwrap();
+    cluster.open_topic(2).await;
+    let workers = BTreeSet::from_iter(cluster.routes.all().into_iter().map(|route| route.worker));
+    assert_eq!(workers.len(), 2);
+
+    cluster.controller.shutdown().await.unwrap();
+    sleep(SESSION).await;
+
+    let first = |worker: &Worker<()>| worker.shard("t", worker.open_shards()[0].1).map(|_| ());
+    assert_eq!(first(&with_lease), Err(NotOwner::LeaseExpired));
+    assert_eq!(first(&without_lease), Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_reaches_no_controller_flushes_and_reports_that_it_has_not_left() {
+    let cluster = Cluster::start().await;
+    let spec = WorkerSpec::new(&cluster.address).unwrap();
+    let spec = spec.with_broker(|broker| broker.with_shutdown_timeout(SESSION));
+    let owner = Recorder { name: "a", calls: cluster.calls.clone(), fault: Fault::None };
+    let a = spec.start(owner).await.unwrap();
+    cluster.open_topic(1).await;
+
+    let calls = cluster.calls.clone();
+    cluster.controller.shutdown().await.unwrap();
+    let error = a.leave().await.unwrap_err();
+    assert!(error.to_string().contains("without a handover"), "{error}");
+    assert_eq!(calls.lock().last().unwrap().1, "close WorkerStops");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn controllers_without_the_setting_refuse_workers_and_shards_and_name_it() {
+    let directory = TempDir::new().unwrap();
+    let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
+    let controller = spec.start().await.unwrap();
+    let address = controller.address().to_string();
+
+    let refused = WorkerSpec::new(&address).unwrap().start(()).await.unwrap_err();
+    assert!(matches!(refused, StartError::Rejected(_)), "{refused}");
+    assert!(refused.to_string().contains("quorate.shards.enable"), "{refused}");
+
+    let client = Client::connect_lazily(&address, Default::default()).unwrap();
+    let refused = create_topic(&client, "t", 1).await.unwrap_err();
+    assert!(refused.to_string().contains("quorate.shards.enable"), "{refused}");
+}
