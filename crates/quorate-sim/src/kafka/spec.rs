@@ -99,15 +99,6 @@ impl ClusterSpec {
         let standby_controllers = usize::from(dynamic && !rng.one_in(3));
         let slower = if rng.one_in(8) { 4 } else { 1 };
 
-        let mut snapshots = SnapshotConfig::default();
-        snapshots.max_bytes_between_snapshots = [0, 1_500, 6_000][rng.index(3)];
-        snapshots.expansion_factor = 1;
-        snapshots.max_interval = [Duration::ZERO, ms(3_000)][rng.index(2)];
-        snapshots.retention = Retention::new(
-            [None, Some(0), Some(8_000)][rng.index(3)],
-            [None, Some(2_000)][rng.index(2)],
-        );
-        snapshots.clean_every = ms(700);
         ClusterSpec {
             cluster_id: rng.uuid().to_string(),
             controllers: members(FIRST_CONTROLLER_ID, voters_count + standby_controllers, rng),
@@ -133,7 +124,7 @@ impl ClusterSpec {
             heartbeat_interval: ms(150) * slower,
             segment_bytes: [600, 4_000, 1 << 30][rng.index(3)],
             batch_cache_bytes: [0, 1_500, 1 << 22][rng.index(3)],
-            snapshots,
+            snapshots: random_snapshot_config(rng),
             partitions_max: 3,
             client_pause: (ms(1), ms(10 + rng.below(100))),
             client_timeout: ms([500, 1500][rng.index(2)]),
@@ -183,4 +174,17 @@ impl ClusterSpec {
         let name = CONTROLLER_LISTENER.to_owned();
         Endpoint { name, host: host_name(id), port: PORT }
     }
+}
+
+fn random_snapshot_config(rng: &mut Rng) -> SnapshotConfig {
+    let mut snapshots = SnapshotConfig::default();
+    snapshots.max_bytes_between_snapshots = [0, 1_500, 6_000][rng.index(3)];
+    snapshots.expansion_factor = 1;
+    snapshots.max_interval = [Duration::ZERO, Duration::from_millis(3_000)][rng.index(2)];
+    snapshots.retention = Retention::new(
+        [None, Some(0), Some(8_000)][rng.index(3)],
+        [None, Some(2_000)][rng.index(2)],
+    );
+    snapshots.clean_every = Duration::from_millis(700);
+    snapshots
 }
