@@ -1,0 +1,201 @@
+//! The sharded store: its manager in memory, and its commands as processes.
+#![allow(clippy::disallowed_methods)] // The test waits.
+
+mod common;
+#[allow(dead_code, reason = "only its manager and its store run here")]
+#[path = "../sharded_store.rs"]
+mod sharded_store;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use quorate::NodeId;
+use quorate::manager::ManagerHarness;
+use quorate::shards::ShardPhase;
+use sharded_store::{Catalog, Request};
+use tempfile::TempDir;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SHARDS: usize = 6;
+
+#[test]
+fn a_shard_moves_and_then_outlives_its_worker() {
+    let mut cluster = ManagerHarness::new(Catalog, 0);
+    cluster.add_worker(NodeId(1), &[]);
+    cluster.call_with_retry(&Request::Create { name: "users".into(), shards: 4 }).unwrap();
+    cluster.run_workers();
+
+    cluster.add_worker(NodeId(2), &[]);
+    let request = Request::Move { name: "users".into(), shard: 0, address: "worker-2".into() };
+    cluster.call_with_retry(&request).unwrap();
+    cluster.run_workers();
+    assert_eq!(
+        cluster.image().shard_phase("users", 0),
+        Some(ShardPhase::Open { owner: NodeId(2) })
+    );
+
+    cluster.fence_broker(NodeId(2));
+    cluster.run_workers();
+    assert_eq!(
+        cluster.image().shard_phase("users", 0),
+        Some(ShardPhase::Open { owner: NodeId(1) })
+    );
+}
+
+#[test]
+fn a_store_is_removed_with_its_entry_after_its_workers_have_deleted_it() {
+    let mut cluster = ManagerHarness::new(Catalog, 0);
+    cluster.add_worker(NodeId(1), &[]);
+    cluster.call(&Request::Create { name: "users".into(), shards: 4 }).unwrap();
+    cluster.run_workers();
+
+    cluster.call(&Request::Delete { name: "users".into() }).unwrap();
+    cluster.advance_time(Duration::from_secs(1));
+    assert!(cluster.call(&Request::Create { name: "users".into(), shards: 4 }).is_err());
+
+    cluster.run_workers();
+    cluster.advance_time(Duration::from_secs(1));
+    assert!(cluster.image().topics().is_empty() && cluster.image().tables().is_empty());
+}
+
+/// A process, which is killed when this is dropped.
+struct Process {
+    child: Child,
+    stdout: PathBuf,
+}
+
+impl Process {
+    fn signal(&self, name: &str) {
+        let script = format!("kill -{name} {}", self.child.id());
+        assert!(Command::new("sh").arg("-c").arg(script).status().unwrap().success());
+    }
+
+    fn count_lines(&self, start: &str) -> usize {
+        fs::read_to_string(&self.stdout).unwrap().lines().filter(|it| it.starts_with(start)).count()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = fs::read_to_string(self.stdout.with_extension("log"));
+            eprintln!("{}", log.unwrap_or_default());
+        }
+    }
+}
+
+struct Site {
+    directory: TempDir,
+    base_port: u16,
+}
+
+impl Site {
+    /// The first three are those of the controllers.
+    fn address(&self, number: u16) -> String {
+        format!("127.0.0.1:{}", self.base_port + number)
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(common::program("sharded_store"));
+        command.current_dir(self.directory.path()).args(args);
+        command.args(["--controllers", &[0, 1, 2].map(|it| self.address(it)).join(",")]);
+        command
+    }
+
+    fn start(&self, args: &[&str]) -> Process {
+        let stdout = self.directory.path().join(args[1].replace(['.', ':'], "-"));
+        let log = File::create(stdout.with_extension("log")).unwrap();
+        let child = self.command(args).stdout(File::create(&stdout).unwrap()).stderr(log).spawn();
+        Process { child: child.unwrap(), stdout }
+    }
+
+    fn run(&self, args: &[&str]) -> String {
+        let output = self.command(args).output().unwrap();
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn wait_until_all_are_on(&self, address: &str) {
+        wait_until("one worker has all shards", || {
+            self.run(&["routes"]).lines().filter(|line| line.ends_with(address)).count() == SHARDS
+        });
+    }
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < TIMEOUT, "timed out before {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn send(socket: &mut TcpStream, line: &str) {
+    socket.write_all(format!("{line}\n").as_bytes()).unwrap();
+}
+
+fn receive(socket: &TcpStream) -> String {
+    BufReader::new(socket).lines().next().unwrap().unwrap()
+}
+
+#[test]
+fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() {
+    let site = Site { directory: TempDir::new().unwrap(), base_port: common::free_base_port() };
+    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let [a, b, c] = [3, 4, 5].map(|number| site.address(number));
+
+    let mut first = site.start(&["worker", &a, "shared"]);
+    site.run(&["create", "users", &SHARDS.to_string()]);
+    let values = BTreeMap::from([("alice", "a value with spaces"), ("bob", "2")]);
+    for (key, value) in &values {
+        assert_eq!(site.run(&["put", "users", key, value]), "OK");
+    }
+    site.wait_until_all_are_on(&a);
+
+    // A clean stop.
+    let second = site.start(&["worker", &b, "shared"]);
+    first.signal("TERM");
+    wait_until("the worker has left", || first.child.try_wait().unwrap().is_some());
+    assert!(first.child.wait().unwrap().success());
+    assert_eq!(first.count_lines("closed users"), first.count_lines("opened users"));
+    site.wait_until_all_are_on(&b);
+    for (key, value) in &values {
+        assert_eq!(site.run(&["get", "users", key]), format!("VALUE {value}"));
+    }
+
+    // A pause beyond the lease.
+    let (mut reader, mut writer) =
+        (TcpStream::connect(&b).unwrap(), TcpStream::connect(&b).unwrap());
+    send(&mut writer, "PUT users 0 k old");
+    assert_eq!(receive(&writer), "OK");
+    second.signal("STOP");
+    let _third = site.start(&["worker", &c, "shared"]);
+    site.wait_until_all_are_on(&c);
+
+    let mut owner = TcpStream::connect(&c).unwrap();
+    send(&mut owner, "PUT users 0 k new");
+    assert_eq!(receive(&owner), "OK");
+    send(&mut reader, "GET users 0 k");
+    send(&mut writer, "PUT users 0 k late");
+    second.signal("CONT");
+    assert_eq!([receive(&reader), receive(&writer)], ["NOT_OWNER"; 2]);
+
+    // It can get shards again, and a deletion removes the files.
+    wait_until("it is active again", || {
+        site.command(&["move", "users", "0", &b]).output().unwrap().status.success()
+    });
+    wait_until("the shard has moved", || site.run(&["routes"]).contains(&format!("users 0 {b}")));
+    send(&mut reader, "GET users 0 k");
+    assert_eq!(receive(&reader), "VALUE new");
+
+    site.run(&["delete", "users"]);
+    let shared = site.directory.path().join("shared");
+    wait_until("the files are gone", || fs::read_dir(&shared).unwrap().next().is_none());
+}
