@@ -71,7 +71,7 @@ pub enum ShardPhase {
         /// The next owner, if one has prepared.
         target: Option<NodeId>,
     },
-    /// Its last owner has deleted its data. The topic is removed when that is true of all its shards.
+    /// Its last owner has deleted its data, or that was given up. The topic is removed when that is true of all its shards.
     Deleted,
 }
 

@@ -18,9 +18,10 @@ pub const FIRST_WORKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500)
 const HEARTBEATS_PER_SESSION: u32 = 6;
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Broker {
-    /// A worker that has not started. It has no directories, and its heartbeat interval follows from its session.
+    /// A worker that has not started. It has no directories, and the interval and the [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats follow from its session.
     ///
     /// The driver runs its [calls](Broker::poll_shard_call), and sets a [waker](Broker::set_waker).
     pub fn for_worker(
@@ -74,10 +75,12 @@ impl Broker {
         }
 
         if let Some(session_timeout) = shards.session_timeout() {
-            let interval = session_timeout / HEARTBEATS_PER_SESSION;
-            self.lifecycle.set_heartbeat_interval(
-                interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX),
-            );
+            let interval = (session_timeout / HEARTBEATS_PER_SESSION)
+                .clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+            // A renewal waits for the disks of the controllers. One that is given up too early never arrives.
+            let timeout = (session_timeout / 3).max(HEARTBEAT_TIMEOUT_MIN);
+            self.lifecycle.set_heartbeat_timing(interval, timeout);
+
             if !std::mem::replace(&mut self.is_recovered, true) {
                 self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
             }

@@ -117,6 +117,7 @@ pub struct BrokerLifecycleManager {
     registration_deadline: Option<MonoTime>,
     /// The deadline of the controlled shutdown.
     shutdown_deadline: Option<MonoTime>,
+    request_timeout: Duration,
     schedule: RequestSchedule,
     in_flight: InFlightRequest<PendingRequest>,
     outputs: VecDeque<LifecycleOutput>,
@@ -148,6 +149,7 @@ impl BrokerLifecycleManager {
             failed_directories: FailedDirectories::default(),
             registration_deadline: None,
             shutdown_deadline: None,
+            request_timeout: REQUEST_TIMEOUT,
             schedule: RequestSchedule::default(),
             in_flight: InFlightRequest::new(),
             outputs: VecDeque::new(),
@@ -245,9 +247,14 @@ impl BrokerLifecycleManager {
         &self.config
     }
 
-    /// Sets the interval from the next heartbeat on.
-    pub(crate) fn set_heartbeat_interval(&mut self, interval: Duration) {
-        self.config.heartbeat_interval = interval;
+    /// The timeout of its requests: [`REQUEST_TIMEOUT`], or what follows from the session of a worker.
+    pub fn request_timeout(&self) -> Duration {
+        self.request_timeout
+    }
+
+    /// Sets the interval and the timeout from the next heartbeat on.
+    pub(crate) fn set_heartbeat_timing(&mut self, interval: Duration, timeout: Duration) {
+        (self.config.heartbeat_interval, self.request_timeout) = (interval, timeout);
     }
 
     fn start(&mut self, now: MonoTime) {
@@ -491,7 +498,7 @@ impl BrokerLifecycleManager {
                 (request.into(), PendingRequest::Registration { lists_tables })
             }
         };
-        let id = self.in_flight.start_request(now, REQUEST_TIMEOUT, pending);
+        let id = self.in_flight.start_request(now, self.request_timeout, pending);
         self.outputs.push_back(LifecycleOutput::Send { id, request });
     }
 

@@ -44,6 +44,9 @@ pub trait ShardOwner: Send + Sync + 'static {
     /// Opens a shard. First fence its storage with [`Grant::epoch`], so that no earlier owner can write to it any more,
     /// and then read it.
     ///
+    /// A shard without an owner is also opened to be deleted. If an earlier deletion has failed, a part of its data is
+    /// gone; [`MetadataImage::is_being_deleted`] tells.
+    ///
     /// # Errors
     /// The controller tries another worker, after a pause that grows.
     fn open(
@@ -52,8 +55,9 @@ pub trait ShardOwner: Send + Sync + 'static {
         grant: Grant,
     ) -> impl Future<Output = Result<Self::Shard, ShardError>> + Send;
 
-    /// Closes a shard when no request uses it any more. Unless it is [lost](CloseReason::Lost), the next owner waits for
-    /// this, so flush here.
+    /// Closes a shard when no request uses it any more. Unless it is [lost](CloseReason::Lost), flush here: the next owner
+    /// waits for that as long as this worker has its session. A pause or a network fault can end the session at any
+    /// time, so the flush has to be fenced like every write.
     ///
     /// # Errors
     /// The next owner opens the shard anyway, as after a crash. A deletion is tried again.

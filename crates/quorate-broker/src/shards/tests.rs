@@ -1,1 +1,251 @@
-//! The calls and the lease of a worker.
+//! The calls and the lease of a worker, with a metadata log that the tests write.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_metadata::shards::{ShardPhase, deleted_topic_record};
+use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion};
+use quorate_protocol::extensions::{
+    Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,
+};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId};
+
+use super::call::Method;
+use super::{CloseReason, Grant, LocalShards, NotOwner, ShardCall, ShardCallResult, WorkerConfig};
+use crate::RequestNumber;
+use crate::testing::{TestMetadataLog, partition_id, topic_id};
+
+const ME: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+const SESSION_MS: u64 = 10_000;
+
+/// The worker `ME`, and a topic with three shards that `OTHER` owns.
+struct Worker {
+    shards: LocalShards,
+    log: TestMetadataLog,
+    published: MetadataImage,
+    clock_ms: Arc<AtomicU64>,
+}
+
+impl Worker {
+    fn new(calls_max: usize) -> Worker {
+        let mut log = TestMetadataLog::new();
+        log.set_feature_level(Features::TABLES, 1).add_topic(1, "t");
+        log.add_broker_with(ME.0, |record| {
+            let worker =
+                WorkerRegistration { session_timeout_ms: SESSION_MS as i64, ..Default::default() };
+            worker.add_to(&mut record.unknown_tags);
+        });
+        for index in 0..3 {
+            log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
+        }
+
+        let clock_ms = Arc::new(AtomicU64::new(0));
+        let clock = clock_ms.clone();
+        let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed) * 1000));
+        let config = WorkerConfig { concurrent_calls_max: calls_max, ..WorkerConfig::default() };
+        let mut shards = LocalShards::new(ME, config, clock);
+        shards.on_registered(BrokerEpoch(log.broker_epoch(ME.0)));
+
+        let mut worker = Worker { shards, log, published: MetadataImage::default(), clock_ms };
+        worker.publish();
+        worker.heartbeat(0);
+        worker
+    }
+
+    fn now(&self) -> MonoTime {
+        MonoTime(self.clock_ms.load(Ordering::Relaxed) * 1000)
+    }
+
+    fn pass_ms(&mut self, ms: u64) {
+        self.clock_ms.fetch_add(ms, Ordering::Relaxed);
+        self.shards.tick(self.now());
+    }
+
+    fn write_phase(&mut self, index: i32, phase: ShardPhase) {
+        self.log
+            .push_record(phase.to_record(partition_id(1, index), MetadataVersion::LATEST).into());
+    }
+
+    fn publish(&mut self) {
+        let before = std::mem::replace(&mut self.published, self.log.image.clone());
+        self.shards.apply_delta(&Delta::new(before, self.published.clone()), self.log.end);
+    }
+
+    fn set_phase(&mut self, index: i32, phase: ShardPhase) {
+        self.write_phase(index, phase);
+        self.publish();
+    }
+
+    /// Sends a heartbeat whose response takes that long. Returns the kinds of its reports.
+    fn heartbeat(&mut self, delay_ms: u64) -> Vec<i8> {
+        let mut request = BrokerHeartbeatRequest::default();
+        self.shards.add_to_heartbeat(RequestNumber(0), &mut request);
+        self.pass_ms(delay_ms);
+
+        let mut response = BrokerHeartbeatResponse::default();
+        LeaseRenewal { log_end: self.log.end.0, ..Default::default() }
+            .add_to(&mut response.unknown_tags);
+        self.shards.on_response(RequestNumber(0), &response.into());
+        ShardReports::find_in(&request.unknown_tags)
+            .unwrap()
+            .reports
+            .iter()
+            .map(|it| it.kind)
+            .collect()
+    }
+
+    fn next_call(&mut self) -> Option<ShardCall> {
+        self.shards.poll_call(self.now())
+    }
+
+    fn finish(&mut self, call: &ShardCall) {
+        self.shards.on_call_done(ShardCallResult { shard: call.shard.id, result: Ok(()) });
+    }
+
+    /// Completes the next call, and returns its method.
+    fn complete_call(&mut self) -> Method {
+        let call = self.next_call().expect("a call is due");
+        self.finish(&call);
+        call.method
+    }
+
+    fn open(&mut self, index: i32) -> Grant {
+        self.set_phase(index, ShardPhase::Opening { owner: ME });
+        let Method::Open(grant) = self.complete_call() else { panic!("it is not opened") };
+        assert_eq!(self.heartbeat(0), [ShardReport::OPENED]);
+        self.set_phase(index, ShardPhase::Open { owner: ME });
+        grant
+    }
+}
+
+#[test]
+fn the_lease_counts_from_the_sending_and_is_a_tenth_shorter_than_the_session() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.heartbeat(4000);
+
+    worker.pass_ms(4999);
+    assert_eq!(grant.check(), Ok(()));
+    worker.pass_ms(1);
+    assert_eq!(grant.check(), Err(NotOwner::LeaseExpired));
+
+    // The shard has stayed open.
+    worker.heartbeat(0);
+    assert_eq!(grant.check(), Ok(()));
+    assert!(worker.next_call().is_none());
+}
+
+#[test]
+fn a_renewal_does_not_revive_a_grant_that_was_taken_in_records_not_yet_applied() {
+    let mut worker = Worker::new(8);
+    let (lost, kept) = (worker.open(0), worker.open(1));
+    worker.pass_ms(SESSION_MS);
+    worker.write_phase(0, ShardPhase::Opening { owner: OTHER });
+
+    worker.heartbeat(0);
+    assert_eq!([lost.check(), kept.check()], [Err(NotOwner::LeaseExpired); 2]);
+    worker.publish();
+    assert_eq!([lost.check(), kept.check()], [Err(NotOwner::NotOpen), Ok(())]);
+}
+
+#[test]
+fn a_shard_that_has_been_elsewhere_in_between_is_closed_as_lost_and_opened_again() {
+    let mut worker = Worker::new(8);
+    let old = worker.open(0);
+    worker.write_phase(0, ShardPhase::Opening { owner: OTHER });
+    worker.set_phase(0, ShardPhase::Opening { owner: ME });
+    assert_eq!(old.check(), Err(NotOwner::NotOpen));
+
+    let close = worker.next_call().unwrap();
+    assert!(matches!(close.method, Method::Close(CloseReason::Lost)));
+    assert!(worker.next_call().is_none(), "calls for one shard are in order");
+    worker.finish(&close);
+    assert!(matches!(worker.complete_call(), Method::Open(new) if new.epoch() > old.epoch()));
+    assert_eq!(worker.heartbeat(0), [ShardReport::OPENED]);
+}
+
+#[test]
+fn only_the_mark_in_the_log_closes_a_shard_as_deleted() {
+    let mut worker = Worker::new(8);
+    let _grants = (worker.open(0), worker.open(1));
+    worker.log.push_record(deleted_topic_record(topic_id(1)).into());
+    worker.set_phase(0, ShardPhase::Closing { owner: ME, target: None });
+    assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Deleted)));
+
+    worker.log.remove_topic(1);
+    worker.publish();
+    assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Lost)));
+}
+
+#[test]
+fn a_report_is_sent_until_a_response_acknowledges_it() {
+    let mut worker = Worker::new(8);
+    worker.set_phase(0, ShardPhase::Preparing { owner: OTHER, target: ME });
+    worker.complete_call();
+
+    worker.shards.add_to_heartbeat(RequestNumber(7), &mut BrokerHeartbeatRequest::default());
+    assert_eq!(worker.heartbeat(0), [ShardReport::PREPARED]);
+    assert!(worker.heartbeat(0).is_empty());
+}
+
+#[test]
+fn a_cancelled_move_is_discarded() {
+    let mut worker = Worker::new(8);
+    worker.set_phase(0, ShardPhase::Preparing { owner: OTHER, target: ME });
+    let prepare = worker.next_call().unwrap();
+    worker.set_phase(0, ShardPhase::Open { owner: OTHER });
+
+    assert!(prepare.cancellation.poll(std::task::Waker::noop()));
+    worker.finish(&prepare);
+    assert!(matches!(worker.complete_call(), Method::Discard));
+    assert!(worker.shards.is_closed() && worker.heartbeat(0).is_empty());
+}
+
+#[test]
+fn an_open_does_not_wait_for_warm_ups_but_for_other_opens() {
+    let mut worker = Worker::new(1);
+    worker.set_phase(0, ShardPhase::Preparing { owner: OTHER, target: ME });
+    let _prepare = worker.next_call().unwrap();
+    worker.set_phase(1, ShardPhase::Opening { owner: ME });
+    worker.set_phase(2, ShardPhase::Opening { owner: ME });
+
+    let first = worker.next_call().unwrap();
+    assert!(worker.next_call().is_none());
+    worker.finish(&first);
+    assert!(matches!(worker.complete_call(), Method::Open(_)));
+}
+
+#[test]
+fn a_call_that_never_returns_ends_its_grant_frees_its_place_and_fails_later_duties() {
+    let mut worker = Worker::new(1);
+    let grant = worker.open(0);
+    worker.set_phase(0, ShardPhase::Closing { owner: ME, target: Some(OTHER) });
+    let _blocked = worker.next_call().unwrap();
+
+    let timeout = WorkerConfig::default().call_timeout;
+    assert_eq!(worker.shards.deadline(), Some(worker.now() + timeout));
+    worker.pass_ms(timeout.as_millis() as u64);
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED]);
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+    worker.open(1);
+
+    worker.set_phase(0, ShardPhase::Opening { owner: ME });
+    assert!(worker.next_call().is_none());
+    worker.pass_ms((timeout + Duration::from_millis(1)).as_millis() as u64);
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED]);
+}
+
+#[test]
+fn a_new_registration_ends_all_grants_and_opens_nothing_of_the_old_one() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.shards.on_registered(BrokerEpoch(1000));
+
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+    assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Lost)));
+    worker.heartbeat(0);
+    assert!(worker.next_call().is_none());
+}

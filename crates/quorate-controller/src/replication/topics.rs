@@ -135,7 +135,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
-    /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards.
+    /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards. A further
+    /// call gives up on those that are set aside or have failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist.
@@ -152,6 +153,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             proposal.push_metadata(remove_topic_record(id))?;
         } else if !proposal.image().is_being_deleted(id) {
             proposal.push_metadata(version_0_record(deleted_topic_record(id)))?;
+        } else {
+            self.abandon_failing_shards(proposal, id)?;
         }
         Ok(())
     }

@@ -247,7 +247,12 @@ impl BrokerNode {
                         }
                         BrokerRequestId::Fetch(..) => OutboundChannel::ReplicaFetch,
                     };
-                    let (origin, timeout) = (RequestOrigin::Broker(id), Some(id.timeout()));
+                    let mut timeout = id.timeout();
+                    if channel == OutboundChannel::Lifecycle && self.broker.is_worker() {
+                        timeout = self.broker.lifecycle().request_timeout();
+                        self.forwarder.heartbeat_timeout = timeout;
+                    }
+                    let (origin, timeout) = (RequestOrigin::Broker(id), Some(timeout));
                     self.forwarder.send_request(now.mono, channel, to, request, origin, timeout);
                 }
                 BrokerOutput::Lifecycle(output) => self.process_lifecycle_output(now, output),

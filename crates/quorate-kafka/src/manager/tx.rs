@@ -333,6 +333,7 @@ impl Tx<'_> {
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
     /// A single-owner topic stays, [marked](MetadataImage::is_being_deleted), until its owners have deleted its shards.
+    /// A further call gives up on those that are set aside or have failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.

@@ -24,6 +24,7 @@ mod properties;
 mod quotas_and_scram;
 mod reassignment;
 mod recorded_logs;
+mod shards;
 mod shutdown;
 mod tokens;
 mod topics;

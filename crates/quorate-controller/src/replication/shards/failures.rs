@@ -13,10 +13,10 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::PartitionId;
 use quorate_metadata::shards::{ShardFailure, ShardPhase, shard_failure_record};
+use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::ShardReport;
-use quorate_types::NodeId;
+use quorate_types::{MonoTime, NodeId};
 
 use super::placement::Candidates;
 use super::{ShardEvent, push_shard_event};
@@ -29,8 +29,27 @@ use crate::replication::active_brokers::ActiveBrokers;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
+/// A shard that has failed this often keeps failing.
+const PERSISTENT_FAILURES: u32 = 5;
+
 /// With this many workers left, a third death would leave none.
 const FEW_WORKERS: usize = 2;
+
+/// The pause of a shard after its last failure.
+///
+/// It is kept for a while after the shard has opened. A storage that can be read but not written lets every `open` succeed,
+/// and the first write release the shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Backoff {
+    retry_time: MonoTime,
+    failure_count: u32,
+}
+
+impl Backoff {
+    pub(super) fn is_outdated(self, now: MonoTime) -> bool {
+        now.since(self.retry_time) > 2 * RETRY_DELAY_MAX
+    }
+}
 
 /// Whether an unowned shard has got a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +69,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         candidates: &mut Candidates,
         id: PartitionId,
     ) -> Result<Assignment, EarlyReturn> {
-        let retry_time = proposal.managers().shards.retry_times.get(&id);
-        if candidates.is_empty() || retry_time.is_some_and(|time| *time > proposal.now()) {
+        let backoff = proposal.managers().shards.backoffs.get(&id);
+        if candidates.is_empty() || backoff.is_some_and(|it| it.retry_time > proposal.now()) {
             return Ok(Assignment::Waits);
         }
 
@@ -110,12 +129,16 @@ pub(super) fn record_failure<C: ControllerContext>(
     worker: Option<NodeId>,
     reason: &str,
 ) -> Result<(), EarlyReturn> {
-    let failure = next_failure(proposal, id, worker, reason);
+    let mut failure = next_failure(proposal, id, worker, reason);
+    if let Some(backoff) = proposal.managers().shards.backoffs.get(&id) {
+        failure.failure_count = failure.failure_count.max(backoff.failure_count.saturating_add(1));
+    }
 
     let doublings = failure.failure_count.saturating_sub(1);
     let delay = FIRST_RETRY_DELAY.saturating_mul(2u32.saturating_pow(doublings));
     let retry_time = proposal.now() + delay.min(RETRY_DELAY_MAX);
-    proposal.managers_mut().shards.retry_times.insert(id, retry_time);
+    let backoff = Backoff { retry_time, failure_count: failure.failure_count };
+    proposal.managers_mut().shards.backoffs.insert(id, backoff);
 
     proposal.push_metadata(version_0_record(shard_failure_record(id, Some(&failure))))
 }
@@ -137,7 +160,7 @@ pub(super) fn record_death<C: ControllerContext>(
     proposal.push_metadata(version_0_record(shard_failure_record(id, Some(&failure))))
 }
 
-/// Forgets the failures of a shard.
+/// Removes the failure of a shard from the metadata.
 pub(super) fn clear_failure<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
@@ -145,17 +168,14 @@ pub(super) fn clear_failure<C: ControllerContext>(
     if proposal.image().shard_failure(id).is_none() {
         return Ok(());
     }
-
-    proposal.managers_mut().shards.retry_times.remove(&id);
     proposal.push_metadata(version_0_record(shard_failure_record(id, None)))
 }
 
-/// Whether the shard gets no further worker.
-pub(super) fn is_set_aside<C: ControllerContext>(
-    proposal: &Proposal<'_, C>,
-    id: PartitionId,
-) -> bool {
-    current_failure(proposal, id).is_some_and(|failure| failure.is_set_aside)
+/// Whether the shard is unlikely to open without help.
+pub(super) fn keeps_failing(image: &MetadataImage, id: PartitionId) -> bool {
+    image
+        .shard_failure(id)
+        .is_some_and(|it| it.is_set_aside || it.failure_count >= PERSISTENT_FAILURES)
 }
 
 /// The failure of a shard, without the deaths if the last worker is alive.

@@ -7,7 +7,7 @@ use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::TopicId;
 
-use super::failures::{Assignment, is_set_aside};
+use super::failures::Assignment;
 use super::placement::Candidates;
 use super::{ShardEvent, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
@@ -15,7 +15,7 @@ use crate::records::{remove_topic_record, unregister_broker_record, version_0_re
 use crate::replication::ReplicationControlManager;
 use crate::replication::leader_and_isr::for_each_selected;
 
-/// The intervals of the task while it has more to do, while there are workers, and otherwise.
+/// The intervals of the task while suspects wait for their turn, while there are workers, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,10 +23,21 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
 const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Clone, Copy, Default)]
-struct MaintenanceProgress {
-    position: SelectionPosition,
-    is_busy: bool,
+/// Looking at this many shards takes about as long as a record.
+const SHARDS_PER_BUDGET_UNIT: i32 = 8;
+
+/// Where the next step of the task continues.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Deleting(Option<DeletionCursor>),
+    Assigning { position: SelectionPosition, has_waiting_suspects: bool },
+}
+
+#[derive(Debug, Clone, Copy)]
+struct DeletionCursor {
+    next: PartitionId,
+    /// Whether all earlier shards of the topic are deleted.
+    is_done: bool,
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -39,25 +50,42 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<Duration, EarlyReturn> {
         proposal.allow_split();
 
-        let mut progress = match proposal.progress::<MaintenanceProgress>() {
-            Some(progress) => *progress,
+        let mut stage = match proposal.progress::<Stage>() {
+            Some(stage) => *stage,
             None => {
                 forget_outdated_state(proposal);
                 end_recovery_lease_wait(proposal)?;
                 remove_absent_workers(proposal)?;
-                let is_busy = continue_deletions(proposal)?;
-                MaintenanceProgress { is_busy, ..Default::default() }
+                Stage::Deleting(None)
             }
         };
 
-        if let Some(position) =
-            self.assign_shards(proposal, progress.position, &mut progress.is_busy)?
-        {
-            return Err(proposal.pause(MaintenanceProgress { position, ..progress }));
-        }
+        let has_waiting_suspects = loop {
+            match stage {
+                Stage::Deleting(from) => {
+                    if let Some(next) = continue_deletions(proposal, from)? {
+                        return Err(proposal.pause(Stage::Deleting(Some(next))));
+                    }
+                    stage = Stage::Assigning {
+                        position: SelectionPosition::default(),
+                        has_waiting_suspects: false,
+                    };
+                }
+                Stage::Assigning { position, mut has_waiting_suspects } => {
+                    if let Some(position) =
+                        self.assign_shards(proposal, position, &mut has_waiting_suspects)?
+                    {
+                        return Err(
+                            proposal.pause(Stage::Assigning { position, has_waiting_suspects })
+                        );
+                    }
+                    break has_waiting_suspects;
+                }
+            }
+        };
 
         let has_workers = proposal.image().brokers().any(|broker| broker.worker.is_some());
-        Ok(match (progress.is_busy, has_workers) {
+        Ok(match (has_waiting_suspects, has_workers) {
             (true, _) => BUSY_INTERVAL,
             (false, true) => INTERVAL,
             (false, false) => IDLE_INTERVAL,
@@ -98,7 +126,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let (image, now) = (proposal.image().clone(), proposal.now());
     let state = &mut proposal.managers_mut().shards;
-    state.retry_times.retain(|_, time| *time > now);
+    state.backoffs.retain(|_, backoff| !backoff.is_outdated(now));
     state.suspects.retain(|worker, _| image.broker(*worker).is_some());
 }
 
@@ -145,33 +173,37 @@ fn remove_absent_workers<C: ControllerContext>(
     Ok(())
 }
 
-/// Lets the owners close the shards of deleted topics, and removes the topics that are done. Returns whether this step
-/// was too short for that.
+/// Lets the owners close the shards of deleted topics, and removes the topics that are done. Returns the cursor for the
+/// next step, if there are more.
 fn continue_deletions<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
-) -> Result<bool, EarlyReturn> {
-    let topics: Vec<TopicId> = proposal.image().topics_being_deleted().collect();
-    for topic in topics {
-        let image = proposal.image().clone();
-        let shards = image.topics().by_id(topic).into_iter().flat_map(|topic| topic.partitions());
+    from: Option<DeletionCursor>,
+) -> Result<Option<DeletionCursor>, EarlyReturn> {
+    let image = proposal.image().clone();
+
+    // If the topic of the cursor is gone, the next run starts again.
+    let is_earlier = |id: &TopicId| from.is_some_and(|from| from.next.topic != *id);
+    let topics = image.topics_being_deleted().skip_while(is_earlier);
+    for topic in topics.filter_map(|id| image.topics().by_id(id)) {
+        let start = DeletionCursor { next: PartitionId::new(topic.id(), 0), is_done: true };
+        let mut cursor = from.filter(|from| from.next.topic == topic.id()).unwrap_or(start);
 
         // An unowned shard is opened first, because only an owner can delete its data.
-        let mut is_done = true;
-        for (index, shard) in shards {
+        for (index, shard) in topic.partitions_from(cursor.next.index) {
+            cursor.next.index = index;
             if proposal.is_budget_spent() {
-                return Ok(true);
+                return Ok(Some(cursor));
             }
+            proposal.spend_budget(usize::from(index % SHARDS_PER_BUDGET_UNIT == 0));
 
-            let (id, phase) = (PartitionId::new(topic, index), ShardPhase::of(&shard));
-            is_done = is_done
-                && (phase == ShardPhase::Deleted
-                    || (phase == ShardPhase::Unowned && is_set_aside(proposal, id)));
-            push_shard_event(proposal, id, phase, ShardEvent::CloseRequested)?;
+            let phase = ShardPhase::of(&shard);
+            cursor.is_done &= phase == ShardPhase::Deleted;
+            push_shard_event(proposal, cursor.next, phase, ShardEvent::CloseRequested)?;
         }
 
-        if is_done {
-            proposal.push_metadata(remove_topic_record(topic))?;
+        if cursor.is_done {
+            proposal.push_metadata(remove_topic_record(topic.id()))?;
         }
     }
-    Ok(false)
+    Ok(None)
 }

@@ -32,6 +32,7 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId, TopicId};
 
+use self::failures::Backoff;
 use self::phases::{ShardEvent, next_phase};
 use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -41,8 +42,7 @@ use crate::context::{ControllerContext, ManagerProposal};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
     active_since: MonoTime,
-    /// When the shards that have failed to open get their next worker.
-    retry_times: BTreeMap<PartitionId, MonoTime>,
+    backoffs: BTreeMap<PartitionId, Backoff>,
     /// The last suspect that each worker was given.
     suspects: BTreeMap<NodeId, PartitionId>,
     /// Since when the workers with a drawn id have had no session.
@@ -53,7 +53,7 @@ impl ShardLeaderState {
     pub(crate) fn new(now: MonoTime) -> ShardLeaderState {
         ShardLeaderState {
             active_since: now,
-            retry_times: BTreeMap::new(),
+            backoffs: BTreeMap::new(),
             suspects: BTreeMap::new(),
             absent_workers: BTreeMap::new(),
         }

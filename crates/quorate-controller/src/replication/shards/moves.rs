@@ -4,9 +4,9 @@ use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
-use quorate_types::{ErrorCode, NodeId};
+use quorate_types::{ErrorCode, NodeId, TopicId};
 
-use super::failures::record_death;
+use super::failures::{keeps_failing, record_death};
 use super::placement::Candidates;
 use super::{ShardEvent, next_phase, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
@@ -73,6 +73,28 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(push_shard_event(proposal, id, phase, ShardEvent::WorkerChosen(worker))?)
     }
 
+    /// Gives up on the shards of a deleted topic that keep failing, as many as fit into the batch. Their data stays.
+    pub(in crate::replication) fn abandon_failing_shards(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: TopicId,
+    ) -> Result<(), EarlyReturn> {
+        let image = proposal.image().clone();
+        for (index, shard) in
+            image.topics().by_id(topic).into_iter().flat_map(|topic| topic.partitions())
+        {
+            if proposal.remaining_batch_records() == 0 {
+                break;
+            }
+
+            let (id, phase) = (PartitionId::new(topic, index), ShardPhase::of(&shard));
+            if phase == ShardPhase::Unowned && keeps_failing(&image, id) {
+                push_shard_event(proposal, id, phase, ShardEvent::Abandoned)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Starts the next moves of a worker that leaves. Each of its heartbeats calls this, and its reports make room.
     pub(crate) fn drain_worker(
         &self,
@@ -84,6 +106,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let shards = proposal.image().topics().select_chunk(selection, start, MOVES_PER_WORKER_MAX);
 
         let mut candidates = Candidates::new(proposal);
+        let active = ActiveBrokers::from_proposal(proposal);
+        let is_last =
+            !active.image.brokers().any(|it| it.worker.is_some() && active.get(it.id).is_some());
+
         for (id, shard) in shards.partitions {
             if proposal.is_budget_spent() {
                 break;
@@ -95,6 +121,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 ShardPhase::Open { .. } if proposal.image().is_being_deleted(id.topic) => {
                     ShardEvent::CloseRequested
                 }
+                // The heartbeats of the others are overdue. They arrive or their sessions end, so the shard stays open.
+                ShardPhase::Open { .. } if candidates.is_empty() && !is_last => continue,
                 ShardPhase::Open { .. } => match self.choose_worker(proposal, &candidates, id) {
                     Ok(target) => {
                         candidates.add_shard(target);

@@ -11,6 +11,7 @@
 //! | closing | the target is dropped | closing, without a target |
 //! | any with an owner | the owner's grant has ended | opening at the successor, or unowned |
 //! | closing | the owner has deleted it | deleted |
+//! | unowned | its deletion is given up | deleted |
 //!
 //! No event leads from closing back to open, because the owner may have closed the shard already. It can get the shard
 //! again only with a new grant.
@@ -33,6 +34,7 @@ pub(super) enum ShardEvent {
         successor: Option<NodeId>,
     },
     Deleted,
+    Abandoned,
 }
 
 /// The phase after an event; `None` if the event changes nothing.
@@ -58,7 +60,7 @@ pub(super) fn next_phase(phase: ShardPhase, event: ShardEvent) -> Option<ShardPh
         (_, ShardEvent::GrantEnded { successor }) if phase.owner().is_some() => {
             return Some(successor.map_or(Unowned, |owner| Opening { owner }));
         }
-        (Closing { .. }, ShardEvent::Deleted) => Deleted,
+        (Closing { .. }, ShardEvent::Deleted) | (Unowned, ShardEvent::Abandoned) => Deleted,
 
         _ => return None,
     };
@@ -84,7 +86,7 @@ mod tests {
     ];
 
     /// All events but those that end a grant.
-    const EVENTS: [ShardEvent; 8] = [
+    const EVENTS: [ShardEvent; 9] = [
         ShardEvent::WorkerChosen(C),
         ShardEvent::Opened,
         ShardEvent::MoveRequested(A),
@@ -93,6 +95,7 @@ mod tests {
         ShardEvent::Prepared,
         ShardEvent::TargetDropped,
         ShardEvent::CloseRequested,
+        ShardEvent::Abandoned,
     ];
 
     #[test]

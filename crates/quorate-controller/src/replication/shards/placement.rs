@@ -38,12 +38,10 @@ impl Candidates {
             workers.push(worker);
         }
 
-        // Workers often die together. The shards of one would wait for the session of the next.
+        // Workers often die together. The shards of one would wait for the session of the next, and be blamed for
+        // its death.
         let (sessions, now) = (&proposal.managers().sessions, proposal.now());
-        let is_on_time = |worker: &UsableBroker| !sessions.is_overdue(worker.id, now);
-        if workers.iter().any(is_on_time) {
-            workers.retain(is_on_time);
-        }
+        workers.retain(|worker| !sessions.is_overdue(worker.id, now));
         Candidates(workers)
     }
 

@@ -55,10 +55,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<(), EarlyReturn> {
         let is_deleted = proposal.image().is_being_deleted(id.topic);
         match report.kind {
-            // The failures of a deleted shard stay, or the pause would not grow if the deletion is what fails.
-            ShardReport::OPENED if is_deleted => {
-                push_shard_event(proposal, id, phase, ShardEvent::Opened)
-            }
             ShardReport::OPENED => {
                 clear_failure(proposal, id)?;
                 push_shard_event(proposal, id, phase, ShardEvent::Opened)

@@ -1,0 +1,102 @@
+//! Runs `examples/sharded_store.rs` as processes under load and faults, and checks each read for linearizability.
+//!
+//! ```sh
+//! cargo run --release --bin shard_load            # all scenarios, about three minutes
+//! cargo run --release --bin shard_load -- kill    # those whose name contains the word
+//! ```
+//!
+//! Partitions need root, `unshare` and `ip`. The exit code is 1 if a goal is missed.
+#![allow(clippy::disallowed_methods)] // It measures time.
+
+mod clients;
+mod processes;
+mod scenarios;
+#[allow(dead_code, reason = "its commands are not used")]
+#[path = "../../../../examples/sharded_store.rs"]
+mod sharded_store;
+mod storage;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+use quorate::shards::WorkerSpec;
+use quorate::{ControllerSpec, NodeId};
+
+use crate::processes::CONTROLLERS;
+use crate::sharded_store::{Directory, run_controller, run_worker};
+use crate::storage::{ColdReads, Memory};
+
+#[derive(Parser)]
+#[command(about = "Moves shards under load and faults, and checks each read")]
+struct Args {
+    /// Runs only the scenarios whose name contains this
+    #[arg(default_value = "")]
+    filter: String,
+    /// It runs in a network of its own
+    #[arg(long, hide = true)]
+    isolated: bool,
+    #[command(subcommand)]
+    role: Option<Role>,
+}
+
+/// The processes that the scenarios start.
+#[derive(Subcommand)]
+enum Role {
+    #[command(hide = true)]
+    Controller { id: i32, directory: PathBuf, session_ms: u64 },
+    #[command(hide = true)]
+    Worker {
+        address: String,
+        warm_up_ms: u64,
+        /// Without it, files are in the worker's memory
+        #[arg(long)]
+        shared_directory: Option<PathBuf>,
+        #[arg(long)]
+        without_lease: bool,
+    },
+}
+
+async fn run_role(role: Role) -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    match role {
+        Role::Controller { id, directory, session_ms } => {
+            let spec = ControllerSpec::new(NodeId(id), directory, CONTROLLERS)?;
+            run_controller(spec.with_broker_session_timeout(Duration::from_millis(session_ms)))
+                .await
+        }
+        Role::Worker { address, warm_up_ms, shared_directory, without_lease } => {
+            let mut spec = WorkerSpec::new(CONTROLLERS)?;
+            if without_lease {
+                spec = spec.without_lease();
+            }
+
+            let delay = Duration::from_millis(warm_up_ms);
+            match shared_directory {
+                Some(path) => {
+                    run_worker(spec, &address, ColdReads { inner: Directory(path), delay }).await
+                }
+                None => {
+                    run_worker(spec, &address, ColdReads { inner: Memory::default(), delay }).await
+                }
+            }
+        }
+    }
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<ExitCode> {
+    let args = Args::parse();
+    if let Some(role) = args.role {
+        return run_role(role).await.map(|()| ExitCode::SUCCESS);
+    }
+
+    if args.isolated {
+        processes::set_up_network()?;
+    } else if let Some(code) = processes::run_isolated(&args.filter)? {
+        return Ok(code);
+    }
+    let has_met_goals = scenarios::run(&args.filter, args.isolated).await?;
+    Ok(if has_met_goals { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

@@ -1,0 +1,460 @@
+//! Single-owner topics: the handover, the lease, and shards that do not open.
+
+use std::time::Duration;
+
+use quorate_controller::records::feature_level_record;
+use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardFailure, ShardPhase};
+use quorate_metadata::{Features, PartitionId};
+use quorate_placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
+};
+use quorate_protocol::extensions::{
+    Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,
+};
+use quorate_protocol::messages::alter_partition_reassignments::{
+    ReassignablePartition, ReassignableTopic,
+};
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate_protocol::messages::elect_leaders::TopicPartitions;
+use quorate_protocol::messages::{
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
+    ElectLeadersRequest, ElectLeadersResponse,
+};
+use quorate_protocol::records::Feature;
+use quorate_types::{ErrorCode, NodeId, Rng, Uuid};
+
+use crate::cluster::Cluster;
+
+const SESSION: Duration = Duration::from_secs(9);
+const STEP: Duration = Duration::from_millis(100);
+
+fn open(owner: i32) -> ShardPhase {
+    ShardPhase::Open { owner: NodeId(owner) }
+}
+
+fn opening(owner: i32) -> ShardPhase {
+    ShardPhase::Opening { owner: NodeId(owner) }
+}
+
+/// A cluster with the single-owner topic `t`, and workers that do only what the test says.
+struct Shards(Cluster);
+
+impl Shards {
+    /// The first worker has opened all shards.
+    fn new(shards: i32, workers: i32) -> Shards {
+        Shards::with_plugins(shards, workers, Default::default())
+    }
+
+    fn with_plugins(shards: i32, workers: i32, plugins: quorate_kafka::Plugins) -> Shards {
+        let mut cluster = Shards(Cluster::with_config(|config| {
+            (config.shards_enable, config.plugins) = (true, plugins);
+            config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+        }));
+        cluster.add_worker(1);
+        assert_eq!(cluster.create("t", shards, 1), ErrorCode::None);
+        cluster.open_all(1, None);
+        (2..=workers).for_each(|id| cluster.add_worker(id));
+        cluster
+    }
+
+    fn registration(&mut self, id: i32) -> BrokerRegistrationRequest {
+        let mut request = self.0.registration_request(id);
+        request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
+        request
+    }
+
+    fn register_worker(&mut self, id: i32) -> ErrorCode {
+        let mut request = self.registration(id);
+        request.log_dirs.clear();
+        let worker =
+            WorkerRegistration { has_lease: true, is_ephemeral: true, ..Default::default() };
+        worker.add_to(&mut request.unknown_tags);
+        self.0.send_registration(&request).error_code
+    }
+
+    fn add_worker(&mut self, id: i32) {
+        assert_eq!(self.register_worker(id), ErrorCode::None);
+        assert!(!self.heartbeat(id, Vec::new(), |_| {}).is_fenced);
+    }
+
+    fn create(&mut self, name: &str, shards: i32, replication_factor: i16) -> ErrorCode {
+        let (key, value) = (SINGLE_OWNER_CONFIG.into(), Some("true".into()));
+        let topic = CreatableTopic {
+            name: name.into(),
+            num_partitions: shards,
+            replication_factor,
+            configs: vec![CreatableTopicConfig { name: key, value, ..Default::default() }],
+            ..Default::default()
+        };
+        self.0.create_topic(topic).error_code
+    }
+
+    fn heartbeat(
+        &mut self,
+        id: i32,
+        reports: Vec<ShardReport>,
+        change: impl FnOnce(&mut BrokerHeartbeatRequest),
+    ) -> BrokerHeartbeatResponse {
+        let mut request = self.0.heartbeat_request(id);
+        ShardReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
+        change(&mut request);
+        self.0.send_heartbeat(request)
+    }
+
+    /// Lets time pass, while these workers send heartbeats.
+    fn run(&mut self, time: Duration, alive: &[i32]) {
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.0.node.advance_time(STEP);
+            alive.iter().for_each(|id| drop(self.heartbeat(*id, Vec::new(), |_| {})));
+        }
+    }
+
+    fn id(&self, index: i32) -> PartitionId {
+        PartitionId::new(self.0.node.state().topics().by_name("t").unwrap().id(), index)
+    }
+
+    /// A report about the current epoch of a shard.
+    fn new_report(&self, index: i32, kind: i8) -> ShardReport {
+        let id = self.id(index);
+        let shard = self.0.node.state().topics().partition(id).unwrap();
+        let is_of_target = matches!(kind, ShardReport::PREPARED | ShardReport::PREPARE_FAILED);
+        let epoch = if is_of_target { shard.partition_epoch.0 } else { shard.leader_epoch.0 };
+        ShardReport { topic_id: id.topic.0, index, kind, epoch, ..Default::default() }
+    }
+
+    fn report(&mut self, worker: i32, index: i32, kind: i8) -> ShardPhase {
+        let report = self.new_report(index, kind);
+        self.heartbeat(worker, vec![report], |_| {});
+        self.phase(index)
+    }
+
+    /// Lets a worker open its shards. Returns `false` and opens none if it has the `poison`.
+    fn open_all(&mut self, worker: i32, poison: Option<i32>) -> bool {
+        let shards =
+            Vec::from_iter(self.indexes().filter(|index| self.phase(*index) == opening(worker)));
+        if poison.is_some_and(|poison| shards.contains(&poison)) {
+            return false;
+        }
+        for index in shards {
+            self.report(worker, index, ShardReport::OPENED);
+        }
+        true
+    }
+
+    fn indexes(&self) -> std::ops::Range<i32> {
+        0..self.0.node.state().topics().by_name("t").unwrap().partition_count() as i32
+    }
+
+    fn phase(&self, index: i32) -> ShardPhase {
+        self.0.node.state().shard_phase("t", index).unwrap()
+    }
+
+    fn failure(&self, index: i32) -> Option<ShardFailure> {
+        self.0.node.state().shard_failure(self.id(index))
+    }
+
+    fn reassign(&mut self, replicas: Option<&[i32]>) -> ErrorCode {
+        let partition =
+            ReassignablePartition { replicas: replicas.map(Vec::from), ..Default::default() };
+        let topics = vec![ReassignableTopic {
+            name: "t".into(),
+            partitions: vec![partition],
+            ..Default::default()
+        }];
+        let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        let response: AlterPartitionReassignmentsResponse = self.0.send_request(request);
+        response.responses[0].partitions[0].error_code
+    }
+
+    fn elect(&mut self, election_type: i8) -> ErrorCode {
+        let topic =
+            TopicPartitions { topic: "t".into(), partitions: vec![0], ..Default::default() };
+        let request = ElectLeadersRequest {
+            election_type,
+            topic_partitions: Some(vec![topic]),
+            ..Default::default()
+        };
+        let response: ElectLeadersResponse = self.0.send_request(request);
+        response.replica_election_results[0].partition_result[0].error_code
+    }
+
+    fn delete(&mut self) {
+        assert_eq!(
+            self.0.delete_topics(&[(Some("t"), Uuid::ZERO)]).responses[0].error_code,
+            ErrorCode::None
+        );
+    }
+}
+
+#[test]
+fn a_move_is_prepare_close_open_and_survives_a_failover_in_each_phase() {
+    let (owner, target) = (NodeId(1), NodeId(2));
+    let mut cluster = Shards::new(1, 2);
+    assert_eq!(cluster.reassign(Some(&[2])), ErrorCode::None);
+    assert_eq!(cluster.phase(0), ShardPhase::Preparing { owner, target });
+
+    for (worker, kind, next) in [
+        (2, ShardReport::PREPARED, ShardPhase::Closing { owner, target: Some(target) }),
+        (1, ShardReport::CLOSED, opening(2)),
+        (2, ShardReport::OPENED, open(2)),
+    ] {
+        let before = cluster.phase(0);
+        cluster.0.node.fail_over();
+        cluster.run(2 * SESSION, &[1, 2]);
+        assert_eq!(cluster.reassign(Some(&[2])), ErrorCode::None, "a retry");
+        assert_eq!(
+            cluster.report(3 - worker, 0, kind),
+            before,
+            "only the worker whose turn it is counts"
+        );
+        assert_eq!(cluster.report(worker, 0, kind), next);
+    }
+}
+
+#[test]
+fn a_delayed_report_neither_ends_a_later_grant_nor_advances_a_later_move() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.reassign(Some(&[2]));
+    let prepared = cluster.new_report(0, ShardReport::PREPARED);
+    cluster.reassign(None);
+    cluster.reassign(Some(&[2]));
+    cluster.heartbeat(2, vec![prepared], |_| {});
+    assert!(matches!(cluster.phase(0), ShardPhase::Preparing { .. }));
+
+    // The target dies, so the owner gets the shard again.
+    cluster.report(2, 0, ShardReport::PREPARED);
+    cluster.run(SESSION + STEP, &[1]);
+    let closed = cluster.new_report(0, ShardReport::CLOSED);
+    assert_eq!(cluster.report(1, 0, ShardReport::CLOSED), opening(1));
+    assert_eq!(cluster.report(1, 0, ShardReport::OPENED), open(1));
+
+    let end = cluster.0.node.end();
+    cluster.heartbeat(1, vec![closed], |_| {});
+    assert_eq!(cluster.0.node.end(), end);
+}
+
+#[test]
+fn the_death_of_the_target_cancels_a_move_and_that_of_the_owner_completes_it() {
+    for (alive, expected) in [([1, 3], open(1)), ([2, 3], opening(2))] {
+        let mut cluster = Shards::new(1, 3);
+        cluster.reassign(Some(&[2]));
+        cluster.run(SESSION + STEP, &alive);
+        assert_eq!(cluster.phase(0), expected);
+    }
+}
+
+#[test]
+fn nothing_takes_a_shard_from_a_worker_before_its_session_ends() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.0.node.fail_over();
+    cluster.run(SESSION - STEP, &[2]);
+
+    assert_eq!(cluster.0.unregister_broker(1), ErrorCode::InvalidRequest);
+    assert_eq!(cluster.register_worker(1), ErrorCode::DuplicateBrokerRegistration);
+    assert_eq!([cluster.elect(0), cluster.elect(1)], [ErrorCode::ElectionNotNeeded; 2]);
+    assert!(!cluster.heartbeat(1, Vec::new(), |request| request.want_fence = true).is_fenced);
+    assert_eq!(cluster.phase(0), open(1));
+
+    cluster.reassign(Some(&[2]));
+    cluster.report(2, 0, ShardReport::PREPARED);
+    assert_eq!(cluster.reassign(None), ErrorCode::ReassignmentInProgress);
+    assert_eq!(cluster.reassign(Some(&[1])), ErrorCode::ReassignmentInProgress);
+    cluster.delete();
+    cluster.run(SESSION - STEP, &[2]);
+    assert_eq!(cluster.phase(0).owner(), Some(NodeId(1)));
+
+    cluster.run(2 * STEP, &[2]);
+    assert_eq!(cluster.phase(0), opening(2));
+}
+
+#[test]
+fn a_worker_that_does_not_follow_the_log_gets_no_renewal_and_loses_its_shards() {
+    let mut cluster = Shards::new(1, 2);
+    let stuck_at = cluster.0.node.end().0 - 1;
+    cluster.create("other", 1, 1);
+
+    let mut renewals = Vec::new();
+    for _ in 0..=SESSION.as_secs() {
+        let response =
+            cluster.heartbeat(1, Vec::new(), |request| request.current_metadata_offset = stuck_at);
+        renewals.extend(
+            LeaseRenewal::find_in(&response.unknown_tags).map(|it| it.log_end > stuck_at + 1),
+        );
+        cluster.run(Duration::from_secs(1), &[2]);
+    }
+    assert_eq!(renewals, [true], "the only renewal names what the worker lacks");
+    assert_eq!(cluster.phase(0), opening(2));
+}
+
+#[test]
+fn idle_workers_write_nothing_and_a_dead_one_is_removed_later() {
+    let mut cluster = Shards::new(10, 3);
+    let end = cluster.0.node.end();
+    cluster.run(3 * SESSION, &[1, 2, 3]);
+    assert_eq!(cluster.0.node.end(), end);
+
+    cluster.run(Duration::from_secs(60), &[1, 2]);
+    assert!(cluster.0.node.state().broker(NodeId(3)).unwrap().fenced);
+    cluster.run(2 * SESSION, &[1, 2]);
+    assert!(cluster.0.node.state().broker(NodeId(3)).is_none());
+}
+
+#[test]
+fn shards_go_only_to_workers_and_replicas_only_to_brokers() {
+    let mut cluster = Shards::new(1, 1);
+    let request = cluster.registration(7);
+    cluster.0.send_registration(&request);
+    cluster.0.unfence_broker(7);
+
+    let topic = |name: &str, replication_factor| CreatableTopic {
+        name: name.into(),
+        num_partitions: 8,
+        replication_factor,
+        ..Default::default()
+    };
+    assert_eq!(cluster.0.create_topic(topic("one", 1)).error_code, ErrorCode::None);
+    assert_eq!(
+        cluster.0.create_topic(topic("two", 2)).error_code,
+        ErrorCode::InvalidReplicationFactor
+    );
+    assert_eq!(cluster.create("shards", 8, 1), ErrorCode::None);
+    assert_eq!(cluster.create("copies", 8, 2), ErrorCode::InvalidReplicationFactor);
+
+    let counts =
+        [1, 7].map(|id| cluster.0.node.state().topics().broker_counts(NodeId(id)).replicas);
+    assert_eq!(counts, [9, 8]);
+    assert_eq!(cluster.reassign(Some(&[7])), ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(cluster.reassign(Some(&[1, 7])), ErrorCode::InvalidReplicaAssignment);
+
+    cluster.run(SESSION + STEP, &[1]);
+    assert_eq!(cluster.register_worker(7), ErrorCode::InvalidRegistration);
+}
+
+#[test]
+fn a_shard_that_keeps_failing_is_tried_less_and_less_often() {
+    // Its `open` fails, or succeeds before the first write releases it.
+    for opens in [false, true] {
+        let mut cluster = Shards::new(1, 2);
+        let mut workers = Vec::new();
+        for _ in 0..1200 {
+            if let Some(NodeId(owner)) = cluster.phase(0).owner() {
+                if opens {
+                    cluster.report(owner, 0, ShardReport::OPENED);
+                }
+                cluster.report(owner, 0, ShardReport::FAILED);
+                workers.push(owner);
+            }
+            cluster.run(STEP, &[1, 2]);
+        }
+
+        assert!((10..16).contains(&workers.len()), "{} attempts in two minutes", workers.len());
+        assert!(workers.windows(2).all(|pair| pair[0] != pair[1]), "{workers:?}");
+    }
+}
+
+#[test]
+fn a_shard_that_kills_its_owners_is_set_aside_before_it_has_killed_all() {
+    for workers in 4..=7 {
+        let mut cluster = Shards::new(40, workers);
+        let mut alive = Vec::from_iter(2..=workers);
+        for step in 0..1000 {
+            if step % 300 == 150 {
+                cluster.0.node.fail_over();
+            }
+            cluster.run(STEP, &alive);
+            alive.retain(|worker| cluster.open_all(*worker, Some(0)));
+        }
+
+        assert!(!alive.is_empty() && alive.len() as i32 >= workers - 4, "{alive:?} of {workers}");
+        assert!(cluster.failure(0).unwrap().is_set_aside);
+        assert!((1..40).all(|index| cluster.phase(index).serving_owner().is_some()));
+
+        assert_eq!(cluster.elect(1), ErrorCode::None);
+        alive.iter().for_each(|worker| assert!(cluster.open_all(*worker, None)));
+        assert_eq!(cluster.failure(0), None);
+    }
+}
+
+#[test]
+fn no_shard_is_blamed_when_all_workers_die_together() {
+    let mut cluster = Shards::new(30, 3);
+    cluster.run(5 * STEP, &[2, 3]);
+    cluster.run(5 * STEP, &[3]);
+    cluster.run(2 * SESSION, &[]);
+    assert!(cluster.indexes().all(|index| cluster.failure(index).is_none()));
+
+    cluster.add_worker(4);
+    assert!(cluster.indexes().all(|index| cluster.phase(index) == opening(4)));
+}
+
+#[test]
+fn a_second_deletion_gives_up_on_a_shard_that_keeps_failing() {
+    let mut cluster = Shards::new(2, 1);
+    cluster.delete();
+    cluster.run(2 * Duration::from_secs(1), &[1]);
+    assert_eq!(cluster.report(1, 1, ShardReport::DELETED), ShardPhase::Deleted);
+
+    for failures in 1..=5 {
+        assert_eq!(cluster.report(1, 0, ShardReport::FAILED), ShardPhase::Unowned);
+        cluster.delete();
+        assert_eq!(cluster.phase(0) == ShardPhase::Deleted, failures == 5);
+        cluster.run(Duration::from_secs(1), &[1]);
+    }
+    assert!(
+        cluster.0.node.state().topics().is_empty() && cluster.0.node.state().tables().is_empty()
+    );
+}
+
+#[test]
+fn a_close_from_before_a_deletion_does_not_count_as_one() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.reassign(Some(&[2]));
+    cluster.report(2, 0, ShardReport::PREPARED);
+    cluster.delete();
+    assert_eq!(cluster.report(1, 0, ShardReport::CLOSED), opening(2));
+}
+
+#[test]
+fn a_worker_leaves_although_no_other_can_prepare() {
+    let mut cluster = Shards::new(1, 2);
+    let leave = |request: &mut BrokerHeartbeatRequest| request.want_shut_down = true;
+    assert!(!cluster.heartbeat(1, Vec::new(), leave).should_shut_down);
+    cluster.report(2, 0, ShardReport::PREPARE_FAILED);
+
+    let closed = cluster.new_report(0, ShardReport::CLOSED);
+    assert!(cluster.heartbeat(1, vec![closed], leave).should_shut_down);
+    assert_eq!(cluster.phase(0), opening(2));
+    assert!(cluster.0.node.state().broker(NodeId(1)).is_none());
+}
+
+/// Panics for the shard 0 unless it is new, and gives the others to the worker with the largest id.
+struct FaultyPlacer;
+
+impl ReplicaPlacer for FaultyPlacer {
+    fn place(
+        &self,
+        _: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        workers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        assert!(spec.start_partition != 0 || topic.replicas(0).is_none(), "a bug");
+        let last = Vec::from_iter(workers.iter().map(|worker| worker.id).max());
+        Ok(vec![last; spec.partitions as usize])
+    }
+}
+
+#[test]
+fn the_placer_chooses_each_next_owner_and_its_panic_costs_one_shard() {
+    let plugins = quorate_kafka::Plugins::default().with_placer(FaultyPlacer);
+    let mut cluster = Shards::with_plugins(3, 4, plugins);
+    cluster.run(SESSION + 3 * STEP, &[2, 3, 4]);
+
+    assert_eq!(
+        [0, 1, 2].map(|index| cluster.phase(index)),
+        [ShardPhase::Unowned, opening(4), opening(4)]
+    );
+    assert!(cluster.failure(0).unwrap().reason.contains("the placer panicked"));
+    assert!(cluster.0.node.errors().is_empty());
+}
