@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
-use quorate::broker::replicas::EmptyStorage;
 use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::metadata::MetadataImage;
+use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
-use quorate::{BrokerHandle, BrokerSpec, ControllerSpec, ObserverSpec};
+use quorate::{BrokerHandle, ControllerSpec, ObserverSpec};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -112,19 +112,14 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
-    let controller = ControllerSpec::new(id, directory.join("controller"), CONTROLLERS)?
+    let controller = ControllerSpec::new(id, directory, CONTROLLERS)?
         .with_plugins(Plugins::default().with_manager(Scheduler))
         .with_broker_session_timeout(SESSION_TIMEOUT)
         .with_broker_heartbeat_interval(HEARTBEAT_INTERVAL)
         .start()
         .await?;
 
-    let worker = BrokerSpec::new(id, directory.join("worker"), CONTROLLERS)?
-        .with_storage(EmptyStorage)
-        .with_heartbeat_interval(HEARTBEAT_INTERVAL)
-        .with_shutdown_timeout(Duration::from_secs(5))
-        .start()
-        .await?;
+    let worker = WorkerSpec::new(CONTROLLERS)?.with_id(id).start(()).await?;
 
     let client = ManagerClient::<Scheduler>::new(CONTROLLERS)?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -132,11 +127,11 @@ async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
         _ = terminate.recv() => {}
         () = controller.stopped() => {}
         () = worker.stopped() => {}
-        () = run_jobs(&worker, &client) => {}
+        () = run_jobs(worker.broker(), &client) => {}
     }
 
     // The worker needs a controller to sign off.
-    worker.shutdown().await?;
+    worker.leave().await?;
     Ok(controller.shutdown().await?)
 }
 

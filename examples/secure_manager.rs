@@ -1,19 +1,18 @@
 //! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which explains it.
 
 use std::fs;
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use quorate::ClientSecurity;
-use quorate::broker::replicas::EmptyStorage;
 use quorate::client::Client;
 use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
+use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
-use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
+use quorate::{ControllerSpec, ObserverSpec};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -65,16 +64,14 @@ impl Process {
     }
 
     async fn run_worker(&self, id: i32) -> anyhow::Result<()> {
-        let directory = format!("data/worker-{id}");
-        let worker = BrokerSpec::new(NodeId(id), directory, &self.controllers)?
-            .with_storage(EmptyStorage)
+        let worker = WorkerSpec::new(&self.controllers)?
+            .with_id(NodeId(id))
             .with_client_security(self.security.clone())
-            .with_heartbeat_interval(Duration::from_millis(500))
-            .start()
+            .start(())
             .await?;
         println!("worker {id} is active");
         worker.stopped().await;
-        Ok(worker.shutdown().await?)
+        Ok(worker.leave().await?)
     }
 
     async fn watch(&self) -> anyhow::Result<()> {

@@ -35,7 +35,6 @@ fn a_job_outlives_its_worker_and_the_active_controller() {
     let mut cluster = TestCluster::formatted(3, 3);
     cluster.set_session_timeout(SESSION_TIMEOUT);
     cluster.set_plugins(Plugins::default().with_manager(Scheduler));
-    cluster.set_storage(|_, _| Box::new(EmptyStorage));
     cluster.start_all();
     let active = cluster.wait_until_ready();
 

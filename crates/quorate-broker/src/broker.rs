@@ -135,7 +135,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// A broker with [`DatalessReplicas`] that has not started.
+    /// A broker that has not started. Its replicas have no records, but its followers fetch to stay in sync.
     pub fn new(lifecycle: LifecycleConfig, cache: MetadataCacheConfig) -> Broker {
         let mut directories = lifecycle.directories.clone();
         if directories.is_empty() {
@@ -269,7 +269,7 @@ impl Broker {
         self.drive(now);
     }
 
-    /// Handles a Fetch for [`DatalessReplicas`]. Followers get an empty response, and consumers an error.
+    /// Handles a Fetch for replicas without records. Followers get an empty response, and consumers an error.
     /// With another storage every partition gets an error. Take all outputs with [`poll`](Broker::poll)
     /// afterwards.
     pub fn handle_fetch(&mut self, now: MonoTime, request: &FetchRequest) -> FetchResponse {

@@ -20,9 +20,9 @@
 //! A manager handles your requests on the active controller. Its tables reach every worker.
 //!
 //! ```
-//! use quorate::broker::replicas::EmptyStorage;
+//! use quorate::ControllerSpec;
 //! use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
-//! use quorate::{BrokerSpec, ControllerSpec, NodeId};
+//! use quorate::shards::WorkerSpec;
 //!
 //! const ROUTES: Table<String, String> = Table::new("routes");
 //!
@@ -45,8 +45,8 @@
 //! let controller = spec.with_plugins(Plugins::default().with_manager(Router)).start().await?;
 //! let address = controller.address().to_string();
 //!
-//! let spec = BrokerSpec::new(NodeId(1), data.join("worker"), &address)?;
-//! let worker = spec.with_storage(EmptyStorage).start().await?;
+//! // This worker has no shards, so it needs no code that opens them.
+//! let worker = WorkerSpec::new(&address)?.start(()).await?;
 //!
 //! let client = ManagerClient::<Router>::new(&address)?;
 //! client.call(&("search".into(), "10.0.0.7:80".into())).await?;
@@ -58,7 +58,7 @@
 //!     }
 //! }
 //!
-//! worker.shutdown().await?;
+//! worker.leave().await?;
 //! controller.shutdown().await?;
 //! # Ok(()) }
 //! ```

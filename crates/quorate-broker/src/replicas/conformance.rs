@@ -5,13 +5,17 @@
 //! in `quorate-sim` tests the replication of those.
 //!
 //! ```
-//! use quorate_broker::replicas::{DatalessReplicas, conformance};
+//! use quorate_broker::replicas::{ReplicaStorage, conformance};
 //!
-//! let directories = ["/first".into(), "/second".into()];
-//! // This storage has no files, so it survives a restart only in memory.
-//! let restart = |storage| storage;
-//! conformance::check_replica_storage(DatalessReplicas::default(), restart, &directories, 42, 1000)?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! /// `open` creates your storage, as a new process does.
+//! fn check<S: ReplicaStorage>(open: fn() -> S) {
+//!     let directories = ["/first".into(), "/second".into()];
+//!     let restart = |old| {
+//!         drop(old);
+//!         open()
+//!     };
+//!     conformance::check_replica_storage(open(), restart, &directories, 42, 1000).unwrap();
+//! }
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

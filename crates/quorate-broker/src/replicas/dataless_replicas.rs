@@ -36,19 +36,19 @@ use crate::outbound_requests::{InFlightRequest, RequestNumber};
 
 /// A fetch to send to a leader.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FollowerFetch {
+pub(crate) struct FollowerFetch {
     /// The id for [`DatalessReplicas::on_response`].
-    pub id: RequestNumber,
+    pub(crate) id: RequestNumber,
     /// The leader.
-    pub leader: NodeId,
+    pub(crate) leader: NodeId,
     /// The request.
-    pub request: FetchRequest,
+    pub(crate) request: FetchRequest,
 }
 
 /// The maximum number of partitions in a request.
 const MAX_PARTITIONS_PER_REQUEST: usize = 1000;
 /// The timeout of a request.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -131,7 +131,7 @@ impl LeaderFetcher {
 /// A [`ReplicaStorage`] without data. Its followers are in sync as soon as they follow the current
 /// leader epoch.
 #[derive(Debug, Default)]
-pub struct DatalessReplicas {
+pub(crate) struct DatalessReplicas {
     replicas: BTreeMap<PartitionId, DatalessReplica>,
     fetchers: BTreeMap<NodeId, LeaderFetcher>,
     outputs: VecDeque<FollowerFetch>,
@@ -139,12 +139,12 @@ pub struct DatalessReplicas {
 
 impl DatalessReplicas {
     /// The broker was unfenced, so its next fetches let it join the ISRs.
-    pub fn on_unfenced(&mut self) {
+    pub(crate) fn on_unfenced(&mut self) {
         self.fetchers.values_mut().for_each(LeaderFetcher::refetch_now);
     }
 
     /// Handles a leader's response; `None` if the request has failed.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         now: MonoTime,
         leader: NodeId,
@@ -166,7 +166,7 @@ impl DatalessReplicas {
     }
 
     /// Sends the due fetches and handles timeouts. Call it after every other method too.
-    pub fn tick(&mut self, now: MonoTime) {
+    pub(crate) fn tick(&mut self, now: MonoTime) {
         for (leader, fetcher) in &mut self.fetchers {
             if let Some(sent) = fetcher.in_flight.take_if_expired(now) {
                 fetcher.on_fetch_failure(now, sent);
@@ -202,18 +202,18 @@ impl DatalessReplicas {
     }
 
     /// The next fetch to send, in order.
-    pub fn poll(&mut self) -> Option<FollowerFetch> {
+    pub(crate) fn poll(&mut self) -> Option<FollowerFetch> {
         self.outputs.pop_front()
     }
 
     /// The latest time for the next [`tick`](DatalessReplicas::tick).
-    pub fn deadline(&self) -> Option<MonoTime> {
+    pub(crate) fn deadline(&self) -> Option<MonoTime> {
         self.fetchers.values().filter_map(LeaderFetcher::deadline).min()
     }
 
     /// Handles a fetch as the leader. The accepted followers can join the ISR. A fetch of a consumer
     /// or without leader epochs gets `INVALID_REQUEST` for each partition.
-    pub fn handle_fetch(&self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
+    pub(crate) fn handle_fetch(&self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
         let follower = fetching_follower(request);
         let follower_epoch = BrokerEpoch(request.replica_state.replica_epoch);
         fetch_response(request, |id, leader_epoch| {

@@ -49,7 +49,7 @@
 //! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
 //! [`PartitionIsr`] lists the rules.
 //!
-//! [`DatalessReplicas`] is a storage without records, whose followers fetch. Those of [`EmptyStorage`] send nothing.
+//! Data in storage that all nodes reach needs no replicas; see [`shards`](crate::shards).
 //!
 //! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`.
 
@@ -57,7 +57,6 @@ mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod dataless_replicas;
-mod empty_storage;
 mod follower_fetch;
 mod found_replicas;
 mod local_replicas;
@@ -73,8 +72,7 @@ mod storage_jobs;
 mod tests;
 
 pub use config::ReplicaStorageConfig;
-pub use dataless_replicas::{DatalessReplicas, FollowerFetch, REQUEST_TIMEOUT};
-pub use empty_storage::EmptyStorage;
+pub(crate) use dataless_replicas::{DatalessReplicas, FollowerFetch, REQUEST_TIMEOUT};
 pub use local_replicas::LocalReplicas;
 pub use partition_isr::PartitionIsr;
 pub(crate) use removals::unknown_replica_warnings;

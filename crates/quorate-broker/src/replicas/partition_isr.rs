@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_metadata::{LeaderRecovery, MetadataImage, NodeList, Partition};
 use quorate_types::{
-    BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
+    BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
 };
 
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
@@ -37,19 +37,6 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 ///    (KIP-16).
 /// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load that
 ///    follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
-///
-/// # Shared storage
-/// After [`start_on_shared_storage`](Self::start_on_shared_storage), every replica has every record at once.
-/// So a follower is in sync whenever it is unfenced, not shutting down, and its directory works. It sends
-/// nothing to the leader, and only the controller removes it. Of the rules, 3 and 5 remain.
-///
-/// **The store must fence old leaders.** A leader that is cut off does not learn of its successor, and no
-/// follower holds back its high watermark. So the store must reject writes with an older
-/// [leader epoch](Self::leader_epoch). A new leader first tells the store its epoch, and then reads the log
-/// end. It calls [`on_append`](Self::on_append) only for writes that the store has accepted.
-///
-/// No replica lacks records, so set `unclean.leader.election.enable` for such topics. Otherwise a partition
-/// whose replicas have all stopped waits for the last of them.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -93,7 +80,6 @@ pub struct PartitionIsr {
     leader_epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
     phase: Phase,
-    is_storage_shared: bool,
     /// The ISR that the controller has committed.
     isr: NodeList,
     proposal: Option<Proposal>,
@@ -128,8 +114,6 @@ struct Follower {
     registered_epoch: Option<BrokerEpoch>,
     /// Whether it is unfenced and not shutting down.
     is_active: bool,
-    /// Whether the directory of its replica works.
-    is_online: bool,
     last_fetch: Option<Fetch>,
     /// The last time at which it had the whole log of the leader.
     caught_up_at: Option<MonoTime>,
@@ -162,7 +146,6 @@ impl PartitionIsr {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             phase: Phase::WaitingForStart,
-            is_storage_shared: false,
             isr: partition.isr.clone(),
             proposal: None,
             min_isr,
@@ -187,21 +170,6 @@ impl PartitionIsr {
         self.log_end = log_end;
         self.high_watermark = high_watermark.min(log_end);
         self.advance_high_watermark();
-    }
-
-    /// Replaces [`start`](Self::start) if all brokers can read everything that the leader writes, for example
-    /// from an object store, or if the replicas have no data. See [Shared storage](Self#shared-storage).
-    ///
-    /// Do not use it if followers keep copies: the controller would elect one that lacks records. And the store
-    /// must reject the writes of older leader epochs.
-    pub fn start_on_shared_storage(&mut self, log_end: Offset) {
-        if self.phase != Phase::WaitingForStart {
-            return;
-        }
-
-        self.is_storage_shared = true;
-        self.start(log_end, log_end);
-        self.propose_followers_on_shared_storage();
     }
 
     /// Ends the epoch. The high watermark no longer moves, and all requests are refused.
@@ -330,8 +298,7 @@ impl PartitionIsr {
     /// another way, and has the same rules.
     ///
     /// A follower that copies sends the end of its copy, because the leader may append while the report is
-    /// on its way. Pass the leader's log end only if every append is readable for the follower at once, as
-    /// on shared storage. A system without offsets starts at zero, never appends, and passes zero.
+    /// on its way. A system without offsets starts at zero, never appends, and passes zero.
     ///
     /// The follower sends both epochs, from its [`FollowedLeader`](super::FollowedLeader) and
     /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after appends,
@@ -355,11 +322,6 @@ impl PartitionIsr {
     pub fn remove_lagging_followers(&mut self, now: MonoTime, lag_max: Duration) {
         if self.phase != Phase::Leading {
             return;
-        }
-
-        // Nobody lags there, but a proposal that was rejected gets another try.
-        if self.is_storage_shared {
-            return self.propose_followers_on_shared_storage();
         }
 
         let mut isr = self.isr.clone();
@@ -408,15 +370,11 @@ impl PartitionIsr {
             follower.registered_epoch = broker.map(|broker| broker.epoch);
             follower.is_active = broker.is_some_and(|broker| broker.is_active());
             follower.is_keeping_up &= follower.is_active;
-
-            let directory = partition.directory(follower.id).unwrap_or(DirectoryId::UNASSIGNED);
-            follower.is_online = broker.is_some_and(|broker| broker.has_online_dir(directory));
         }
         self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
 
         self.min_isr = min_isr;
         self.advance_high_watermark();
-        self.propose_followers_on_shared_storage();
     }
 
     /// The proposal to send to the controller. Each is returned once.
@@ -452,14 +410,7 @@ impl PartitionIsr {
                 self.proposal = None;
             }
             Err(error) if IsrErrorAction::for_error(*error) == IsrErrorAction::Revert => {
-                let rejected = self.proposal.take();
-
-                // Metadata that has arrived meanwhile may allow another proposal. The same one would only be
-                // rejected again.
-                self.propose_followers_on_shared_storage();
-                if self.proposal == rejected.map(|it| Proposal { is_taken: false, ..it }) {
-                    self.proposal = None;
-                }
+                self.proposal = None;
             }
             // The error may be the response to a retried request whose first copy was accepted. The
             // proposal counts until the metadata tells (rule 2).
@@ -508,23 +459,6 @@ impl PartitionIsr {
         self.propose(isr);
     }
 
-    /// Proposes all followers that can join. It does nothing unless the storage is shared.
-    fn propose_followers_on_shared_storage(&mut self) {
-        if !self.is_storage_shared || self.phase != Phase::Leading || self.proposal.is_some() {
-            return;
-        }
-
-        let mut isr = self.isr.clone();
-        for follower in &self.followers {
-            if follower.is_active && follower.is_online && !isr.contains(&follower.id) {
-                isr.push(follower.id);
-            }
-        }
-        if isr != self.isr {
-            self.propose(isr);
-        }
-    }
-
     fn propose(&mut self, isr: NodeList) {
         // The controller checks these epochs, because its registrations may be newer (KIP-903). They are
         // fixed now: a later fetch may come from a new process that has lost the records.
@@ -533,9 +467,6 @@ impl PartitionIsr {
                 return self.leader_broker_epoch;
             }
             let follower = self.followers.iter().find(|follower| follower.id == *member)?;
-            if self.is_storage_shared {
-                return follower.registered_epoch;
-            }
             follower.last_fetch?.broker_epoch
         };
         let broker_epochs = isr.iter().map(broker_epoch).collect();
@@ -545,11 +476,6 @@ impl PartitionIsr {
     fn advance_high_watermark(&mut self) {
         // Rule 3.
         if self.phase != Phase::Leading || self.is_below_min_isr() {
-            return;
-        }
-
-        if self.is_storage_shared {
-            self.high_watermark = self.log_end;
             return;
         }
 
@@ -573,7 +499,6 @@ impl Follower {
             id,
             registered_epoch: None,
             is_active: false,
-            is_online: false,
             last_fetch: None,
             caught_up_at: None,
             is_keeping_up: false,

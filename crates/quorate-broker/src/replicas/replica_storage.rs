@@ -102,8 +102,8 @@ pub struct AssignedReplica {
 /// What a replica does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// It accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`] or
-    /// [`SharedIsr::start_on_shared_storage`]. Each leader epoch has its own [`SharedIsr`].
+    /// It accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`].
+    /// Each leader epoch has its own [`SharedIsr`].
     Leader(SharedIsr),
     /// It copies the leader's log. In a new leader epoch it first truncates what the leader does not have.
     Follower(FollowedLeader),

@@ -50,11 +50,6 @@ impl SharedIsr {
         self.update(|isr| isr.start(log_end, high_watermark));
     }
 
-    /// See [`PartitionIsr::start_on_shared_storage`].
-    pub fn start_on_shared_storage(&self, log_end: Offset) {
-        self.update(|isr| isr.start_on_shared_storage(log_end));
-    }
-
     /// See [`PartitionIsr::leader_epoch`].
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.0.state.lock().isr.leader_epoch()

@@ -75,7 +75,7 @@ impl ReplicaStorage for Storage {
 
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
         if let ReplicaRole::Leader(isr) = &replica.role {
-            isr.start_on_shared_storage(Offset::ZERO);
+            isr.start(Offset::ZERO, Offset::ZERO);
         }
         self.replicas.lock().insert(replica.partition);
         Ok(())

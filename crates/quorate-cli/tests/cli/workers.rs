@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::broker::replicas::EmptyStorage;
 use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::types::NodeId;
 use quorate::{BrokerSpec, ControllerSpec, RunningNode};
@@ -66,11 +65,11 @@ fn a_worker_is_unregistered_and_a_refusal_has_the_controllers_message() {
     let directory = cluster.directory.path().join("worker");
     let spec = BrokerSpec::new(NodeId(7), directory, &cluster.address)
         .unwrap()
-        .with_storage(EmptyStorage)
         .with_heartbeat_interval(Duration::from_millis(100));
-    let worker = cluster.runtime.block_on(spec.start()).unwrap();
-    cluster.runtime.block_on(worker.shutdown()).unwrap();
+    let worker = cluster.runtime.block_on(spec.start_dataless()).unwrap();
     let is_registered = || cluster.controller.metadata().unwrap().image.broker(NodeId(7)).is_some();
+    assert!(wait_until(is_registered));
+    cluster.runtime.block_on(worker.shutdown()).unwrap();
     assert!(is_registered());
 
     let unregister = ["brokers", "unregister", "7"];

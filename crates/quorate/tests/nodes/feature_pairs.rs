@@ -5,7 +5,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate::broker::replicas::EmptyStorage;
 use quorate::client::{Client, ConnectionConfig};
 use quorate::manager::*;
 use quorate::placement::{
@@ -24,6 +23,7 @@ use quorate_runtime::{ClientSecurity, os_seeded_rng};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
+use crate::broker::TestStorage;
 use crate::common::*;
 use crate::tls::{CA, SERVER, key_store, trust_store};
 
@@ -131,7 +131,7 @@ impl Scenario {
         let mut spec = BrokerSpec::new(NodeId(id), directory, &self.addresses).unwrap();
         spec.controller_security = client_security();
         spec.heartbeat_interval = Duration::from_millis(200);
-        spec.with_storage(EmptyStorage)
+        spec.with_storage(TestStorage::default())
     }
 
     /// Formats the directory of a combined node.

@@ -32,14 +32,6 @@ impl Leader {
         Leader { isr: test.isr_of(partition_id(1, 0)), test, now: MonoTime::ZERO }
     }
 
-    fn on_shared_storage(isr: &[i32]) -> Leader {
-        let mut test = TestReplicas::new();
-        test.storage.is_shared = true;
-        test.log.add_topic(1, "t").add_partition(1, 0, &[1, 2, 3], isr);
-        test.publish();
-        Leader { isr: test.isr_of(partition_id(1, 0)), test, now: MonoTime::ZERO }
-    }
-
     fn change_metadata(
         &mut self,
         change: impl FnOnce(&mut TestMetadataLog) -> &mut TestMetadataLog,
@@ -459,65 +451,4 @@ fn a_broker_that_is_dropped_ends_its_leaderships() {
     let refused = Err(ErrorCode::NotLeaderOrFollower);
     assert_eq!(committed.poll(&mut context), Poll::Ready(refused));
     assert_eq!(isr.check_append(false), refused);
-}
-
-#[test]
-fn on_shared_storage_active_followers_join_without_a_fetch_and_never_lag() {
-    let mut leader = Leader::on_shared_storage(&[1]);
-    let members = [1, 2, 3].map(|id| (NodeId(id), Some(leader.broker_epoch(id))));
-    assert_eq!(leader.take_changes()[0].isr, members);
-    leader.respond(Ok(committed(1, &[1, 2, 3])));
-
-    leader.append(5);
-    assert_eq!(leader.high_watermark(), 5);
-    for millis in [20_000, 40_000, 80_000] {
-        leader.advance_to(millis);
-        assert_eq!(leader.take_proposed(), NOTHING);
-    }
-}
-
-#[test]
-fn on_shared_storage_a_fenced_follower_joins_when_it_is_unfenced() {
-    let mut leader = Leader::on_shared_storage(&[1, 2, 3]);
-    leader.change_metadata(|log| {
-        log.change_partition(1, 0, &[1, 2], None).change_registration(3, 1, 0)
-    });
-    assert_eq!(leader.take_proposed(), NOTHING);
-
-    leader.change_metadata(|log| log.unfence_broker(3));
-    assert_eq!(leader.take_proposed(), [1, 2, 3]);
-}
-
-#[test]
-fn on_shared_storage_a_rejected_proposal_is_followed_at_once_only_by_another_one() {
-    let mut leader = Leader::on_shared_storage(&[1]);
-    assert_eq!(leader.take_proposed(), [1, 2, 3]);
-    leader.change_metadata(|log| log.change_registration(3, 1, 0));
-    leader.respond(Err(ErrorCode::IneligibleReplica));
-    assert_eq!(leader.take_proposed(), [1, 2]);
-
-    leader.respond(Err(ErrorCode::IneligibleReplica));
-    assert_eq!(leader.take_proposed(), NOTHING);
-    leader.advance_to(20_000);
-    assert_eq!(leader.take_proposed(), [1, 2]);
-}
-
-#[test]
-fn on_shared_storage_a_follower_whose_directory_is_lost_does_not_join() {
-    let mut test = TestReplicas::new();
-    let partition = quorate_metadata::Partition {
-        replicas: [1, 2, 3].map(NodeId).into_iter().collect(),
-        directories: [broker_directory(1), broker_directory(2), DirectoryId::LOST]
-            .into_iter()
-            .collect(),
-        isr: [LOCAL_BROKER].into_iter().collect(),
-        leader: Some(LOCAL_BROKER),
-        ..Default::default()
-    };
-    test.publish();
-
-    let mut isr = PartitionIsr::new(LOCAL_BROKER, &partition, &test.log.image, 1);
-    isr.start_on_shared_storage(Offset::ZERO);
-    let members: Vec<i32> = isr.take_proposal().unwrap().isr.iter().map(|(id, _)| id.0).collect();
-    assert_eq!(members, [1, 2]);
 }

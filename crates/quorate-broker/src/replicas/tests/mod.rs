@@ -31,7 +31,6 @@ struct RecordingStorage {
     replicas: BTreeMap<PartitionId, AssignedReplica>,
     /// The log end of each new leader.
     log_end: Offset,
-    is_shared: bool,
     /// Calls for this directory fail.
     broken: Option<DirectoryId>,
     /// They panic instead.
@@ -62,10 +61,6 @@ impl ReplicaStorage for RecordingStorage {
 
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
         let verb = match &replica.role {
-            ReplicaRole::Leader(isr) if self.is_shared => {
-                isr.start_on_shared_storage(self.log_end);
-                "lead"
-            }
             ReplicaRole::Leader(isr) => {
                 isr.start(self.log_end, Offset::ZERO);
                 "lead"

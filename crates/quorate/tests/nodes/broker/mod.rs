@@ -36,7 +36,7 @@ use crate::common::*;
 
 /// A storage without records that remembers its calls. It panics on topics whose names begin with `panic`.
 #[derive(Clone, Default)]
-struct TestStorage {
+pub(crate) struct TestStorage {
     /// The last assignment of each topic's partition.
     replicas: Arc<Mutex<BTreeMap<String, AssignedReplica>>>,
     closed: Arc<Mutex<Vec<PathBuf>>>,
