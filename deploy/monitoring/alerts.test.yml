@@ -137,6 +137,25 @@ tests:
           - exp_labels: {job: quorate, severity: critical}
             exp_annotations: {summary: "Partitions below their minimum ISR, which refuse writes with acks=all: 7."}
 
+  - name: a shard that fails for a moment fires nothing; one that keeps failing and a stuck one do
+    interval: 5s
+    input_series:
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x24}
+      - {series: 'quorate_shards_failing{job="quorate", instance="a"}', values: 0 1 1 0x8 3x12}
+      - {series: 'quorate_shards_stuck{job="quorate", instance="a"}', values: 0x11 2x12}
+    alert_rule_test:
+      - {eval_time: 10s, alertname: QuorateShardsFailing, exp_alerts: []}
+      - eval_time: 80s
+        alertname: QuorateShardsFailing
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "Shards that do not open: 3."}
+      - eval_time: 80s
+        alertname: QuorateShardsStuck
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: "Shards whose move or deletion takes long: 2."}
+
   - name: elections, errors and stalls
     interval: 5s
     input_series:

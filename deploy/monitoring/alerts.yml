@@ -123,6 +123,28 @@ groups:
         annotations:
           summary: "Partitions below their minimum ISR, which refuse writes with acks=all: {{ $value }}."
 
+      - alert: QuorateShardsFailing
+        expr: |
+          max by (job) (
+            quorate_shards_failing{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
+          )
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Shards that do not open: {{ $value }}."
+
+      - alert: QuorateShardsStuck
+        expr: |
+          max by (job) (
+            quorate_shards_stuck{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
+          )
+        for: 5s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shards whose move or deletion takes long: {{ $value }}."
+
       - alert: QuorateUncleanLeaderElection
         expr: |
           max by (job) (

@@ -16,6 +16,7 @@
 //! What a partition has no field for is in [tables](crate::Tables) whose names begin with `quorate:`.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -88,6 +89,18 @@ impl ShardPhase {
             _ if partition.removing.is_empty() => ShardPhase::Open { owner },
             Some(target) if !partition.is_in_isr(target) => ShardPhase::Preparing { owner, target },
             target => ShardPhase::Closing { owner, target },
+        }
+    }
+
+    /// Its name in lower case, such as `preparing`.
+    pub fn name(self) -> &'static str {
+        match self {
+            ShardPhase::Unowned => "unowned",
+            ShardPhase::Opening { .. } => "opening",
+            ShardPhase::Open { .. } => "open",
+            ShardPhase::Preparing { .. } => "preparing",
+            ShardPhase::Closing { .. } => "closing",
+            ShardPhase::Deleted => "deleted",
         }
     }
 
@@ -249,6 +262,20 @@ impl ShardFailure {
     }
 }
 
+/// The worker, the number of attempts, and the reason, which is not escaped.
+impl fmt::Display for ShardFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_set_aside {
+            write!(f, "set aside; ")?;
+        }
+        write!(f, "attempt {} failed", self.failure_count)?;
+        if let Some((worker, _)) = self.worker {
+            write!(f, " on worker {worker}")?;
+        }
+        write!(f, ": {}", self.reason)
+    }
+}
+
 /// Workers and shards.
 impl MetadataImage {
     /// The broker with that id, if it is a worker.
@@ -267,6 +294,11 @@ impl MetadataImage {
         ShardFailure::decode(&self.tables().get(SHARD_FAILURES, &shard_key(shard))?.bytes)
     }
 
+    /// Whether any shard has a [failure](Self::shard_failure).
+    pub fn has_shard_failures(&self) -> bool {
+        self.tables().entries(SHARD_FAILURES).next().is_some()
+    }
+
     /// Whether the owners of a single-owner topic's shards are deleting them.
     pub fn is_being_deleted(&self, topic: TopicId) -> bool {
         self.tables().get(DELETED_TOPICS, topic.0.as_bytes()).is_some()
@@ -282,6 +314,23 @@ impl MetadataImage {
     pub fn recovery_lease_wait(&self) -> Option<Duration> {
         let value = &self.tables().get(RECOVERY, &[])?.bytes;
         Some(duration_from_ms(value.first_chunk().map_or(0, |ms| i64::from_be_bytes(*ms))))
+    }
+}
+
+/// The key and the value of an entry in one of quorate's own tables, in words; `None` for any other entry.
+#[doc(hidden)]
+pub fn describe_reserved_entry(table: &str, key: &[u8], value: &Bytes) -> Option<[String; 2]> {
+    match table {
+        DELETED_TOPICS => Some(["–".to_owned(), "being deleted".to_owned()]),
+        SHARD_FAILURES => {
+            let index = i32::from_be_bytes(*key.last_chunk()?);
+            Some([format!("shard {index}"), ShardFailure::decode(value)?.to_string()])
+        }
+        RECOVERY => {
+            let ms = i64::from_be_bytes(*value.first_chunk()?);
+            Some(["–".to_owned(), format!("no shard opens for {ms} ms")])
+        }
+        _ => None,
     }
 }
 

@@ -32,7 +32,7 @@ pub use metadata::MetadataResult;
 pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Whether a topic contains the state of coordinators.
-fn is_internal_topic(name: &str) -> bool {
+pub fn is_internal_topic(name: &str) -> bool {
     matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
 }
 

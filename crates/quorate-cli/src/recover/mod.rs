@@ -21,6 +21,7 @@ use clap::Args;
 use quorate::backup::rehearse_recovery;
 use quorate::client::ConnectionConfig;
 use quorate::metadata::MetadataImage;
+use quorate::metadata::shards::RESERVED_TABLE_PREFIX;
 use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, voter_at};
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
@@ -106,7 +107,12 @@ impl Recover {
 
         write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
-        let has_manager = images.chosen.has_manager();
+
+        // The metadata does not tell a manager from that setting, unless the manager has stored something.
+        let mut tables = images.chosen.tables().iter().map(|(key, _)| &key.table);
+        let has_only_shards = settings.boolean_value("quorate.shards.enable")
+            && tables.all(|name| name.starts_with(RESERVED_TABLE_PREFIX));
+        let has_manager = images.chosen.has_manager() && !has_only_shards;
         output::print_report(report::next_steps_text(
             self.config.as_deref(),
             cluster_id,

@@ -150,7 +150,8 @@ pub fn next_steps_text(
     let cluster_id = escape_invisible(cluster_id);
     if has_manager {
         return format!(
-            "\nRecovered. The cluster has a manager, so all controllers must run in your program. Next:\n\
+            "\nRecovered. The cluster has a manager or workers, so all controllers must run in your program. If it has no\n\
+             manager, `quorate start` with quorate.shards.enable=true is enough. Next:\n\
              1. Start this controller.\n\
              2. {brokers}\n\
              3. Start each other controller with an empty directory. With ControllerSpec::new it becomes a voter by itself.\n   \

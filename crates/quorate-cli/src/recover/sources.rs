@@ -45,7 +45,7 @@ impl SurvivingLog {
 
         // The workers of a manager may have the ids of controllers, but have directories of their own.
         let has_combined_nodes = voters.replica_keys().any(|voter| {
-            image.broker(voter.id).is_some_and(|broker| {
+            image.broker(voter.id).filter(|broker| broker.worker.is_none()).is_some_and(|broker| {
                 !image.has_manager()
                     || voter.directory.is_none_or(|it| broker.directories.contains(&it))
             })

@@ -1,10 +1,15 @@
 //! `quorate brokers`: manages the registrations of brokers and workers.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
+use quorate::metadata::{BrokerRegistration, MetadataImage};
 use quorate::protocol::messages::UnregisterBrokerRequest;
+use quorate_node::io::Address;
 use serde::Serialize;
 
-use super::{ClientArgs, error_text};
+use super::controller_args::ControllerArgs;
+use super::{ClientArgs, error_text, format_table};
 use crate::output;
 
 /// Manage brokers and workers.
@@ -16,7 +21,33 @@ pub struct Brokers {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    List(List),
     Unregister(Unregister),
+}
+
+/// List the registered brokers and workers, with their addresses and labels.
+///
+/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic quorate:observer.
+#[derive(Debug, Args)]
+struct List {
+    #[command(flatten)]
+    controllers: ControllerArgs,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// A registration in the output of [`List`].
+#[derive(Serialize)]
+struct ListedBroker {
+    /// That of a worker, or else the first listener.
+    address: Option<String>,
+    id: i32,
+    labels: BTreeMap<String, String>,
+    /// The partitions that it leads, or the shards that it owns.
+    leads: usize,
+    role: &'static str,
+    state: &'static str,
 }
 
 /// Remove the registration of a broker or worker that is gone for good.
@@ -46,8 +77,61 @@ impl Brokers {
     /// Runs the subcommand.
     pub fn run(&self) -> anyhow::Result<bool> {
         match &self.command {
+            Command::List(list) => list.run(),
             Command::Unregister(unregister) => unregister.run(),
         }
+    }
+}
+
+impl List {
+    fn run(&self) -> anyhow::Result<bool> {
+        let image = self.controllers.read_metadata()?;
+        let brokers = Vec::from_iter(image.brokers().map(|it| ListedBroker::new(&image, it)));
+        if self.json {
+            output::print_json(&brokers);
+            return Ok(true);
+        }
+
+        let columns = ["Id", "Role", "State", "Leads", "Address", "Labels"];
+        let mut rows = vec![columns.map(str::to_owned).to_vec()];
+        for ListedBroker { address, id, labels, leads, role, state } in brokers {
+            let labels = labels.iter().map(|(name, value)| format!("{name}={value}"));
+            rows.push(vec![
+                id.to_string(),
+                role.to_owned(),
+                state.to_owned(),
+                leads.to_string(),
+                address.unwrap_or_else(|| "–".to_owned()),
+                Vec::from_iter(labels).join(" "),
+            ]);
+        }
+        output::print_text(format_table(&rows));
+        Ok(true)
+    }
+}
+
+impl ListedBroker {
+    fn new(image: &MetadataImage, broker: &BrokerRegistration) -> ListedBroker {
+        let worker = broker.worker.as_deref();
+        let address = worker.map(|it| it.address.clone()).filter(|address| !address.is_empty());
+        let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
+        ListedBroker {
+            address: address.or(listener.map(|it| it.to_string())),
+            id: broker.id.0,
+            labels: worker.map(|it| it.labels.clone()).unwrap_or_default(),
+            leads: image.topics().broker_counts(broker.id).leaders,
+            role: if worker.is_some() { "worker" } else { "broker" },
+            state: broker_state(broker),
+        }
+    }
+}
+
+/// The state of a registration in words.
+pub fn broker_state(broker: &BrokerRegistration) -> &'static str {
+    match (broker.in_controlled_shutdown, broker.fenced) {
+        (_, true) => "fenced",
+        (true, false) => "shutting down",
+        (false, false) => "active",
     }
 }
 

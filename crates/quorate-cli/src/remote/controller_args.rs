@@ -1,6 +1,6 @@
 //! The arguments of commands that ask all controllers.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -47,30 +47,35 @@ impl ControllerArgs {
     /// Reads the metadata as an observer. It has every change that was acknowledged before.
     pub fn read_metadata(&self) -> anyhow::Result<MetadataImage> {
         let servers = self.bootstrap_controller.join(",");
-        let security = self.command_config.as_deref().map(settings::load_client_security);
-        let security = security.transpose()?.unwrap_or_default();
-        let spec = ObserverSpec::new(&servers)?.with_client_security(security);
-
-        // An observer waits without a limit for controllers that are down or have no leader.
-        let timed_out = |_| {
-            anyhow!(
-                "no metadata from {servers} within {} s; `quorate health` says why",
-                self.timeout
-            )
-        };
-        block_on(async {
-            let deadline = Instant::now() + self.timeout();
-            let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
-            let first = timeout_at(deadline, observer.recv()).await;
-            observer.shutdown().await?;
-
-            let update = first.map_err(timed_out)?.context("the observer has stopped")??;
-            Ok(update.image().clone())
-        })?
+        read_metadata(&servers, self.command_config.as_deref(), self.timeout())
     }
 
     /// The named controllers.
     pub fn servers(&self) -> &[String] {
         &self.bootstrap_controller
     }
+}
+
+/// Reads the metadata of these controllers as an observer.
+pub fn read_metadata(
+    servers: &str,
+    command_config: Option<&Path>,
+    timeout: Duration,
+) -> anyhow::Result<MetadataImage> {
+    let security = command_config.map(settings::load_client_security).transpose()?;
+    let spec = ObserverSpec::new(servers)?.with_client_security(security.unwrap_or_default());
+
+    // An observer waits without a limit for controllers that are down or have no leader.
+    let seconds = timeout.as_secs();
+    let timed_out =
+        |_| anyhow!("no metadata from {servers} within {seconds} s; `quorate health` says why");
+    block_on(async {
+        let deadline = Instant::now() + timeout;
+        let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
+        let first = timeout_at(deadline, observer.recv()).await;
+        observer.shutdown().await?;
+
+        let update = first.map_err(timed_out)?.context("the observer has stopped")??;
+        Ok(update.image().clone())
+    })?
 }

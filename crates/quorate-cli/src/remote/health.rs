@@ -18,19 +18,19 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 ///
 /// It asks every controller, so it also works without a leader. It reports several leaders, voters that are silent or have
 /// lost their directory, disks that hang or are nearly full, lost files, addresses that cannot be reached,
-/// fenced brokers, partitions that are offline or below their minimum ISR,
+/// fenced brokers, partitions that are offline or below their minimum ISR, shards that do not open or are stuck,
 /// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. It needs Describe on
 /// the cluster.
 #[derive(Debug, Args)]
 pub struct Health {
     #[command(flatten)]
     controllers: ControllerArgs,
-    /// Check only whether this controller or broker may be stopped: without it, a majority of live voters must
-    /// remain, and every partition must keep a leader and its minimum ISR.
+    /// Check only whether this controller, broker or worker may be stopped: without it, a majority of live voters must
+    /// remain, every partition must keep a leader and its minimum ISR, and shards must have another worker.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     without: Option<i32>,
-    /// With --without: ignore partitions that need all their replicas, such as those with only one. Writes to them
-    /// fail while the node is stopped.
+    /// With --without: ignore partitions that need all their replicas, such as those with only one, and the shards
+    /// of the last worker. Writes to them fail while the node is stopped.
     #[arg(long, requires = "without")]
     ignore_non_redundant: bool,
     /// Report a certificate this many days before it expires.
@@ -138,6 +138,8 @@ struct PartitionJson<'a> {
     min_isr: usize,
     partition: i32,
     replicas: Vec<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard_state: Option<&'a str>,
     topic: &'a str,
 }
 
@@ -150,6 +152,7 @@ impl<'a> From<&'a Problem> for ProblemJson<'a> {
             min_isr: it.min_isr,
             partition: it.index,
             replicas: ids(&it.replicas),
+            shard_state: it.shard_state.as_deref(),
             topic: &it.topic,
         };
         ProblemJson {

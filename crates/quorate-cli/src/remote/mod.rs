@@ -11,7 +11,9 @@ mod controller_args;
 pub mod health;
 pub mod quorum;
 pub mod rebalance;
+pub mod shards;
 pub mod table;
+mod topic_image;
 pub mod topics;
 mod transfer_leader;
 mod voters;
@@ -25,6 +27,7 @@ use clap::Args;
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig, RetryPolicy};
 use quorate::error_text;
+use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
 use quorate::settings::{self, SettingsError};
 use quorate::types::{ErrorCode, NodeId};
@@ -171,6 +174,13 @@ impl ClientArgs {
         command: impl AsyncFnOnce(&str, ConnectionConfig) -> T,
     ) -> anyhow::Result<T> {
         block_on(command(&self.servers(), self.connection_config()?))
+    }
+
+    /// Reads the metadata from the controllers as an observer.
+    pub fn read_metadata(&self) -> anyhow::Result<MetadataImage> {
+        // The option takes any number, and a deadline must not overflow.
+        let timeout = self.timeout().min(Duration::from_secs(u32::MAX.into()));
+        controller_args::read_metadata(&self.servers(), self.command_config.as_deref(), timeout)
     }
 
     fn servers(&self) -> String {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quorate::metadata::MetadataImage;
+use quorate::metadata::shards::describe_reserved_entry;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -81,7 +82,9 @@ impl Table {
         for (key, value) in entries {
             let topic = value.topic.and_then(|id| image.topics().by_id(id));
             let topic = topic.map_or("–".to_owned(), |topic| topic.name().to_string());
-            rows.push(vec![marked_text(&key.key), topic, marked_text(&value.bytes)]);
+            let [key, value] = describe_reserved_entry(name, &key.key, &value.bytes)
+                .unwrap_or_else(|| [marked_text(&key.key), marked_text(&value.bytes)]);
+            rows.push(vec![key, topic, value]);
         }
 
         // A table exists only while it has entries, so an unknown name is no error.

@@ -2,6 +2,8 @@
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args, Subcommand};
+use quorate::broker::cache::is_internal_topic;
+use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::describe_topic_partitions::{
@@ -12,14 +14,16 @@ use quorate::protocol::messages::{
 };
 use quorate::types::ErrorCode;
 use serde::Serialize;
+use serde_json::to_value;
 
+use super::topic_image::{ShardedTopic, describe_replicas};
 use super::{ClientArgs, error_text, format_table, is_retriable};
 use crate::output;
 
 /// List, describe, create and delete topics.
 ///
-/// Brokers and controllers can create and delete topics. Only brokers can list and describe them
-/// (--bootstrap-server).
+/// With --bootstrap-controller, `list` and `describe` fetch all metadata. With ACLs, the principal then needs Read on
+/// the topic quorate:observer.
 #[derive(Debug, Args)]
 pub struct Topics {
     #[command(subcommand)]
@@ -30,7 +34,8 @@ pub struct Topics {
 enum Command {
     /// List the names of the topics.
     List(ListTopics),
-    /// Show the partitions of topics with leaders, replicas and in-sync replicas.
+    /// Show the partitions of topics with leaders, replicas and in-sync replicas. A controller also shows the phases
+    /// and owners of shards.
     Describe(DescribeTopics),
     /// Create topics.
     Create(CreateTopics),
@@ -75,6 +80,10 @@ struct CreateTopics {
     /// The number of replicas; the default is the cluster's.
     #[arg(short, long, value_name = "COUNT", default_value_t = -1, hide_default_value = true)]
     replication_factor: i16,
+    /// Make the partitions shards, each with one worker as its owner. The controllers need a manager, or
+    /// quorate.shards.enable=true.
+    #[arg(long, conflicts_with = "replication_factor")]
+    single_owner: bool,
     /// A setting of the topics; may be repeated.
     #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
     config: Vec<String>,
@@ -116,16 +125,14 @@ impl Topics {
     }
 }
 
-/// Returns an error if the servers are controllers.
-fn require_broker_servers(client: &ClientArgs) -> anyhow::Result<()> {
-    if client.uses_controllers() {
-        bail!("only brokers can list and describe topics; use --bootstrap-server");
-    }
-    Ok(())
-}
-
 /// The sorted names of all topics, and whether they are internal.
 fn request_topic_names(client: &ClientArgs) -> anyhow::Result<Vec<(String, bool)>> {
+    if client.uses_controllers() {
+        let image = client.read_metadata()?;
+        let names = image.topics().iter().map(|topic| topic.name().to_string());
+        return Ok(names.map(|name| (name.clone(), is_internal_topic(&name))).collect());
+    }
+
     let request =
         MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
     let response = client.send_with_retries(&request, |_| ErrorCode::None)?;
@@ -138,7 +145,6 @@ fn request_topic_names(client: &ClientArgs) -> anyhow::Result<Vec<(String, bool)
 
 impl ListTopics {
     fn run(&self) -> anyhow::Result<bool> {
-        require_broker_servers(&self.client)?;
         let names: Vec<String> = request_topic_names(&self.client)?
             .into_iter()
             .filter(|(_, is_internal)| !(self.exclude_internal && *is_internal))
@@ -157,7 +163,10 @@ impl ListTopics {
 
 impl DescribeTopics {
     fn run(&self) -> anyhow::Result<bool> {
-        require_broker_servers(&self.client)?;
+        if self.client.uses_controllers() {
+            return self.describe_metadata();
+        }
+
         let names = if self.topics.is_empty() {
             request_topic_names(&self.client)?.into_iter().map(|(name, _)| name).collect()
         } else {
@@ -182,6 +191,34 @@ impl DescribeTopics {
             }
         }
         Ok(is_success)
+    }
+
+    /// Describes the topics from the metadata of the controllers.
+    fn describe_metadata(&self) -> anyhow::Result<bool> {
+        let image = self.client.read_metadata()?;
+        let is_unknown = |name: &&String| image.topics().by_name(name).is_none();
+        for name in self.topics.iter().filter(is_unknown) {
+            output::print_error(format_args!("{name}: {}", ErrorCode::UnknownTopicOrPartition));
+        }
+
+        let mut values = Vec::new();
+        for topic in image.topics().iter() {
+            if !self.topics.is_empty() && !self.topics.iter().any(|it| **it == **topic.name()) {
+                continue;
+            }
+            match (topic.is_single_owner(), self.json) {
+                (true, true) => values.push(to_value(ShardedTopic::new(&image, topic))?),
+                (true, false) => output::print_text(ShardedTopic::new(&image, topic).text()),
+                (false, true) => {
+                    values.push(to_value(topic_json(&describe_replicas(&image, topic)))?)
+                }
+                (false, false) => output::print_text(topic_text(&describe_replicas(&image, topic))),
+            }
+        }
+        if self.json {
+            output::print_json(&values);
+        }
+        Ok(!self.topics.iter().any(|name| is_unknown(&name)))
     }
 
     /// Requests the descriptions page by page.
@@ -342,9 +379,11 @@ fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCod
 
 impl CreateTopics {
     fn run(&self) -> anyhow::Result<bool> {
+        let single_owner = self.single_owner.then(|| format!("{SINGLE_OWNER_CONFIG}=true"));
         let configs = self
             .config
             .iter()
+            .chain(&single_owner)
             .map(|text| {
                 let (name, value) = text
                     .split_once('=')
@@ -360,7 +399,7 @@ impl CreateTopics {
         let topics = self.topics.iter().map(|name| CreatableTopic {
             name: name.clone(),
             num_partitions: self.partitions,
-            replication_factor: self.replication_factor,
+            replication_factor: if self.single_owner { 1 } else { self.replication_factor },
             configs: configs.clone(),
             ..Default::default()
         });

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use quorate::metadata::directory::StoredMetadata;
+use quorate::metadata::shards::{ShardPhase, describe_reserved_entry};
 use quorate::metadata::{BrokerRegistration, MetadataImage, RegisteredListener, Topic};
 use quorate::types::{Endpoint, NodeId};
 use serde::Serialize;
 
 use crate::output::{escape_invisible, escape_path};
+use crate::remote::brokers::broker_state;
 use crate::remote::format_table;
 use crate::table_entry::{TableEntryJson, column_text};
 
@@ -55,13 +57,15 @@ fn nodes_text(image: &MetadataImage) -> String {
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(image.brokers().map(|broker| {
         let counts = image.topics().broker_counts(broker.id);
+        let mut endpoints = endpoint_texts(&broker.endpoints);
+        endpoints.extend(broker.worker.as_ref().map(|worker| format!("worker {}", worker.address)));
         vec![
             format!("  {}", broker.id),
             broker_state(broker).to_owned(),
             counts.leaders.to_string(),
             counts.replicas.to_string(),
             broker.rack.as_deref().unwrap_or("–").to_owned(),
-            endpoint_texts(&broker.endpoints).join(" "),
+            endpoints.join(" "),
         ]
     }));
     text.push_str("\nBrokers\n");
@@ -76,7 +80,11 @@ fn topics_text(image: &MetadataImage) -> String {
             format!("  {}", topic.name()),
             topic.id().to_string(),
             topic.partition_count().to_string(),
-            replication_factor(topic).to_string(),
+            if topic.is_single_owner() {
+                "one owner".to_owned()
+            } else {
+                replication_factor(topic).to_string()
+            },
             leaderless_count(topic).to_string(),
             topic_configs(image, topic)
                 .map(|(name, value)| format!("{name}={value}"))
@@ -101,11 +109,13 @@ fn tables_text(image: &MetadataImage) -> String {
     let mut rows = vec![["  Table", "Topic", "Key", "Value"].map(str::to_owned).to_vec()];
     rows.extend(image.tables().iter().map(|(key, value)| {
         let topic = value.topic.and_then(|id| image.topics().by_id(id));
+        let [key_text, value_text] = describe_reserved_entry(&key.table, &key.key, &value.bytes)
+            .unwrap_or_else(|| [column_text(&key.key), column_text(&value.bytes)]);
         vec![
             format!("  {}", column_text(key.table.as_bytes())),
             topic.map_or("–".to_owned(), |topic| topic.name().to_string()),
-            column_text(&key.key),
-            column_text(&value.bytes),
+            key_text,
+            value_text,
         ]
     }));
     format!("\nTable entries: {}\n{}", image.tables().len(), format_table(&rows))
@@ -185,6 +195,15 @@ struct BrokerJson<'a> {
     rack: Option<&'a str>,
     replicas: usize,
     state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<WorkerJson<'a>>,
+}
+
+/// What the registration of a worker adds.
+#[derive(Serialize)]
+struct WorkerJson<'a> {
+    address: &'a str,
+    labels: &'a BTreeMap<String, String>,
 }
 
 /// A topic.
@@ -206,6 +225,9 @@ struct PartitionJson {
     leader_epoch: i32,
     partition: i32,
     partition_epoch: i32,
+    /// Only for a shard of a single-owner topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    phase: Option<&'static str>,
     replicas: Vec<i32>,
 }
 
@@ -256,6 +278,10 @@ fn broker_json<'a>(image: &MetadataImage, broker: &'a BrokerRegistration) -> Bro
         endpoints: endpoint_texts(&broker.endpoints),
         leads: counts.leaders,
         replicas: counts.replicas,
+        worker: broker
+            .worker
+            .as_ref()
+            .map(|it| WorkerJson { address: &it.address, labels: &it.labels }),
     }
 }
 
@@ -266,6 +292,7 @@ fn topic_json<'a>(image: &'a MetadataImage, topic: Topic<'_>) -> TopicJson<'a> {
         leader: partition.leader.map(|leader| leader.0),
         leader_epoch: partition.leader_epoch.0,
         partition_epoch: partition.partition_epoch.0,
+        phase: topic.is_single_owner().then(|| ShardPhase::of(&partition).name()),
         replicas: ids(&partition.replicas),
         isr: ids(&partition.isr),
         eligible_leader_replicas: ids(&partition.elr),
@@ -275,14 +302,6 @@ fn topic_json<'a>(image: &'a MetadataImage, topic: Topic<'_>) -> TopicJson<'a> {
         id: topic.id().to_string(),
         configs: topic_configs(image, topic).collect(),
         partitions: partitions.collect(),
-    }
-}
-
-fn broker_state(broker: &BrokerRegistration) -> &'static str {
-    match (broker.in_controlled_shutdown, broker.fenced) {
-        (_, true) => "fenced",
-        (true, false) => "shutting down",
-        (false, false) => "active",
     }
 }
 

@@ -44,9 +44,8 @@ fn three_controllers_elect_a_leader_and_survive_its_loss() {
     assert!(outcomes[0]["error"].as_str().unwrap().contains("UNKNOWN_TOPIC"), "{printed}");
     let (code, _, _) = cluster.run(&["topics", "delete", "orders", "--if-exists"]);
     assert_eq!(code, Some(0));
-    let (code, _, errors) = cluster.run(&["topics", "list"]);
-    assert_eq!(code, Some(1));
-    assert!(errors.contains("--bootstrap-server"), "{errors}");
+    let (code, printed, errors) = cluster.run(&["topics", "list"]);
+    assert_eq!((code, &*printed), (Some(0), ""), "{errors}");
 
     // The address of a controller instead of a broker is reported at once.
     let address = format!("localhost:{}", cluster.ports[0]);

@@ -15,6 +15,7 @@ mod process;
 mod process_cluster;
 mod recover;
 mod recover_embedded;
+mod shards;
 mod snapshot;
 mod untrusted_text;
 mod workers;

@@ -39,12 +39,12 @@ fn send(port: u16, text: &str) -> io::Result<String> {
     Ok(response)
 }
 
-fn request(port: u16, method: &str, path: &str) -> String {
+pub fn request(port: u16, method: &str, path: &str) -> String {
     send(port, &format!("{method} {path} HTTP/1.1\r\nHost: a\r\n\r\n")).unwrap()
 }
 
 /// The value of a metric without labels.
-fn metric_value(text: &str, name: &str) -> Option<f64> {
+pub fn metric_value(text: &str, name: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line?.parse().ok()
 }

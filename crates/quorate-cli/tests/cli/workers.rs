@@ -1,10 +1,9 @@
 //! `quorate brokers` and `quorate table` with a controller that has a manager, and no broker with a listener.
 
-use std::time::Duration;
-
 use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
-use quorate::{BrokerSpec, ControllerSpec, RunningNode};
+use quorate::{ControllerSpec, RunningNode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -62,14 +61,11 @@ impl Cluster {
 #[test]
 fn a_worker_is_unregistered_and_a_refusal_has_the_controllers_message() {
     let cluster = Cluster::start();
-    let directory = cluster.directory.path().join("worker");
-    let spec = BrokerSpec::new(NodeId(7), directory, &cluster.address)
-        .unwrap()
-        .with_heartbeat_interval(Duration::from_millis(100));
-    let worker = cluster.runtime.block_on(spec.start_dataless()).unwrap();
+    let spec = WorkerSpec::new(&cluster.address).unwrap().with_id(NodeId(7));
+
+    // Dropping a worker is a crash.
+    drop(cluster.runtime.block_on(spec.start(())).unwrap());
     let is_registered = || cluster.controller.metadata().unwrap().image.broker(NodeId(7)).is_some();
-    assert!(wait_until(is_registered));
-    cluster.runtime.block_on(worker.shutdown()).unwrap();
     assert!(is_registered());
 
     let unregister = ["brokers", "unregister", "7"];

@@ -117,16 +117,16 @@ impl ControllerNode {
             let until = now.mono + wait.min(self.config().broker_session_timeout);
             Stage::AwaitingHeartbeats { since: now.mono, until }
         } else {
-            self.start_scan(&request, None)
+            self.start_scan(now, &request, None)
         };
         self.health_checks.pending.push(HealthCheck { to, request, context, stage });
     }
 
     /// The reads that would confirm the checks have failed with the epoch.
-    pub(super) fn fail_health_confirmations(&mut self) {
+    pub(super) fn fail_health_confirmations(&mut self, now: Now) {
         let mut checks = std::mem::take(&mut self.health_checks.pending);
         for check in checks.iter_mut().filter(|it| !matches!(it.stage, Stage::Scanning(_))) {
-            check.stage = self.start_scan(&check.request, None);
+            check.stage = self.start_scan(now, &check.request, None);
         }
         self.health_checks.pending = checks;
     }
@@ -153,7 +153,7 @@ impl ControllerNode {
                 (self.silent_brokers(since, without).collect(), self.applied_end());
             check.stage = match self.replica.quorum.begin_linearizable_read(now) {
                 Some(read) if !is_paused => Stage::Confirming { read, end, silent_brokers },
-                _ => self.start_scan(&check.request, None),
+                _ => self.start_scan(now, &check.request, None),
             };
         }
         self.health_checks.pending = checks;
@@ -172,7 +172,7 @@ impl ControllerNode {
                 && *read <= self.health_checks.confirmed_read
                 && *end <= self.replica.engine.stable_end()
             {
-                check.stage = self.start_scan(&check.request, Some(silent_brokers));
+                check.stage = self.start_scan(now, &check.request, Some(silent_brokers));
             }
         }
 
@@ -209,6 +209,7 @@ impl ControllerNode {
     /// Starts to check the published metadata. `silent_brokers` is `None` unless steps 1 and 2 have succeeded.
     fn start_scan(
         &self,
+        now: Now,
         request: &HealthRequest,
         silent_brokers: Option<&BTreeSet<NodeId>>,
     ) -> Stage {
@@ -237,7 +238,8 @@ impl ControllerNode {
             report.problems = problems_to_wire(broker_problems(image));
         }
 
-        let partitions = PartitionScan::new(image.clone(), default_min_isr, outage);
+        let overdue = self.shard_timers.overdue(now.mono);
+        let partitions = PartitionScan::new(image.clone(), default_min_isr, overdue, outage);
         Stage::Scanning(Box::new(Scan { partitions, end: self.published_end(), report }))
     }
 
@@ -368,13 +370,16 @@ fn outage_notes(
     let mut notes: Vec<String> = inactive.map(|problem| problem.to_string()).collect();
 
     let silent = silent_brokers.into_iter().flatten().take(EXAMPLES_MAX);
-    notes.extend(silent.map(|id| {
-        format!(
+    notes.extend(silent.map(|id| match image.worker(*id) {
+        Some(_) => {
+            format!("Worker {id} has sent no heartbeat during this check, so it does not count.")
+        }
+        None => format!(
             "Broker {id} has sent no heartbeat during this check, so its replicas do not count."
-        )
+        ),
     }));
 
-    if image.broker(without).is_some()
+    if image.broker(without).is_some_and(|broker| broker.worker.is_none())
         && image.configs().cluster_config(MIN_INSYNC_REPLICAS).is_none()
     {
         notes.push(format!(

@@ -54,6 +54,7 @@ use crate::audit::RequestOutcome;
 use crate::codec::KafkaCodec;
 use crate::delta_events::{ReplayFilter, delta_events};
 use crate::events::{KafkaEvent, PublishedMetadata};
+use crate::health::ShardTimers;
 use crate::metrics::{ControllerCounts, KafkaMetrics};
 
 /// The time limit of the leader transfer when a controller stops.
@@ -108,6 +109,7 @@ pub struct ControllerNode {
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
     health_checks: HealthChecks,
+    shard_timers: ShardTimers,
     split_brain: SplitBrainDetector,
     counts: ControllerCounts,
     is_stopping: bool,
@@ -182,6 +184,7 @@ impl ControllerNode {
             last_feature_change: None,
             status: None,
             health_checks: HealthChecks::default(),
+            shard_timers: ShardTimers::default(),
             split_brain,
             counts: ControllerCounts::default(),
             is_stopping: false,
@@ -263,7 +266,7 @@ impl ControllerNode {
 
                 ReplicaEvent::Leader { epoch, leader } => {
                     self.fail_kraft_version_upgrades(now);
-                    self.fail_health_confirmations();
+                    self.fail_health_confirmations(now);
                     self.audit_uncommitted_requests();
                     self.registration.on_leader_changed(now.mono);
                     self.counts.new_active_controllers += u64::from(leader.is_some());
@@ -358,6 +361,7 @@ impl ControllerNode {
             self.counts.elections_from_elr += changes.elections_from_elr;
             self.events.extend(changes.events);
         }
+        self.shard_timers.on_published(now.mono, &delta);
         self.published_image = delta.after().clone();
         if let Some(warning) =
             self.registration.on_metadata_published(now.mono, &self.published_image)

@@ -15,6 +15,7 @@ impl From<Problem> for ProblemData {
             replicas: ids(&it.replicas),
             isr: ids(&it.isr),
             min_isr: i32::try_from(it.min_isr).unwrap_or(i32::MAX),
+            shard_state: it.shard_state.clone().unwrap_or_default(),
             ..Default::default()
         });
         ProblemData {
@@ -39,6 +40,7 @@ impl From<&ProblemData> for Problem {
             replicas: nodes(&it.replicas),
             isr: nodes(&it.isr),
             min_isr: usize::try_from(it.min_isr).unwrap_or(0),
+            shard_state: Some(it.shard_state.clone()).filter(|state| !state.is_empty()),
         });
         Problem {
             kind: ProblemKind::from_name(&data.kind),

@@ -8,12 +8,13 @@
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
-//! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR | the partitions |
+//! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that do not open or are stuck | the partitions |
 
 mod controllers;
 mod messages;
 mod partitions;
 mod problem;
+mod shards;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +36,8 @@ pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, def
 pub(crate) use self::problem::format_count;
 use self::problem::format_duration;
 pub use self::problem::{Problem, ProblemKind};
+pub(crate) use self::shards::ShardTimers;
+pub use self::shards::{OverdueShards, ShardHealth};
 
 /// A certificate is a problem this long before it expires.
 pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -76,13 +79,23 @@ pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem
 
 /// The registered brokers that cannot lead partitions. At most [`EXAMPLES_MAX`] are named.
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
-    let mut inactive = image.brokers().filter(|broker| !broker.is_active());
+    // A worker that leaves still serves its shards. If they do not move, they are reported.
+    let mut inactive = image
+        .brokers()
+        .filter(|it| it.fenced || (it.in_controlled_shutdown && it.worker.is_none()));
 
     let mut problems = Vec::new();
     for broker in inactive.by_ref().take(EXAMPLES_MAX) {
         let id = broker.id;
-        let (kind, summary) = if broker.fenced {
-            let causes = "it has stopped, is starting, or does not reach the active controller";
+        let causes = "it has stopped, is starting, or does not reach the active controller";
+        let (kind, summary) = if let Some(worker) = &broker.worker {
+            let remedy = if worker.is_ephemeral {
+                "Unless it returns, it is unregistered after a minute".to_owned()
+            } else {
+                format!("If it is gone for good, run `quorate brokers unregister {id}`")
+            };
+            (ProblemKind::FencedBroker, format!("Worker {id} is fenced: {causes}. {remedy}"))
+        } else if broker.fenced {
             (ProblemKind::FencedBroker, format!("Broker {id} is fenced: {causes}"))
         } else {
             (ProblemKind::StoppingBroker, format!("Broker {id} is in controlled shutdown"))

@@ -12,6 +12,7 @@ use quorate_kafka::ControllerConfig;
 use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
 use quorate_types::NodeId;
 
+use super::shards::{OverdueShards, ShardCheck, ShardHealth};
 use super::{EXAMPLES_MAX, Problem, ProblemKind, format_count};
 
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -40,6 +41,28 @@ pub struct PartitionExample {
     pub isr: Vec<NodeId>,
     /// Its effective minimum ISR.
     pub min_isr: usize,
+    /// For a shard of a single-owner topic: its phase, its worker and its last failure, in words. The failure is text
+    /// from the worker, so it has to be escaped.
+    pub shard_state: Option<String>,
+}
+
+impl PartitionExample {
+    pub(super) fn new(
+        topic: Topic<'_>,
+        index: i32,
+        partition: &Partition,
+        min_isr: usize,
+    ) -> PartitionExample {
+        PartitionExample {
+            topic: topic.name().clone(),
+            index,
+            leader: partition.leader,
+            replicas: partition.replicas.to_vec(),
+            isr: partition.isr.to_vec(),
+            min_isr,
+            shard_state: None,
+        }
+    }
 }
 
 impl fmt::Display for PartitionExample {
@@ -48,7 +71,11 @@ impl fmt::Display for PartitionExample {
             [] => "none".to_owned(),
             ids => ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","),
         };
-        let PartitionExample { topic, index, leader, replicas, isr, min_isr } = self;
+        let PartitionExample { topic, index, leader, replicas, isr, min_isr, shard_state } = self;
+        if let Some(state) = shard_state {
+            return write!(f, "{topic}-{index}: {state}");
+        }
+
         let (leader, replicas, isr) = (list(leader.as_slice()), list(replicas), list(isr));
         write!(f, "{topic}-{index}: leader {leader}, replicas {replicas}, ")?;
         write!(f, "ISR {isr}, minimum ISR {min_isr}")
@@ -64,6 +91,15 @@ pub struct PartitionList {
     pub examples: Vec<PartitionExample>,
 }
 
+impl PartitionList {
+    pub(super) fn add(&mut self, example: impl FnOnce() -> PartitionExample) {
+        self.count += 1;
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(example());
+        }
+    }
+}
+
 /// The partitions that need attention. Each is in one list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionHealth {
@@ -73,6 +109,8 @@ pub struct PartitionHealth {
     pub below_min_isr: PartitionList,
     /// Those that have their minimum ISR, but a replica outside the ISR. They are no problem.
     pub under_replicated: PartitionList,
+    /// Those of single-owner topics, which are in none of the other lists.
+    pub shards: ShardHealth,
 }
 
 impl PartitionHealth {
@@ -81,23 +119,29 @@ impl PartitionHealth {
     ///
     /// This takes about 1.6 s for ten million partitions or a million topics, unless all replicas are in sync. Do not
     /// call it on the event loop of a node.
-    pub fn scan(image: &MetadataImage, default_min_isr: usize) -> PartitionHealth {
-        let mut scan = PartitionScan::new(image.clone(), default_min_isr, None);
+    pub fn scan(
+        image: &MetadataImage,
+        default_min_isr: usize,
+        overdue: OverdueShards,
+    ) -> PartitionHealth {
+        let mut scan = PartitionScan::new(image.clone(), default_min_isr, overdue, None);
         scan.run_step(usize::MAX);
         scan.health
     }
 
-    /// The offline partitions and those below their minimum ISR.
+    /// The offline partitions, those below their minimum ISR, and the shards that need attention.
     pub fn problems(&self) -> Vec<Problem> {
         let count =
             |list: &PartitionList| format_count(list.count, "partition is", "partitions are");
-        self.problems_with_summaries(
+        let mut problems = self.problems_with_summaries(
             format!("{} offline", count(&self.offline)),
             format!(
                 "{} below the minimum ISR, so writes with acks=all fail",
                 count(&self.below_min_isr)
             ),
-        )
+        );
+        problems.extend(self.shards.problems());
+        problems
     }
 
     /// The same for the result of a scan without `node`.
@@ -105,10 +149,12 @@ impl PartitionHealth {
         let start = |list: &PartitionList| {
             format!("Without node {node}, {}", format_count(list.count, "partition", "partitions"))
         };
-        self.problems_with_summaries(
+        let mut problems = self.problems_with_summaries(
             format!("{} would be offline", start(&self.offline)),
             format!("{} would be below the minimum ISR", start(&self.below_min_isr)),
-        )
+        );
+        problems.extend(self.shards.problem_without(node));
+        problems
     }
 
     fn problems_with_summaries(&self, offline: String, below_min_isr: String) -> Vec<Problem> {
@@ -142,6 +188,7 @@ pub(crate) struct PartitionScan {
     pub(crate) non_redundant_count: usize,
     image: MetadataImage,
     outage: Option<Outage>,
+    shards: ShardCheck,
     cluster_min_isr: usize,
     broker_min_isr: BTreeMap<NodeId, usize>,
     /// The topic and the partition at which the next step begins; `None` at the end.
@@ -152,6 +199,7 @@ impl PartitionScan {
     pub(crate) fn new(
         image: MetadataImage,
         default_min_isr: usize,
+        overdue: OverdueShards,
         outage: Option<Outage>,
     ) -> PartitionScan {
         let configs = image.configs();
@@ -166,8 +214,11 @@ impl PartitionScan {
         let loses_broker = outage.as_ref().is_some_and(|outage| {
             image.brokers().any(|broker| !outage.live_brokers.contains(&broker.id))
         });
-        let is_healthy =
-            !loses_broker && topics.leaderless_count() == 0 && topics.are_all_in_sync();
+        let shards = ShardCheck::new(&image, overdue, outage.as_ref());
+        let is_healthy = !loses_broker
+            && !shards.has_candidates(&image)
+            && topics.leaderless_count() == 0
+            && topics.are_all_in_sync();
 
         PartitionScan {
             health: PartitionHealth::default(),
@@ -177,6 +228,7 @@ impl PartitionScan {
             next: (!is_healthy).then(|| ("".into(), 0)),
             image,
             outage,
+            shards,
         }
     }
 
@@ -197,7 +249,17 @@ impl PartitionScan {
                     return false;
                 }
                 limit -= 1;
-                self.check_partition(topic, index, &partition, topic_min_isr);
+                if topic.is_single_owner() {
+                    self.shards.check_shard(
+                        &mut self.health.shards,
+                        &image,
+                        topic,
+                        index,
+                        &partition,
+                    );
+                } else {
+                    self.check_partition(topic, index, &partition, topic_min_isr);
+                }
             }
         }
         true
@@ -246,16 +308,6 @@ impl PartitionScan {
         } else {
             &mut self.health.under_replicated
         };
-        list.count += 1;
-        if list.examples.len() < EXAMPLES_MAX {
-            list.examples.push(PartitionExample {
-                topic: topic.name().clone(),
-                index,
-                leader: partition.leader,
-                replicas: partition.replicas.to_vec(),
-                isr: partition.isr.to_vec(),
-                min_isr,
-            });
-        }
+        list.add(|| PartitionExample::new(topic, index, partition, min_isr));
     }
 }

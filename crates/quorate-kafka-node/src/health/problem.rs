@@ -54,7 +54,7 @@ problem_kinds! {
     NotVoting = "notVoting",
     /// A controller has not caught up with the leader.
     LaggingController = "laggingController",
-    /// A broker is fenced.
+    /// A broker or a worker is fenced.
     FencedBroker = "fencedBroker",
     /// A broker is in controlled shutdown.
     StoppingBroker = "stoppingBroker",
@@ -62,6 +62,16 @@ problem_kinds! {
     OfflinePartitions = "offlinePartitions",
     /// Partitions have a leader, and fewer in-sync replicas than their minimum.
     PartitionsBelowMinIsr = "partitionsBelowMinIsr",
+    /// Shards have no owner, and no worker can take them.
+    UnownedShards = "unownedShards",
+    /// Shards have failed to open. The controller keeps trying.
+    FailingShards = "failingShards",
+    /// Shards get no further worker, because their owners have died while they opened them.
+    SetAsideShards = "setAsideShards",
+    /// Shards have been opening, preparing or closing for long.
+    StuckShards = "stuckShards",
+    /// The deletion of a single-owner topic does not finish.
+    StuckDeletion = "stuckDeletion",
     /// A certificate has expired.
     ExpiredCertificate = "expiredCertificate",
     /// A certificate expires soon.
@@ -83,6 +93,9 @@ impl ProblemKind {
                 | FailedStorage
                 | OfflinePartitions
                 | PartitionsBelowMinIsr
+                | UnownedShards
+                | FailingShards
+                | SetAsideShards
                 | ExpiredCertificate
         )
     }

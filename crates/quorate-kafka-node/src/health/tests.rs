@@ -1,5 +1,7 @@
 //! Tests of the problems of images and certificates.
 
+mod shards;
+
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{ConfigKind, MetadataStateMachine, MetadataVersion};
 use quorate_node::certificates::LoadedCertificate;
@@ -60,7 +62,8 @@ impl Image {
     /// The kind of the problem of the partitions without broker 1.
     fn problem_without_first(&self, ignores_non_redundant: bool) -> Option<ProblemKind> {
         let outage = Outage { live_brokers: [NodeId(2), NodeId(3)].into(), ignores_non_redundant };
-        let mut scan = PartitionScan::new(self.0.clone(), 1, Some(outage));
+        let mut scan =
+            PartitionScan::new(self.0.clone(), 1, OverdueShards::default(), Some(outage));
         assert!(scan.run_step(usize::MAX));
         scan.health.problems_without(NodeId(1)).first().map(|problem| problem.kind)
     }
@@ -92,7 +95,10 @@ fn partitions_are_judged_as_they_are_and_without_a_broker() {
         image.add_topic("t", 1, replicas, isr);
         image.set_min_isr(ConfigKind::TOPIC, "t", min_isr);
 
-        let now = PartitionHealth::scan(&image.0, 1).problems().first().map(|problem| problem.kind);
+        let now = PartitionHealth::scan(&image.0, 1, OverdueShards::default())
+            .problems()
+            .first()
+            .map(|problem| problem.kind);
         let found = [now, image.problem_without_first(false), image.problem_without_first(true)];
         assert_eq!(found, expected, "replicas {replicas:?}, ISR {isr:?}, minimum {min_isr}");
     }
@@ -102,7 +108,9 @@ fn partitions_are_judged_as_they_are_and_without_a_broker() {
 fn the_minimum_isr_is_that_of_the_topic_the_leader_the_cluster_or_the_default() {
     let mut image = Image::new();
     image.add_topic("t", 1, &[1, 2, 3], &[1, 2]);
-    let is_below = |image: &Image| PartitionHealth::scan(&image.0, 3).below_min_isr.count == 1;
+    let is_below = |image: &Image| {
+        PartitionHealth::scan(&image.0, 3, OverdueShards::default()).below_min_isr.count == 1
+    };
     assert!(is_below(&image));
 
     image.set_min_isr(ConfigKind::BROKER, "", 1);
@@ -123,7 +131,7 @@ fn steps_of_any_size_count_each_partition_once_and_name_few() {
     image.add_topic("a", 7, &[1, 2], &[]);
     image.add_topic("c", 5, &[1, 2, 3], &[1, 2]);
 
-    let whole = PartitionHealth::scan(&image.0, 2);
+    let whole = PartitionHealth::scan(&image.0, 2, OverdueShards::default());
     let counts = [&whole.offline, &whole.below_min_isr, &whole.under_replicated].map(|it| it.count);
     assert_eq!(counts, [7, 30, 5]);
     assert_eq!(whole.below_min_isr.examples.len(), EXAMPLES_MAX);
@@ -131,7 +139,7 @@ fn steps_of_any_size_count_each_partition_once_and_name_few() {
     assert_eq!(first, "a-0: leader none, replicas 1,2, ISR none, minimum ISR 2");
 
     for limit in 1..=42 {
-        let mut scan = PartitionScan::new(image.0.clone(), 2, None);
+        let mut scan = PartitionScan::new(image.0.clone(), 2, OverdueShards::default(), None);
         let steps = (1..).find(|_| scan.run_step(limit));
         assert_eq!((steps, &scan.health), (Some(42usize.div_ceil(limit)), &whole));
     }

@@ -35,6 +35,8 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec", "kafka_controller_controllerstats_uncleanleaderelections_total", Counter, "Unclean leader elections, since the start.", Number(|c| c.counts.unclean_elections as f64)),
     MetricDefinition::new("kafka.controller:type=ControllerStats,name=ElectionFromEligibleLeaderReplicasPerSec", "kafka_controller_controllerstats_electionfromeligibleleaderreplicas_total", Counter, "Leaders elected from the eligible leader replicas, since the start.", Number(|c| c.counts.elections_from_elr as f64)),
     MetricDefinition::new("–", "quorate_partitions_below_min_isr", Gauge, "Partitions with a leader and fewer in-sync replicas than min.insync.replicas, which refuse writes with acks=all.", OptionalNumber(|c| c.under_min_isr_partition_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_shards_failing", Gauge, "Shards that have failed to open since they were last open, or are set aside.", OptionalNumber(|c| c.failing_shard_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_shards_stuck", Gauge, "Shards that have been opening, preparing or closing for long, or hold up a deletion.", OptionalNumber(|c| c.stuck_shard_count.map(count_to_f64))),
     MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "Long operations, such as fencing a broker, that are paused between two steps.", Number(|c| count_to_f64(c.paused_job_count))),
 ];
 

@@ -26,6 +26,7 @@ use quorate_node::metrics::NodeMetrics;
 use quorate_types::{KRaftVersion, NodeId, Offset, WallTime};
 
 pub use self::definitions::{CONTROLLER_METRICS, KAFKA_METRICS, prometheus_text};
+use crate::health::OverdueShards;
 
 /// The metrics of a controller or broker at one time.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -74,11 +75,17 @@ pub struct ControllerMetrics {
     pub topic_count: usize,
     /// The number of partitions.
     pub partition_count: usize,
-    /// The number of partitions without a leader.
+    /// The number of partitions without a leader, except the shards of topics that are being deleted.
     pub leaderless_partition_count: usize,
     /// The number of partitions that have a leader and fewer in-sync replicas than their minimum ISR. Counting them
     /// takes a pass over all partitions, so a node leaves it `None`; the HTTP listener adds it.
     pub under_min_isr_partition_count: Option<usize>,
+    /// The number of shards that have failed to open or are set aside. The HTTP listener adds it in the same way.
+    pub failing_shard_count: Option<usize>,
+    /// The number of shards whose phase or deletion takes too long. The HTTP listener adds it in the same way.
+    pub stuck_shard_count: Option<usize>,
+    /// The phases and deletions that take too long, for [`PartitionHealth::scan`](crate::health::PartitionHealth::scan).
+    pub overdue_shards: OverdueShards,
     /// The number of partitions whose leader is not the preferred replica, including those without a
     /// leader.
     pub preferred_replica_imbalance_count: usize,
@@ -104,13 +111,19 @@ impl ControllerMetrics {
             state: BrokerRegistrationState::from_registration(broker),
             since_heartbeat: since_heartbeat(broker.id),
         });
+
+        // A deleted shard has no owner while the others of its topic close.
+        let deleted = image.topics_being_deleted().filter_map(|id| topics.by_id(id));
+        let deleted = deleted.flat_map(|topic| topic.partitions());
+        let deleted_count = deleted.filter(|(_, shard)| shard.leader.is_none()).count();
+
         ControllerMetrics {
             brokers: brokers.collect(),
             fenced_broker_count: cluster.fenced_count(),
             shutting_down_broker_count: cluster.shutting_down_count(),
             topic_count: topics.len(),
             partition_count: topics.partition_count(),
-            leaderless_partition_count: topics.leaderless_count(),
+            leaderless_partition_count: topics.leaderless_count() - deleted_count,
             preferred_replica_imbalance_count: topics.not_preferred_count(),
             ..ControllerMetrics::default()
         }

@@ -215,7 +215,9 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
         longest_drive_ms: Some(1.5),
         longest_round_ms: Some(2.5),
     };
-    metrics.controller.as_mut().unwrap().under_min_isr_partition_count = Some(0);
+    let controller = metrics.controller.as_mut().unwrap();
+    controller.under_min_isr_partition_count = Some(0);
+    (controller.failing_shard_count, controller.stuck_shard_count) = (Some(0), Some(0));
     metrics.node.storage.available_bytes = Some(1);
     let text = prometheus_text(&metrics);
     for family in all_metrics() {

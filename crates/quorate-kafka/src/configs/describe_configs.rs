@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{ConfigKey, Scope, config_key, config_keys};
+use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
 use quorate_controller::ApiError;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{
     AclOperation, ConfigKind, ConfigResource, MetadataImage, ResourceType, check_topic_name,
 };
@@ -139,9 +140,7 @@ fn describe_topic_configs(
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     check_topic_name(name)
         .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))?;
-    if context.image.topics().by_name(name).is_none() {
-        return Err(ErrorCode::UnknownTopicOrPartition.into());
-    }
+    let topic = context.image.topics().by_name(name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
 
     let resolver = TopicConfigResolver::new(context.image, context.node_id, context.static_configs);
     let own: BTreeMap<&str, &str> =
@@ -166,8 +165,19 @@ fn describe_topic_configs(
         ))
     });
 
+    // Nothing else tells Kafka's clients that the partitions are shards.
+    let single_owner = topic.is_single_owner().then(|| DescribeConfigsResourceResult {
+        name: SINGLE_OWNER_CONFIG.to_owned(),
+        value: Some("true".to_owned()),
+        read_only: true,
+        config_source: ConfigSource::Topic.to_wire(),
+        config_type: ConfigType::Boolean.to_wire(),
+        ..Default::default()
+    });
+
     let is_known = |name: &str| context.topic_config_keys.get(name).is_some();
-    Ok(known.chain(describe_unknown_configs(&own, is_known, ConfigSource::Topic)).collect())
+    let unknown = describe_unknown_configs(&own, is_known, ConfigSource::Topic);
+    Ok(known.chain(single_owner).chain(unknown).collect())
 }
 
 fn describe_group_configs(

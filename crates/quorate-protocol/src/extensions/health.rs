@@ -139,6 +139,9 @@ pub struct PartitionExampleData {
     pub isr: Vec<i32>,
     /// Its `min.insync.replicas`.
     pub min_isr: i32,
+    /// The state of a shard in words; empty for a partition with replicas.
+    #[field(tag = 0)]
+    pub shard_state: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -150,7 +150,8 @@ fn recover_in_memory(
     Ok(spec)
 }
 
-/// A controller does not start with tables unless it has a manager. No request reaches this one.
+/// A controller does not start with tables unless it has a manager or allows shards. A manager serves for both,
+/// and no request reaches this one.
 struct IdleManager;
 
 impl Manager for IdleManager {

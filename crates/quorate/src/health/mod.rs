@@ -78,7 +78,7 @@ impl HealthCheck {
     }
 
     /// Why this controller or broker must not be stopped now. Without it, a majority of live voters must remain, and
-    /// every partition must keep a leader and its minimum ISR.
+    /// every partition must keep a leader and its minimum ISR. Shards need one other live worker.
     pub async fn without_node(&self, node: NodeId) -> ClusterHealth {
         self.run(Some(node)).await
     }

@@ -5,17 +5,19 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
+use quorate::metadata::Features;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult;
 use quorate::protocol::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsResult,
 };
 use quorate::protocol::messages::{
-    ApiRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
-    DescribeLogDirsResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
-    MetadataRequest, MetadataResponse,
+    ApiRequest, ApiVersionsRequest, DescribeClusterRequest, DescribeConfigsRequest,
+    DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse, MetadataRequest, MetadataResponse,
 };
 use quorate::types::ErrorCode;
 
+use super::super::shards::describe_owners;
 use super::super::{ClientArgs, RemoteError, error_text, reject_retriable_error};
 use super::throttle::{
     BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
@@ -151,6 +153,8 @@ impl Partition {
 impl ClusterLayout {
     pub fn read_cluster(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
         let mut cluster = ClusterLayout::read_replicas(client)?;
+        reject_shards(client, &cluster.topics)?;
+
         let ids: Vec<i32> = cluster.brokers.keys().copied().collect();
         for id in ids {
             let configs = read_broker_configs(client, id)?;
@@ -316,6 +320,29 @@ impl ClusterLayout {
         let replicas = self.partitions.iter().flat_map(|partition| &partition.replicas);
         replicas.copied().filter(|id| !self.brokers.contains_key(id)).collect()
     }
+}
+
+/// Fails if a topic has a single owner. Metadata shows its shards as replicas and their workers as brokers, so a plan
+/// would mix them with the real ones.
+fn reject_shards(client: &ClientArgs, topics: &[String]) -> anyhow::Result<()> {
+    let versions =
+        client.send_with_retries(&ApiVersionsRequest::from_quorate(), |_| ErrorCode::None)?;
+    if !versions.finalized_features.iter().any(|feature| feature.name == Features::TABLES) {
+        return Ok(());
+    }
+
+    let owners = describe_owners(client, &Vec::from_iter(topics))?;
+    for (name, is_single_owner) in topics.iter().zip(owners) {
+        match is_single_owner {
+            Ok(false) => {}
+            Ok(true) => bail!(
+                "{name} is a single-owner topic, and this command balances only clusters without shards; \
+                 `quorate shards move` moves a shard"
+            ),
+            Err(error) => bail!("cannot tell whether the topic {name} has shards: {error}"),
+        }
+    }
+    Ok(())
 }
 
 /// Whether the value of `cordoned.log.dirs` names a directory. It has the spelling of `log.dirs`, which may be relative

@@ -149,8 +149,12 @@ impl NodeReport for ControllerReport {
     fn prometheus_text(&self) -> String {
         let mut metrics = self.metrics.clone();
         if let (Some(controller), Some(image)) = (&mut metrics.controller, self.image()) {
-            let partitions = self.page.partitions.get(&image);
+            let partitions = self.page.partitions.get(&image, controller.overdue_shards.clone());
             controller.under_min_isr_partition_count = Some(partitions.below_min_isr.count);
+
+            let shards = &partitions.shards;
+            controller.failing_shard_count = Some(shards.failing.count + shards.set_aside.count);
+            controller.stuck_shard_count = Some(shards.stuck.count + shards.undeleted.count);
         }
         prometheus_text(&metrics) + &self.certificates.prometheus_text()
     }
@@ -164,6 +168,7 @@ impl NodeReport for ControllerReport {
         let is_view_denied =
             response.is_some_and(|it| it.error_code == ErrorCode::ClusterAuthorizationFailed);
         let image = self.image().unwrap_or_default();
+        let overdue = self.metrics.controller.as_ref().map(|it| it.overdue_shards.clone());
         // The event loop takes this lock too.
         let changes = page.changes.lock().newest_first();
 
@@ -177,7 +182,7 @@ impl NodeReport for ControllerReport {
             leader_view,
             is_view_denied,
             certificates: self.certificates.status(),
-            partitions: &page.partitions.get(&image),
+            partitions: &page.partitions.get(&image, overdue.unwrap_or_default()),
             image: &image,
             changes,
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_kafka_node::health::PartitionHealth;
+use quorate_kafka_node::health::{OverdueShards, PartitionHealth};
 use quorate_metadata::MetadataImage;
 use quorate_runtime::Clock;
 use quorate_types::MonoTime;
@@ -29,7 +29,11 @@ impl PartitionCache {
     }
 
     /// The partitions that need attention in this image, or in a recent one. It blocks during a scan.
-    pub(super) fn get(&self, image: &MetadataImage) -> Arc<PartitionHealth> {
+    pub(super) fn get(
+        &self,
+        image: &MetadataImage,
+        overdue: OverdueShards,
+    ) -> Arc<PartitionHealth> {
         let mut last = self.last.lock();
         let start = self.clock.mono();
         if let Some((health, expiry)) = &*last
@@ -38,7 +42,7 @@ impl PartitionCache {
             return health.clone();
         }
 
-        let health = Arc::new(PartitionHealth::scan(image, self.default_min_isr));
+        let health = Arc::new(PartitionHealth::scan(image, self.default_min_isr, overdue));
         let end = self.clock.mono();
         *last = Some((health.clone(), end + (end.since(start) * REUSE_FACTOR).min(REUSE_MAX)));
         health

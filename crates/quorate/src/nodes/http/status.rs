@@ -19,6 +19,9 @@ use super::leader_view::LeaderView;
 /// The number of brokers that are listed. Those that are not active come first.
 const BROKERS_MAX: usize = 1_000;
 
+/// The number of labels of a worker that are listed.
+const LABELS_MAX: usize = 16;
+
 /// The length of a name in characters. Names of topics fit, but a rack can have 32 KB.
 const NAME_CHARS_MAX: usize = 270;
 
@@ -62,6 +65,7 @@ impl Status<'_> {
                 "belowMinIsr": self.partitions_json(&self.partitions.below_min_isr),
                 "underReplicated": self.partitions_json(&self.partitions.under_replicated),
             },
+            "shards": self.shards_json(),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
     }
@@ -159,15 +163,39 @@ impl Status<'_> {
             (false, true) => "shuttingDown",
             (false, false) => "active",
         };
-        let address = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
+        let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
+        let worker = broker.worker.as_deref();
+        let address = worker.map(|it| it.address.clone()).filter(|address| !address.is_empty());
+        let address = address.or(listener.map(|it| it.to_string()));
+
+        let labels = worker.filter(|it| !it.labels.is_empty()).map(|worker| {
+            let labels = worker.labels.iter().take(LABELS_MAX);
+            Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(" ")
+        });
         let counts = self.image.topics().broker_counts(broker.id);
         json!({
             "id": broker.id.0,
             "state": state,
-            "address": address.and_then(|address| self.name(&address.to_string())),
+            "address": address.and_then(|address| self.name(&address)),
+            "isWorker": worker.is_some(),
+            "labels": labels.and_then(|labels| self.name(&labels)),
             "rack": broker.rack.as_deref().and_then(|rack| self.name(rack)),
             "replicas": counts.replicas,
             "leaders": counts.leaders,
+        })
+    }
+
+    /// The shards that need attention; `null` in a cluster that cannot have any.
+    fn shards_json(&self) -> Option<Value> {
+        let shards = &self.partitions.shards;
+        self.image.features().has_tables().then(|| {
+            json!({
+                "unowned": self.partitions_json(&shards.unowned),
+                "failing": self.partitions_json(&shards.failing),
+                "setAside": self.partitions_json(&shards.set_aside),
+                "stuck": self.partitions_json(&shards.stuck),
+                "undeleted": self.partitions_json(&shards.undeleted),
+            })
         })
     }
 
@@ -181,6 +209,7 @@ impl Status<'_> {
                 "replicas": ids(&partition.replicas),
                 "isr": ids(&partition.isr),
                 "minIsr": partition.min_isr,
+                "shardState": partition.shard_state.as_deref().map(shorten),
             }))
         };
         let examples = Value::from_iter(list.examples.iter().filter_map(example_json));

@@ -6,7 +6,7 @@ const FETCH_TIMEOUT_MS = 12000;
 // A frozen controller accepts connections and never responds. The page says so before its request times out.
 const SILENCE_MAX_MS = 6000;
 // Longer lists are folded.
-const FOLDED_ROWS = { brokers: 12, partitions: 8, changes: 16 };
+const FOLDED_ROWS = { brokers: 12, partitions: 8, shards: 8, changes: 16 };
 
 const BROKER_STATES = {
   active: ["good", "active"],
@@ -17,6 +17,13 @@ const PARTITION_STATES = {
   offline: ["critical", "offline"],
   belowMinIsr: ["critical", "below minimum ISR"],
   underReplicated: ["neutral", "under-replicated"],
+};
+const SHARD_STATES = {
+  unowned: ["critical", "no worker"],
+  failing: ["critical", "does not open"],
+  setAside: ["critical", "set aside"],
+  stuck: ["warning", "stuck"],
+  undeleted: ["warning", "not deleted"],
 };
 
 const unfolded = new Set();
@@ -135,22 +142,27 @@ const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.cl
 function showBrokers({ brokers, hasNames, quorum }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
+  const hasLabels = brokers.listed.some((broker) => broker.labels !== null);
+  const workerCount = brokers.listed.filter((broker) => broker.isWorker).length;
+  const hasOnlyWorkers = workerCount > 0 && workerCount === brokers.listed.length;
   const row = (broker) => element("tr",
-    element("td", element("strong", String(broker.id))),
+    element("td", element("strong", String(broker.id)), broker.isWorker && !hasOnlyWorkers && element("small.quiet", " worker")),
     element("td", state(BROKER_STATES[broker.state])),
     hasNames && clippedCell("address", broker.address),
     hasRacks && clippedCell("rack", broker.rack),
-    shareCell("replicas", broker.replicas, brokers.replicas),
+    hasLabels && clippedCell("rack", broker.labels),
+    !hasOnlyWorkers && shareCell("replicas", broker.replicas, brokers.replicas),
     shareCell("leaders", broker.leaders, brokers.leaders));
   const head = element("tr",
     element("th", "Id"), element("th", "State"),
     hasNames && element("th.wide", "Address"), hasRacks && element("th.wide", "Rack"),
-    element("th", "Replicas"), element("th", "Leaders"));
+    hasLabels && element("th.wide", "Labels"),
+    !hasOnlyWorkers && element("th", "Replicas"), element("th", hasOnlyWorkers ? "Shards" : "Leaders"));
 
   const noBrokers = quorum.isReady ? "No broker has registered." : "This controller knows no broker.";
   const unlisted = brokers.count - brokers.listed.length;
   show("brokers",
-    title("Brokers", `${number(brokers.activeCount)} of ${number(brokers.count)} active`),
+    title(hasOnlyWorkers ? "Workers" : "Brokers", `${number(brokers.activeCount)} of ${number(brokers.count)} active`),
     rows.length > 0 ? element("table", head, rows.map(row)) : element("p.quiet", noBrokers),
     button,
     unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`));
@@ -188,6 +200,24 @@ function showPartitions({ partitions, hasNames }) {
     hasNames && unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`));
 }
 
+// The card is there only while shards need attention.
+function showShards({ shards }) {
+  const kinds = shards === null ? [] : Object.keys(SHARD_STATES);
+  const total = kinds.reduce((sum, kind) => sum + shards[kind].count, 0);
+  const examples = kinds.flatMap((kind) => shards[kind].examples.map((example) => ({ kind, ...example })));
+  const [rows, button] = fold("shards", examples);
+  const row = ({ kind, topic, index, shardState }) => element("tr",
+    element("td.name", `${topic}-${index}`), element("td", state(SHARD_STATES[kind])), element("td.name", shardState));
+  const head = element("tr", element("th", "Shard"), element("th", "State"), element("th", "Details"));
+
+  byId("shards").hidden = examples.length === 0;
+  show("shards",
+    title("Shards", `${number(total)} with a problem`),
+    element("table", head, rows.map(row)),
+    button,
+    total > examples.length && element("p.note", `${number(total - examples.length)} more are not listed.`));
+}
+
 function showChanges({ changes, time }) {
   const [rows, button] = fold("changes", changes);
   const items = rows.flatMap((change, index) => [
@@ -203,6 +233,7 @@ function showChanges({ changes, time }) {
 function showLists(status) {
   showBrokers(status);
   showPartitions(status);
+  showShards(status);
   showChanges(status);
 }
 

@@ -1,0 +1,306 @@
+//! The plain binary as the controller of workers that run on the library, and the commands for their shards.
+
+use std::fs;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner, Worker, WorkerSpec};
+use quorate::types::{Endpoint, NodeId, WallTime};
+use quorate::{BrokerSpec, FormatOptions};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tokio::sync::RwLock;
+
+use crate::metrics::{metric_value, request};
+use crate::process::{Process, free_port, run_quorate, wait_until};
+use crate::process_cluster::{CLUSTER_ID, controller_properties};
+
+/// The code of all workers.
+#[derive(Clone, Default)]
+struct Store {
+    is_broken: Arc<AtomicBool>,
+    /// `prepare` and `open` wait while a test holds this.
+    gate: Arc<RwLock<()>>,
+}
+
+impl ShardOwner for Store {
+    type Shard = ();
+
+    async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
+        drop(self.gate.read().await);
+        Ok(())
+    }
+
+    async fn open(&self, _: &ShardInfo, _: Grant) -> Result<(), ShardError> {
+        drop(self.gate.read().await);
+        if self.is_broken.load(Ordering::Relaxed) {
+            return Err("no bucket\u{1b}[2J".into());
+        }
+        Ok(())
+    }
+
+    async fn close(&self, (): (), _: CloseReason) -> Result<(), ShardError> {
+        Ok(())
+    }
+}
+
+struct Cluster {
+    controller: Process,
+    runtime: Runtime,
+    directory: TempDir,
+    address: String,
+    http_port: u16,
+    store: Store,
+}
+
+impl Cluster {
+    fn start() -> Cluster {
+        let (directory, port, http_port) = (TempDir::new().unwrap(), free_port(), free_port());
+        let address = format!("localhost:{port}");
+        let properties = format!(
+            "{}controller.quorum.bootstrap.servers={address}\nquorate.shards.enable=true\nmin.insync.replicas=2\n\
+             broker.session.timeout.ms=3000\nbroker.heartbeat.interval.ms=500\n\
+             quorate.metrics.listener=localhost:{http_port}\n",
+            controller_properties(1, port)
+        );
+        fs::write(directory.path().join("c.properties"), properties).unwrap();
+        let format = ["format", "-c", "c.properties", "--cluster-id", CLUSTER_ID, "--standalone"];
+        assert!(run_quorate(directory.path(), &format).status.success());
+
+        let controller = Process::start(directory.path(), "c.properties", &[]);
+        let (runtime, store) = (Runtime::new().unwrap(), Store::default());
+        Cluster { controller, runtime, directory, address, http_port, store }
+    }
+
+    fn spec(&self, id: i32) -> WorkerSpec {
+        let spec = WorkerSpec::new(&self.address).unwrap().with_id(NodeId(id));
+        spec.with_address(format!("host-{id}:7000")).with_label("zone", "a")
+    }
+
+    fn start_worker(&self, id: i32) -> Worker<Store> {
+        self.runtime.block_on(self.spec(id).start(self.store.clone())).unwrap()
+    }
+
+    /// The exit code, and the standard output followed by the errors.
+    fn run_locally(&self, command: &str) -> (i32, String) {
+        let output = run_quorate(self.directory.path(), &Vec::from_iter(command.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code().unwrap(), text)
+    }
+
+    fn run(&self, command: &str) -> (i32, String) {
+        self.run_locally(&format!("{command} --bootstrap-controller {}", self.address))
+    }
+
+    fn json(&self, command: &str) -> Value {
+        let (_, text) = self.run(&format!("{command} --json"));
+        serde_json::from_str(&text).expect(&text)
+    }
+
+    /// Repeats a command until its output has the text, and returns that output.
+    #[track_caller]
+    fn wait_for(&self, command: &str, text: &str) -> String {
+        let mut output = String::new();
+        let has_text = wait_until(|| {
+            output = self.run(command).1;
+            output.contains(text)
+        });
+        assert!(has_text, "{output}");
+        output
+    }
+
+    #[track_caller]
+    fn wait_for_shard(&self, phase: &str, owner: i32) -> Value {
+        let mut shard = Value::Null;
+        let fits = wait_until(|| {
+            shard = self.json("topics describe users")[0]["shards"][0].clone();
+            shard["phase"] == phase && shard["owner"] == owner
+        });
+        assert!(fits, "{shard}");
+        shard
+    }
+
+    fn status_page(&self) -> Value {
+        let response = request(self.http_port, "GET", "/status.json");
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    fn metric(&self, name: &str) -> Option<f64> {
+        metric_value(&request(self.http_port, "GET", "/metrics"), name)
+    }
+}
+
+#[test]
+fn a_shard_is_created_listed_and_moved_without_a_problem() {
+    let cluster = Cluster::start();
+    let _first = cluster.start_worker(4);
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    let shard = cluster.wait_for_shard("open", 4);
+    assert_eq!(shard["address"], "host-4:7000");
+    assert_eq!(cluster.run("topics list"), (0, "users\n".to_owned()));
+    assert_eq!(cluster.run("topics describe other").0, 1);
+
+    // The last worker must not stop.
+    let (code, text) = cluster.run("health --without 4");
+    assert!(code == 1 && text.contains("1 shard would have no worker"), "{text}");
+    let (code, text) = cluster.run("shards move users 0 --to 5");
+    assert!(code == 1 && text.contains("5 is not an active worker"), "{text}");
+
+    let _second = cluster.start_worker(5);
+    let (code, text) = cluster.run("health --without 4");
+    assert!(code == 0 && !text.contains("replicas"), "{text}");
+    let (_, text) = cluster.run("brokers list");
+    assert!(text.contains("\n4   worker  active  1      host-4:7000  zone=a\n"), "{text}");
+    assert_eq!(cluster.json("brokers list")[1]["labels"], json!({"zone": "a"}));
+
+    let gate = cluster.store.gate.blocking_write();
+    assert_eq!(cluster.json("shards move users 0 --to 5")["outcome"], "moves to worker 5");
+    assert_eq!(cluster.wait_for_shard("preparing", 4)["target"], 5);
+    assert_eq!(cluster.json("health")["problems"], json!([]));
+
+    let page = cluster.status_page();
+    assert_eq!(page["problems"], json!([]));
+    assert_eq!(page["partitions"]["underReplicated"]["count"], 0);
+    let worker = &page["brokers"]["listed"][1];
+    assert_eq!((&worker["address"], &worker["labels"]), (&json!("host-5:7000"), &json!("zone=a")));
+
+    drop(gate);
+    let moved = cluster.wait_for_shard("open", 5);
+    assert!(moved["epoch"].as_i64() > shard["epoch"].as_i64());
+    assert!(cluster.run("topics describe").1.contains("open   5      host-5:7000"));
+    assert_eq!(
+        cluster.metric("kafka_controller_controllerstats_uncleanleaderelections_total"),
+        Some(0.0)
+    );
+}
+
+#[test]
+fn a_shard_that_cannot_open_is_shown_with_its_escaped_reason() {
+    let cluster = Cluster::start();
+    let worker = cluster.start_worker(4);
+    cluster.store.is_broken.store(true, Ordering::Relaxed);
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+
+    let reason = "failed on worker 4: ";
+    for command in ["health", "health --json", "topics describe", "table quorate:shard-failures"] {
+        let text = cluster.wait_for(command, reason);
+        assert!(text.contains("no bucket") && !text.contains('\u{1b}'), "{text}");
+    }
+    assert_eq!(cluster.json("health")["problems"][0]["kind"], "failingShards");
+    assert!(wait_until(|| cluster.metric("quorate_shards_failing") == Some(1.0)));
+    let page = cluster.status_page();
+    let state = page["shards"]["failing"]["examples"][0]["shardState"].as_str().unwrap();
+    assert!(state.contains(reason) && !state.contains('\u{1b}'), "{state}");
+
+    cluster.store.is_broken.store(false, Ordering::Relaxed);
+    cluster.wait_for("health", "No problem");
+    cluster.runtime.block_on(worker.leave()).unwrap();
+    cluster.wait_for("health", "1 problem:\n- 1 shard has no owner, because no worker is active");
+}
+
+#[test]
+fn a_shard_that_is_set_aside_opens_after_a_retry() {
+    let cluster = Cluster::start();
+    let gate = cluster.store.gate.blocking_write();
+    let first = cluster.start_worker(4);
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+
+    // Dropping a worker is a crash.
+    cluster.wait_for_shard("opening", 4);
+    drop(first);
+    let second = cluster.start_worker(5);
+    cluster.wait_for_shard("opening", 5);
+    drop(second);
+    drop(gate);
+
+    let _third = cluster.start_worker(6);
+    let text = cluster.wait_for("health", "1 shard is set aside");
+    assert!(
+        text.contains("quorate shards retry") && text.contains("brokers unregister 4"),
+        "{text}"
+    );
+    assert_eq!(
+        cluster.run("shards retry users 0"),
+        (0, "users-0 is given to a worker\n".to_owned())
+    );
+    cluster.wait_for_shard("open", 6);
+    assert_eq!(cluster.json("shards retry users 0")["outcome"], "needs no retry");
+}
+
+#[test]
+fn an_open_that_hangs_is_reported_as_stuck() {
+    let cluster = Cluster::start();
+    let _worker = cluster.start_worker(4);
+    let _gate = cluster.store.gate.blocking_write();
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+
+    #[allow(clippy::disallowed_methods, reason = "the limit is one of real time")]
+    std::thread::sleep(std::time::Duration::from_secs(15));
+    cluster.wait_for("health", "users-0: opening on worker 4 for ");
+    assert!(wait_until(|| cluster.metric("quorate_shards_stuck") == Some(1.0)));
+}
+
+#[test]
+fn the_commands_for_replicas_and_for_shards_refuse_each_others_topics() {
+    let cluster = Cluster::start();
+    let directory = cluster.directory.path().join("broker");
+    FormatOptions::new(directory.clone(), CLUSTER_ID, NodeId(7)).format(WallTime(0)).unwrap();
+    let controllers = vec![cluster.address.parse().unwrap()];
+    let spec = BrokerSpec::formatted(NodeId(7), CLUSTER_ID, directory, controllers);
+    let _broker = cluster.runtime.block_on(spec.start_dataless()).unwrap();
+    cluster.wait_for("topics create orders -p 1 -r 1", "orders created");
+    assert_eq!(cluster.json("topics describe orders")[0]["partitions"][0]["replicas"], json!([7]));
+    for command in ["shards retry orders 0", "shards move orders 0 --to 7"] {
+        let (code, text) = cluster.run(command);
+        assert!(code == 1 && text.contains("not a shard of a single-owner topic"), "{text}");
+    }
+
+    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap();
+    let endpoint = Endpoint { name: "PLAINTEXT".into(), host: "127.0.0.1".into(), port: 0 };
+    let spec = cluster.spec(4).with_broker(|broker| broker.with_listener(endpoint, socket));
+    let worker = cluster.runtime.block_on(spec.start(())).unwrap();
+    let broker = worker.broker().clone();
+    cluster.runtime.spawn(async move {
+        while let Some(mut connection) = broker.accept().await {
+            tokio::spawn(async move { connection.next_request().await.is_some() });
+        }
+    });
+
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    cluster.wait_for_shard("open", 4);
+    let (code, text) = cluster.run_locally(&format!("rebalance --bootstrap-server {address}"));
+    assert!(code == 1 && text.contains("users is a single-owner topic"), "{text}");
+}
+
+#[test]
+fn the_binary_backs_up_and_recovers_a_cluster_with_shards() {
+    let mut cluster = Cluster::start();
+    let worker = cluster.start_worker(4);
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    cluster.wait_for_shard("open", 4);
+    assert_eq!(cluster.run("backup -o backup").0, 0);
+    drop(worker);
+    assert!(cluster.controller.terminate().success());
+
+    let (_, text) = cluster.run_locally("snapshot show data-1");
+    assert!(text.contains("worker host-4:7000") && text.contains("one owner"), "{text}");
+    for command in [
+        "dump data-1/__cluster_metadata-0/00000000000000000000.log",
+        "info --config c.properties",
+        "recover --rehearse --from backup",
+    ] {
+        let (code, text) = cluster.run_locally(command);
+        assert_eq!(code, 0, "{command}: {text}");
+    }
+
+    fs::remove_dir_all(cluster.directory.path().join("data-1")).unwrap();
+    let (code, text) = cluster.run_locally("recover --config c.properties --from backup --execute");
+    assert!(code == 0 && text.contains("1. quorate start c.properties"), "{text}");
+
+    cluster.controller = Process::start(cluster.directory.path(), "c.properties", &[]);
+    let _worker = cluster.start_worker(5);
+    cluster.wait_for_shard("open", 5);
+}
