@@ -35,3 +35,4 @@ mod validation;
 pub use partition::{AppendedBatch, PartitionReplica};
 pub use replicas::Replicas;
 pub use server::start;
+pub use validation::{TopicConfig, validate_batch};
