@@ -11,6 +11,7 @@ use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, RecoveredState};
 use quorate_types::{NodeId, Rng};
 
+use crate::machine::ClockRate;
 use crate::reference_log::ReferenceBatch;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
@@ -46,6 +47,12 @@ pub trait SimulatedCluster: Sized {
     fn log_config(&self, id: NodeId) -> LogConfig {
         let _ = id;
         LogConfig::default()
+    }
+
+    /// The speed of a machine's monotonic clock.
+    fn clock_rate(&self, id: NodeId) -> ClockRate {
+        let _ = id;
+        ClockRate::EXACT
     }
 
     /// How long a follower waits for a response of the leader before it starts an election.

@@ -107,6 +107,15 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.note(None, || format!("wall clocks jump by {by_ms} ms"));
     }
 
+    /// Freezes a process, like SIGSTOP. Its clock goes on, and its kernel accepts connections and frames.
+    pub fn pause(&mut self, id: NodeId, time: Duration) {
+        let Some(machine) = self.machines.get_mut(&id) else {
+            return;
+        };
+        machine.busy_until = machine.busy_until.max(self.now + time);
+        self.note(Some(id), || format!("is paused for {time:?}"));
+    }
+
     /// Requests a process to stop.
     pub fn shut_down(&mut self, id: NodeId) -> CheckResult {
         let pid = self.machines[&id].pid;

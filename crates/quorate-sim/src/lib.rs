@@ -8,6 +8,7 @@
 //! |---|---|
 //! | a manager or a storage in a cluster that the test controls step by step | `kafka::test_cluster` |
 //! | a broker's replication, or a manager, with random faults | `kafka::data` |
+//! | a `ShardOwner` and its request path, with random faults | `kafka::shards`, with the feature `shards` |
 //! | quorate's own controllers and brokers with random faults | `kafka::run`, or the binary `quorate-sim` |
 //! | a service | the feature `simulation` of `quorate-service` |
 //!

@@ -44,6 +44,26 @@ pub enum PowerState {
     Off,
 }
 
+/// The speed of a monotonic clock, in thousandths of the speed of the virtual time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockRate(pub u64);
+
+impl ClockRate {
+    /// That of a clock that shows the virtual time.
+    pub const EXACT: ClockRate = ClockRate(1000);
+
+    /// What the clock shows at a virtual time.
+    pub fn to_local(self, time: MonoTime) -> MonoTime {
+        MonoTime(time.0.saturating_mul(self.0) / ClockRate::EXACT.0)
+    }
+
+    /// The first virtual time at which the clock shows at least `local`.
+    pub fn to_virtual(self, local: MonoTime) -> MonoTime {
+        let time = (u128::from(local.0) * u128::from(ClockRate::EXACT.0)).div_ceil(self.0.into());
+        MonoTime(time.try_into().unwrap_or(u64::MAX))
+    }
+}
+
 /// A machine.
 pub struct Machine<P> {
     /// Its id, which is also that of its node.
@@ -72,6 +92,8 @@ pub struct Machine<P> {
     pub write_failed: bool,
     /// How far its wall clock is ahead of the others, in milliseconds.
     pub clock_offset_ms: i64,
+    /// The speed of the monotonic clock that its process sees. All times in this struct are virtual.
+    pub clock_rate: ClockRate,
     /// Its disk.
     pub disk: SimDisk,
 }
@@ -111,6 +133,7 @@ impl<P: Process> Machine<P> {
             iterations_without_progress: 0,
             write_failed: false,
             clock_offset_ms: 0,
+            clock_rate: ClockRate::EXACT,
             disk: SimDisk::default(),
         }
     }
@@ -163,6 +186,11 @@ impl<P: Process> Machine<P> {
         Ok(Some((worker, StateOnDisk { recovered, batches })))
     }
 
+    /// The time that its process sees.
+    pub fn local_time(&self, now: Now) -> Now {
+        Now { mono: self.clock_rate.to_local(now.mono), ..now }
+    }
+
     /// Drives the process at that time, unless it is driven earlier.
     pub fn wake_by(&mut self, at: MonoTime) {
         self.wake_at = Some(self.wake_at.map_or(at, |planned| planned.min(at)));
@@ -178,6 +206,7 @@ impl<P: Process> Machine<P> {
 
     /// Passes queued inputs to the process, as many as the runtime handles before it drives a node.
     pub fn handle_pending_inputs(&mut self, now: Now, costs: CpuCosts) {
+        let now = self.local_time(now);
         let Some(process) = &mut self.process else {
             return;
         };
@@ -193,11 +222,12 @@ impl<P: Process> Machine<P> {
 
     /// Drives the process; returns how long it is busy.
     pub fn drive(&mut self, now: Now, costs: CpuCosts) -> Duration {
+        let local_now = self.local_time(now);
         let Some(process) = &mut self.process else {
             return Duration::ZERO;
         };
         let before = process.handled_record_count();
-        process.drive(now);
+        process.drive(local_now);
 
         // The count follows the offsets, and a recovery skips offsets that have no records.
         let count = process.handled_record_count() - before;

@@ -129,7 +129,7 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.start(id)
     }
 
-    /// The time on the clocks of a machine.
+    /// The virtual time, and the wall clock of a machine.
     pub fn clock(&self, id: NodeId) -> Now {
         let offset = self.machines.get(&id).map_or(0, |machine| machine.clock_offset_ms);
         let since_start = i64::try_from(self.now.0 / 1000).unwrap_or(i64::MAX);
@@ -221,6 +221,8 @@ impl<C: SimulatedCluster> Simulation<C> {
             InvariantViolation::new("nodes restart after any crash", format!("{id}: {error}"))
         };
         machine.boot();
+        machine.clock_rate = self.cluster.clock_rate(id);
+        let now = machine.local_time(now);
         let opened =
             machine.open_log(self.cluster.log_config(id)).map_err(|error| failed(error.into()))?;
         let disk = opened.as_ref().map(|(_, found)| (machine.disk.vfs(), &found.recovered));
@@ -317,7 +319,10 @@ impl<C: SimulatedCluster> Simulation<C> {
                 }
                 NetworkEvent::Frame(frame) => {
                     if let Some(from) = self.net.machine(connection, side.other()) {
-                        self.invariants.on_frame_received(machine, from, self.now);
+                        // A process that is busy or paused reads the frame when it continues.
+                        let busy_until = self.machines.get(&machine).map(|it| it.busy_until);
+                        let read_at = self.now.max(busy_until.unwrap_or_default());
+                        self.invariants.on_frame_received(machine, from, read_at);
                         if !self.machines.contains_key(&machine) {
                             self.cluster.on_frame_to_cluster(from, conn, frame.clone());
                         }
@@ -458,7 +463,8 @@ impl<C: SimulatedCluster> Simulation<C> {
 
         let process = machine.process.as_ref();
         let deadline = if machine.pending_inputs.is_empty() {
-            process.and_then(|process| process.deadline())
+            let local = process.and_then(|process| process.deadline());
+            local.map(|deadline| machine.clock_rate.to_virtual(deadline))
         } else {
             Some(machine.busy_until)
         };

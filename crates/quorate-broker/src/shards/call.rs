@@ -16,6 +16,13 @@ pub struct ShardCall {
     pub(super) cancellation: Cancellation,
 }
 
+impl ShardCall {
+    /// The shard that it is for.
+    pub fn shard(&self) -> &ShardInfo {
+        &self.shard
+    }
+}
+
 /// The end of a call. Pass it to [`Broker::on_shard_call_done`](crate::Broker::on_shard_call_done).
 #[derive(Debug)]
 pub struct ShardCallResult {

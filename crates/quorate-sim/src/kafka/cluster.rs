@@ -12,9 +12,10 @@ use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::BootstrapError;
 use quorate_metadata::MetadataVersion;
-use quorate_node::io::{Address, Now};
+use quorate_node::io::{AcceptedPeer, Address, ConnId, NodeInput, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
+use quorate_protocol::messages::{ApiRequest, Request, RequestHeader};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState, format};
 use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
@@ -27,7 +28,7 @@ use super::process::KafkaProcess;
 use super::spec::{ClusterSpec, PORT};
 use crate::cluster::SimulatedCluster;
 use crate::history::RunHistory;
-use crate::machine::{DIRECTORY, MachineRole, host_name};
+use crate::machine::{ClockRate, DIRECTORY, MachineRole, host_name};
 use crate::reference_log::ReferenceBatch;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
@@ -45,6 +46,8 @@ pub struct KafkaCluster {
     pub incarnations: BTreeMap<NodeId, IncarnationId>,
     /// The operator errors.
     pub operator_errors: OperatorErrors,
+    /// The number of requests that were passed to controllers directly.
+    direct_requests: u64,
 }
 
 /// Statistics of the requests in a run.
@@ -74,6 +77,7 @@ impl Simulation<KafkaCluster> {
             requests: RequestCounts::default(),
             incarnations: BTreeMap::new(),
             operator_errors: OperatorErrors::default(),
+            direct_requests: 0,
         };
         Simulation::new(cluster, timing, rng.fork(), history)
     }
@@ -93,6 +97,27 @@ impl Simulation<KafkaCluster> {
             self.add_replica(MachineRole::Observer, &directory)?;
         }
         spec.clients.iter().try_for_each(|id| self.add_client(*id))
+    }
+
+    /// Sends a request to the active controller, if there is one. Nobody reads the response.
+    pub(super) fn send_to_controller(&mut self, request: impl Into<Request>) -> CheckResult {
+        let Some(id) = self.active_controller() else {
+            return Ok(());
+        };
+        let request = request.into();
+        let header = RequestHeader {
+            api_key: request.key().code(),
+            api_version: request.key().versions().map_or(0, |versions| versions.max),
+            ..Default::default()
+        };
+        let frame = request.to_frame(&header).expect("the newest version has all fields");
+
+        // The network numbers its connections from zero.
+        self.cluster.direct_requests += 1;
+        let conn = ConnId::Accepted(u64::MAX - self.cluster.direct_requests);
+        let (pid, peer) = (self.machines[&id].pid, AcceptedPeer::with_address(vec![0; 4]));
+        self.send_input(id, pid, NodeInput::Accepted { conn, peer })?;
+        self.send_input(id, pid, NodeInput::Frame { conn, frame })
     }
 
     /// Formats the empty disk of a machine.
@@ -157,6 +182,10 @@ impl SimulatedCluster for KafkaCluster {
         let mut config = LogConfig::default();
         config.segment_bytes = self.spec.segment_bytes;
         config
+    }
+
+    fn clock_rate(&self, id: NodeId) -> ClockRate {
+        self.spec.clock_rates.get(&id).copied().unwrap_or(ClockRate::EXACT)
     }
 
     fn fetch_timeout(&self) -> Duration {
@@ -254,7 +283,9 @@ fn controller_config(
     rng: &mut Rng,
 ) -> Result<ControllerNodeConfig, BootstrapError> {
     let mut settings = node_configs::controller_config(&quorum, vfs)?;
-    settings.broker_session_timeout = spec.session_timeout;
+    let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
+    settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
+    settings.shards_enable = spec.has_shards;
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
     settings.plugins = spec.plugins.clone();
 
@@ -301,7 +332,7 @@ fn new_client(id: NodeId, spec: &ClusterSpec, rng: Rng) -> Client {
     Client::new(id, cluster, spec.client_pause, spec.client_timeout, rng)
 }
 
-fn bootstrap_addresses(nodes: &[(NodeId, DirectoryId)]) -> Vec<Address> {
+pub(super) fn bootstrap_addresses(nodes: &[(NodeId, DirectoryId)]) -> Vec<Address> {
     nodes.iter().map(|(id, _)| node_address(*id)).collect()
 }
 

@@ -3,6 +3,7 @@
 //! [`run()`] chooses a cluster and its faults from a seed, and runs them.
 //! In a [`test_cluster`] a test chooses both.
 //! In [`data`] the brokers also replicate records, with your code.
+//! In `shards`, which needs the feature of that name, workers run your `ShardOwner`.
 
 mod client;
 mod cluster;
@@ -16,6 +17,8 @@ mod process;
 mod recovered_disk;
 mod report;
 mod run;
+#[cfg(feature = "shards")]
+pub mod shards;
 #[doc(hidden)]
 pub mod spec;
 pub mod test_cluster;

@@ -1,4 +1,4 @@
-//! The kinds of processes: controller, broker and client.
+//! The kinds of processes: controller, broker, client and worker.
 
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::controller::ControllerNode;
@@ -10,6 +10,8 @@ use quorate_node::quorum::Quorum;
 use quorate_types::MonoTime;
 
 use super::client::{Client, ClientEvent};
+#[cfg(feature = "shards")]
+use super::shards::WorkerProcess;
 use crate::cluster::Process;
 
 /// A running process.
@@ -20,6 +22,9 @@ pub enum KafkaProcess {
     Broker(Box<BrokerNode>),
     /// A client that changes topics.
     Client(Box<Client>),
+    /// A worker with the code of a user. Its log is in its memory.
+    #[cfg(feature = "shards")]
+    Worker(Box<WorkerProcess>),
 }
 
 impl KafkaProcess {
@@ -32,7 +37,7 @@ impl KafkaProcess {
     pub fn take_client_events(&mut self) -> Vec<ClientEvent> {
         match self {
             KafkaProcess::Client(client) => client.take_events(),
-            KafkaProcess::Controller(_) | KafkaProcess::Broker(_) => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
@@ -41,6 +46,8 @@ impl KafkaProcess {
             KafkaProcess::Controller(node) => &mut **node,
             KafkaProcess::Broker(node) => &mut **node,
             KafkaProcess::Client(node) => &mut **node,
+            #[cfg(feature = "shards")]
+            KafkaProcess::Worker(node) => &mut **node,
         }
     }
 }
@@ -51,6 +58,8 @@ impl Process for KafkaProcess {
             KafkaProcess::Controller(node) => Some(node.quorum()),
             KafkaProcess::Broker(node) => Some(node.quorum()),
             KafkaProcess::Client(_) => None,
+            #[cfg(feature = "shards")]
+            KafkaProcess::Worker(_) => None,
         }
     }
 
@@ -62,6 +71,8 @@ impl Process for KafkaProcess {
                 committed.map_or(0, |end| end.0 * 2)
             }
             KafkaProcess::Client(_) => 0,
+            #[cfg(feature = "shards")]
+            KafkaProcess::Worker(_) => 0,
         }
     }
 }
@@ -91,6 +102,8 @@ impl Node for KafkaProcess {
             KafkaProcess::Controller(node) => node.deadline(),
             KafkaProcess::Broker(node) => node.deadline(),
             KafkaProcess::Client(node) => node.deadline(),
+            #[cfg(feature = "shards")]
+            KafkaProcess::Worker(node) => node.deadline(),
         }
     }
 
@@ -99,6 +112,8 @@ impl Node for KafkaProcess {
             KafkaProcess::Controller(node) => node.metrics(now, event_loop),
             KafkaProcess::Broker(node) => node.metrics(now, event_loop),
             KafkaProcess::Client(_) => None,
+            #[cfg(feature = "shards")]
+            KafkaProcess::Worker(_) => None,
         }
     }
 }

@@ -11,8 +11,11 @@ use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogSource, MetaProperties};
 use quorate_types::{DirectoryId, Endpoint, NodeId, VersionRange, Voter, VoterSet, WallTime};
 
+use super::KafkaCluster;
+use super::spec::ClusterSpec;
 use crate::machine::DIRECTORY;
-use crate::violation::InvariantViolation;
+use crate::simulation::Simulation;
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// A surviving copy of the metadata log.
 #[derive(Debug, Clone)]
@@ -48,6 +51,34 @@ impl RecoveredDisk {
         write_disk(sources, voter, now).map_err(|error| {
             InvariantViolation::new("surviving disks can be recovered", error.to_string())
         })
+    }
+}
+
+impl Simulation<KafkaCluster> {
+    /// Gives the first controller the recovered log, and the others empty directories.
+    pub(super) fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
+        let controllers = Vec::from_iter(self.cluster.spec.controllers.iter().map(|(id, _)| *id));
+        let (id, directory) = (controllers[0], DirectoryId(self.rng.uuid()));
+        let voter = NewVoter { id, directory, endpoint: ClusterSpec::controller_endpoint(id) };
+        let RecoveredDisk { files, plan, image } =
+            RecoveredDisk::write(&sources, voter, self.clock(id).wall)?;
+        self.note(Some(id), || format!("is recovered: {:?}", plan.point));
+
+        self.cluster.spec.dynamic = true;
+        self.replace_disk(id, files);
+        for other in &controllers[1..] {
+            self.replace_disk(*other, MemVfs::new());
+            let directory = DirectoryId(self.rng.uuid());
+            self.format_disk(*other, directory, None)?;
+        }
+
+        self.invariants.on_recovery(plan.point.start);
+        self.cluster.invariants.on_recovery(plan.point.start, image);
+        for id in controllers {
+            self.invariants.add_controller(id);
+            self.start(id)?;
+        }
+        Ok(())
     }
 }
 

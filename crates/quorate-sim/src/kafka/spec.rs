@@ -11,7 +11,7 @@ use quorate_storage::Retention;
 use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet};
 
 use crate::cpu_costs::CpuCosts;
-use crate::machine::host_name;
+use crate::machine::{ClockRate, host_name};
 use crate::simulation::Timing;
 
 /// The name of the controllers' listener.
@@ -62,6 +62,12 @@ pub struct ClusterSpec {
     pub retry_backoff: Duration,
     /// `broker.session.timeout.ms`
     pub session_timeout: Duration,
+    /// The controllers that have another `broker.session.timeout.ms`.
+    pub other_session_timeouts: BTreeMap<NodeId, Duration>,
+    /// The machines whose clocks drift.
+    pub clock_rates: BTreeMap<NodeId, ClockRate>,
+    /// Whether the controllers allow workers also without a manager.
+    pub has_shards: bool,
     /// `broker.heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
     /// `metadata.log.segment.bytes`. It is small, so that the log has many segments.
@@ -121,6 +127,9 @@ impl ClusterSpec {
             fetch_timeout: ms(300) * slower,
             retry_backoff: ms([40, 150, 150, 150][rng.index(4)]) * slower,
             session_timeout: ms(450) * slower,
+            other_session_timeouts: BTreeMap::new(),
+            clock_rates: BTreeMap::new(),
+            has_shards: false,
             heartbeat_interval: ms(150) * slower,
             segment_bytes: [600, 4_000, 1 << 30][rng.index(3)],
             batch_cache_bytes: [0, 1_500, 1 << 22][rng.index(3)],

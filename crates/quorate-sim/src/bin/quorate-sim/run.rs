@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use parking_lot::Mutex;
 use quorate_sim::interruption::{Interruption, InterruptionKind};
-use quorate_sim::kafka::{RunOptions, RunReport, run as run_seed};
+use quorate_sim::kafka::shards::{self, Counters, ShardRunOptions};
+use quorate_sim::kafka::{RunOptions, run as run_seed};
 use serde::Serialize;
 
 /// The number of histories between two lines of progress.
@@ -35,6 +36,9 @@ pub struct RunArgs {
     /// swapped addresses. Voters are removed at any time.
     #[arg(long)]
     operator_errors: bool,
+    /// Run workers with shards instead of brokers. Every fourth seed ends with a disaster recovery.
+    #[arg(long, conflicts_with_all = ["brokers", "operator_errors", "interrupt_every_event", "interrupt"])]
+    shards: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -51,6 +55,14 @@ pub struct RunArgs {
     /// Print the trace of each seed.
     #[arg(long)]
     trace: bool,
+}
+
+/// The result of one seed.
+struct Outcome {
+    has_violation: bool,
+    events: u64,
+    /// The trace, and the report in the requested format.
+    lines: Vec<String>,
 }
 
 /// The sums over all seeds.
@@ -93,15 +105,16 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             let Some((seed, options)) = next else {
                 break;
             };
-            let report = run_seed(seed, options);
+            let run = if args.shards { run_workers } else { run_brokers };
+            let outcome = run(seed, options, args.json);
 
             // Locked while a report is printed, so that its lines stay together.
             let mut totals = totals.lock();
             totals.histories += 1;
-            totals.violations += u64::from(report.violation.is_some());
-            totals.events += report.counts.events;
-            if !only_failures || report.violation.is_some() {
-                print_report(&report, options, args.json);
+            totals.violations += u64::from(outcome.has_violation);
+            totals.events += outcome.events;
+            if !only_failures || outcome.has_violation {
+                outcome.lines.iter().for_each(|line| println!("{line}"));
             }
 
             let SeedTotals { histories, violations, .. } = *totals;
@@ -142,17 +155,34 @@ fn interrupted_runs(
     })
 }
 
-fn print_report(report: &RunReport, options: RunOptions, as_json: bool) {
-    for line in &report.lines {
-        println!("{line}");
+fn run_brokers(seed: u64, options: RunOptions, as_json: bool) -> Outcome {
+    let mut report = run_seed(seed, options);
+    let has_violation = report.violation.is_some();
+
+    let mut lines = std::mem::take(&mut report.lines);
+    lines.push(if as_json { report.json(options) } else { report.to_string() });
+    if has_violation && !options.trace && !as_json {
+        lines.push(format!("  replay: {}", report.replay_command(options)));
     }
-    if as_json {
-        return println!("{}", report.json(options));
+    Outcome { has_violation, events: report.counts.events, lines }
+}
+
+fn run_workers(seed: u64, RunOptions { steps, trace, .. }: RunOptions, as_json: bool) -> Outcome {
+    let mut options = ShardRunOptions::default();
+    (options.steps, options.trace) = (steps, trace);
+    options.reuses_topic_names = true;
+    options.has_disaster = seed.is_multiple_of(4);
+
+    let mut report = shards::run(seed, options, Counters::default());
+    let has_violation = report.violation.is_some();
+
+    let mut lines = std::mem::take(&mut report.lines);
+    lines.push(if as_json { report.json() } else { report.to_string() });
+    if has_violation && !trace && !as_json {
+        let command = "cargo run -p quorate-sim -F cli -- run --shards";
+        lines.push(format!("  replay: {command} --seed {seed} --steps {steps} --trace"));
     }
-    println!("{report}");
-    if report.violation.is_some() && !options.trace {
-        println!("  replay: {}", report.replay_command(options));
-    }
+    Outcome { has_violation, events: report.counts.events, lines }
 }
 
 /// The CPU time of this process in user mode. Only Linux has this file.

@@ -6,15 +6,14 @@
 use std::time::Duration;
 
 use quorate_storage::vfs::MemVfs;
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::NodeId;
 
 use super::Replication;
 use super::brokers::broker_node;
 use super::run::create_topic_request;
 use super::simulation::DataSimulation;
 use crate::cluster::Process;
-use crate::kafka::recovered_disk::{NewVoter, RecoveredDisk, SourceDisk};
-use crate::kafka::spec::ClusterSpec;
+use crate::kafka::recovered_disk::SourceDisk;
 use crate::machine::{Machine, MachineRole};
 use crate::violation::{CheckResult, InvariantViolation};
 
@@ -64,11 +63,11 @@ impl<R: Replication> DataSimulation<R> {
             Disaster::Majority => {
                 let survivor = controllers[self.nodes.rng.index(controllers.len())];
                 self.lose_controllers()?;
-                self.recover(self.disks_of(&[&brokers[..], &[survivor]].concat()))?;
+                self.nodes.recover(self.disks_of(&[&brokers[..], &[survivor]].concat()))?;
             }
             Disaster::AllControllers => {
                 self.lose_controllers()?;
-                self.recover(self.disks_of(&brokers))?;
+                self.nodes.recover(self.disks_of(&brokers))?;
             }
             Disaster::MissedBroker => self.recover_twice(&brokers)?,
             Disaster::NewAddresses => self.move_controllers(&brokers)?,
@@ -95,7 +94,7 @@ impl<R: Replication> DataSimulation<R> {
         for controller in self.controllers() {
             others.iter().for_each(|broker| self.nodes.net.block(controller, *broker));
         }
-        self.send_to_controller(create_topic_request("missed", 1))?;
+        self.nodes.send_to_controller(create_topic_request("missed", 1))?;
         for _ in 0..100 {
             if self.has_topic(newest, "missed") {
                 break;
@@ -109,13 +108,13 @@ impl<R: Replication> DataSimulation<R> {
         others.iter().for_each(|broker| self.nodes.net.forget_connections(*broker));
         self.nodes.heal_network();
 
-        self.recover(self.disks_of(others))?;
+        self.nodes.recover(self.disks_of(others))?;
         self.request_topic_until("between-the-recoveries", others)?;
         self.run_for(self.nodes.cluster.spec.session_timeout * 2)?;
 
         let controllers = self.controllers();
         self.lose_controllers()?;
-        self.recover(self.disks_of(&[brokers, &controllers].concat()))?;
+        self.nodes.recover(self.disks_of(&[brokers, &controllers].concat()))?;
 
         let topics = self.image().topics();
         if topics.by_name("between-the-recoveries").is_none()
@@ -139,7 +138,7 @@ impl<R: Replication> DataSimulation<R> {
             id.0 += NEW_ID_DISTANCE;
             self.nodes.machines.insert(*id, Machine::new(*id, MachineRole::Controller));
         }
-        self.recover(sources)?;
+        self.nodes.recover(sources)?;
         self.start_all()
     }
 
@@ -161,7 +160,7 @@ impl<R: Replication> DataSimulation<R> {
         for id in brokers {
             self.nodes.remove_metadata_log(*id)?;
         }
-        self.recover(backup)?;
+        self.nodes.recover(backup)?;
         self.start_all()
     }
 
@@ -203,33 +202,6 @@ impl<R: Replication> DataSimulation<R> {
         ))
     }
 
-    /// Gives the first controller the recovered log, and the others empty directories.
-    fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
-        let controllers = self.controllers();
-        let (id, directory) = (controllers[0], DirectoryId(self.nodes.rng.uuid()));
-        let voter = NewVoter { id, directory, endpoint: ClusterSpec::controller_endpoint(id) };
-        let RecoveredDisk { files, plan, image } =
-            RecoveredDisk::write(&sources, voter, self.nodes.clock(id).wall)?;
-        self.nodes.note(Some(id), || format!("is recovered: {:?}", plan.point));
-
-        let nodes = &mut self.nodes;
-        nodes.cluster.spec.dynamic = true;
-        nodes.replace_disk(id, files);
-        for other in &controllers[1..] {
-            nodes.replace_disk(*other, MemVfs::new());
-            let directory = DirectoryId(nodes.rng.uuid());
-            nodes.format_disk(*other, directory, None)?;
-        }
-
-        nodes.invariants.on_recovery(plan.point.start);
-        nodes.cluster.invariants.on_recovery(plan.point.start, image);
-        for id in controllers {
-            nodes.invariants.add_controller(id);
-            nodes.start(id)?;
-        }
-        Ok(())
-    }
-
     fn disks_of(&self, ids: &[NodeId]) -> Vec<SourceDisk> {
         ids.iter().map(|id| SourceDisk::Directory(self.copy_disk(*id))).collect()
     }
@@ -241,7 +213,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Requests a topic until these brokers have it.
     fn request_topic_until(&mut self, name: &str, brokers: &[NodeId]) -> CheckResult {
         self.wait_until("topics can be created after a recovery", |this| {
-            this.send_to_controller(create_topic_request(name, 1))?;
+            this.nodes.send_to_controller(create_topic_request(name, 1))?;
             Ok(brokers.iter().all(|id| this.has_topic(*id, name)))
         })
     }

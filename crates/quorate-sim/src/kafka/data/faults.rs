@@ -32,7 +32,7 @@ impl<R: Replication> DataSimulation<R> {
             21 => self.slow_down_storage(broker),
             22 => self.fail_storage(broker),
             23 => self.nodes.crash(controller, CrashKind::PowerLoss),
-            24 => self.send_to_controller(ElectLeadersRequest {
+            24 => self.nodes.send_to_controller(ElectLeadersRequest {
                 topic_partitions: None,
                 ..Default::default()
             })?,

@@ -86,7 +86,7 @@ impl<R: Replication> DataSimulation<R> {
         }
         let pause = self.pause() * 4;
         self.schedule(pause, DataEvent::CallManager);
-        self.send_to_controller(message)
+        self.nodes.send_to_controller(message)
     }
 
     /// The other faults seldom end a leadership, which is what a manager has to survive.

@@ -6,9 +6,8 @@ use std::time::Duration;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka::Plugins;
 use quorate_metadata::PartitionId;
-use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
+use quorate_protocol::messages::CreateTopicsRequest;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_protocol::messages::{ApiRequest, CreateTopicsRequest, Request, RequestHeader};
 use quorate_types::{DirectoryId, MonoTime, Rng, catch_panic};
 use serde::Serialize;
 
@@ -236,7 +235,7 @@ impl<R: Replication> DataSimulation<R> {
 
         self.wait_until("a topic can be created", |this| {
             if this.image().brokers().filter(|broker| broker.is_active()).count() == 3 {
-                this.send_to_controller(request.clone())?;
+                this.nodes.send_to_controller(request.clone())?;
             }
             let topic = this.image().topics().by_name(TOPIC);
             let ids = topic.iter().flat_map(|topic| {
@@ -247,27 +246,6 @@ impl<R: Replication> DataSimulation<R> {
         })?;
         assert!(self.image().features().is_elr_enabled(), "the invariants need the ELR");
         Ok(())
-    }
-
-    /// Sends a request to the active controller, if there is one. Nobody reads the response.
-    pub(super) fn send_to_controller(&mut self, request: impl Into<Request>) -> CheckResult {
-        let Some(id) = self.nodes.active_controller() else {
-            return Ok(());
-        };
-        let request = request.into();
-        let header = RequestHeader {
-            api_key: request.key().code(),
-            api_version: request.key().versions().map_or(0, |versions| versions.max),
-            ..Default::default()
-        };
-        let frame = request.to_frame(&header).expect("the newest version has all fields");
-
-        // The network numbers its connections from zero.
-        self.admin_requests += 1;
-        let conn = ConnId::Accepted(u64::MAX - self.admin_requests);
-        let (pid, peer) = (self.nodes.machines[&id].pid, AcceptedPeer::with_address(vec![0; 4]));
-        self.nodes.send_input(id, pid, NodeInput::Accepted { conn, peer })?;
-        self.nodes.send_input(id, pid, NodeInput::Frame { conn, frame })
     }
 
     /// Whether all replicas are in the ISR, and have the same records, and know that those are committed.

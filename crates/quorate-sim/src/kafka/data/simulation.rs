@@ -70,8 +70,6 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) workload: Option<Box<dyn AnyWorkload>>,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
     pub(super) is_expansion_hidden: bool,
-    /// The number of requests that were sent to controllers.
-    pub(super) admin_requests: u64,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
     queue: BTreeMap<(MonoTime, u64), DataEvent>,
@@ -90,7 +88,6 @@ impl<R: Replication> DataSimulation<R> {
             invariants: DataInvariants::default(),
             workload: None,
             is_expansion_hidden: false,
-            admin_requests: 0,
             checked_end: Offset::ZERO,
             queue: BTreeMap::new(),
             event_count: 0,
@@ -183,7 +180,7 @@ impl<R: Replication> DataSimulation<R> {
             }
             DataEvent::Consume => return self.consume(),
             DataEvent::CallManager => return self.call_manager(),
-            DataEvent::RetryManagerCall(message) => return self.send_to_controller(message),
+            DataEvent::RetryManagerCall(message) => return self.nodes.send_to_controller(message),
             DataEvent::CheckLogs => {
                 self.schedule(CHECK_INTERVAL, DataEvent::CheckLogs);
                 return self.check_all_logs();

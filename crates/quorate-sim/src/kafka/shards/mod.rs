@@ -1,0 +1,42 @@
+//! The simulator with shards: workers that run your [`ShardOwner`](quorate_broker::shards::ShardOwner) and your
+//! requests, under faults. Implement [`ShardWorkload`], and [`run`] it. `docs/simulation.md` has an example.
+//!
+//! Workers are killed, paused, cut off, replaced, and started twice with one id. Their responses are delayed, they lag
+//! behind the log, and their code is blocked while their heartbeats go on. Controllers fail over, and differ in their
+//! session timeouts. The clock of each machine is up to 5 % fast or slow. Meanwhile an operator moves shards, cancels
+//! moves, creates and deletes topics, and tries to unregister workers.
+//!
+//! | Invariant | Checked |
+//! |---|---|
+//! | Two grants for one shard are never valid at once, each by the clock of its worker. | after every event |
+//! | A grant is not valid when the committed log has taken its shard. | after every event |
+//! | A planned move closes before it opens. | at each `open` |
+//! | No epoch of a shard is granted twice. | at each `open` |
+//! | Only a shard of a deleted topic is closed as deleted. | at each `close` |
+//! | Your requests do not fail or panic. | at each request |
+//! | After the faults every shard is open, and all moves, leaves and deletions end. One worker may still lag. | at the end |
+//!
+//! The invariants of Raft and of the metadata hold too.
+//!
+//! # Your code
+//!
+//! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and `tokio::sync` work. A pause
+//! stops polling its tasks, and a kill drops them. Timers are up to 10 ms late.
+//!
+//! A seed repeats its run only if your code uses no real clocks, threads, sockets or files, and no other randomness than
+//! [`WorkerContext::rng`]. So give `tokio::select!` the option `biased`, and do not rely on the order of a `HashMap` or
+//! of the tasks that a `watch` channel wakes.
+
+mod counters;
+mod faults;
+mod invariants;
+mod operator;
+mod run;
+mod worker;
+mod workload;
+
+#[doc(hidden)]
+pub use self::counters::Counters;
+pub use self::run::{ShardRunOptions, ShardRunReport, run};
+pub(super) use self::worker::WorkerProcess;
+pub use self::workload::{ShardWorkload, SimulatedWorker, WorkerContext};
