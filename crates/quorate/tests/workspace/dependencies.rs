@@ -150,8 +150,8 @@ fn only_the_runtime_does_io() {
         }
         let manifest = tree::read(&path.join("Cargo.toml"));
         let mut dependencies = dependencies(&manifest);
-        if name == "quorate-client" {
-            // Its connections are behind a feature.
+        if name == "quorate-client" || name == "quorate-sim" {
+            // The client's connections are behind a feature. So is the simulator's runtime for the code of users.
             dependencies.retain(|it| !is_optional(&manifest, it));
         }
         let found: Vec<_> = dependencies.intersection(&runtimes).collect();

@@ -26,6 +26,8 @@ pub(super) type SharedInvariants = Arc<Mutex<ShardInvariants>>;
 /// The grants of all workers.
 #[derive(Debug, Default)]
 pub(super) struct ShardInvariants {
+    /// Without leases the controller takes shards from valid grants by design. Only an actual overlap is reported then.
+    pub(super) has_leases: bool,
     holders: BTreeMap<PartitionId, Vec<Holder>>,
     granted_epochs: BTreeSet<(PartitionId, LeaderEpoch)>,
     /// The topics that the committed log has ever marked as deleted.
@@ -112,7 +114,7 @@ impl ShardInvariants {
                     let invariant = "two grants for one shard are never valid at once";
                     return Err(InvariantViolation::new(invariant, detail));
                 }
-                if !std::mem::replace(&mut holder.is_compared, true) {
+                if self.has_leases && !std::mem::replace(&mut holder.is_compared, true) {
                     holder.compare_with_log(*id, committed)?;
                 }
                 first_valid = Some(holder);
@@ -166,8 +168,7 @@ impl Holder {
     /// The controller must not take a shard while its grant is valid, even if the next owner happens to open it late.
     fn compare_with_log(&self, id: PartitionId, committed: &MetadataImage) -> CheckResult {
         let epoch = committed.topics().partition(id).map(|shard| shard.leader_epoch);
-        let has_lease = committed.worker(self.worker).is_none_or(|worker| worker.has_lease);
-        if epoch == Some(self.grant.epoch()) || self.is_from_lost_log || !has_lease {
+        if epoch == Some(self.grant.epoch()) || self.is_from_lost_log {
             return Ok(());
         }
 

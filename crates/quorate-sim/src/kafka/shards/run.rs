@@ -182,6 +182,7 @@ pub(super) struct ShardSimulation<W> {
 
 impl<W: ShardWorkload> ShardSimulation<W> {
     fn run_history(&mut self) -> CheckResult {
+        self.invariants.lock().has_leases = self.options.has_lease;
         self.nodes.start_cluster()?;
         self.wait_until_shards_are_open("all shards open in a new cluster")?;
 
