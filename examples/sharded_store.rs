@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -199,8 +200,9 @@ impl<S: Storage> ShardOwner for Store<S> {
 }
 
 fn file_of(shard: &ShardInfo) -> Result<String, ShardError> {
-    let prefix = FILE_PREFIXES.get(shard.image(), shard.topic())?.ok_or("it is not a store")?;
-    Ok(format!("{prefix}-{}", shard.index()))
+    // A topic that was not created by the manager has no entry.
+    let prefix = FILE_PREFIXES.get(shard.image(), shard.topic())?;
+    Ok(format!("{}-{}", prefix.unwrap_or_else(|| shard.topic_id().to_string()), shard.index()))
 }
 
 fn prepared_key(shard: &ShardInfo) -> String {
@@ -277,9 +279,10 @@ pub(crate) async fn run_worker(
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await.with_context(|| address.to_owned())?;
     let spec = spec.with_address(listener.local_addr()?.to_string());
+    let mut stop = pin!(stop_signal());
     let worker = tokio::select! {
         worker = spec.start(Store::new(Arc::new(storage))) => worker?,
-        stop = stop_signal() => return stop,
+        stop = &mut stop => return stop,
     };
 
     // It keeps serving while it leaves.
@@ -294,7 +297,7 @@ pub(crate) async fn run_worker(
     });
 
     tokio::select! {
-        stop = stop_signal() => stop?,
+        stop = stop => stop?,
         () = worker.stopped() => {}
     }
     Ok(worker.leave().await?)

@@ -1,4 +1,4 @@
-//! The sharded store: its manager in memory, and its commands as processes.
+//! The sharded store: its manager in memory, its workers in the simulator, and its commands as processes.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
 mod common;
@@ -8,20 +8,27 @@ mod sharded_store;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate::NodeId;
-use quorate::manager::ManagerHarness;
-use quorate::shards::ShardPhase;
-use sharded_store::{Catalog, Request};
+use quorate::manager::{ManagerHarness, Plugins};
+use quorate::shards::{ShardError, ShardPhase};
+use quorate_sim::kafka::shards::{
+    ShardRunOptions, ShardWorkload, SimulatedWorker, WorkerContext, run,
+};
+use sharded_store::{Catalog, Request, Storage, Store};
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHARDS: usize = 6;
+const STORAGE_DELAY: Duration = Duration::from_millis(10);
 
 #[test]
 fn a_shard_moves_and_then_outlives_its_worker() {
@@ -61,6 +68,88 @@ fn a_store_is_removed_with_its_entry_after_its_workers_have_deleted_it() {
     cluster.run_workers();
     cluster.advance_time(Duration::from_secs(1));
     assert!(cluster.image().topics().is_empty() && cluster.image().tables().is_empty());
+}
+
+/// The shared files, and what the clients know.
+#[derive(Default)]
+struct Shared {
+    files: Mutex<BTreeMap<String, Vec<u8>>>,
+    /// The last key of each shard whose write was acknowledged. Each write has a new key.
+    last_keys: Mutex<BTreeMap<(String, i32), String>>,
+}
+
+/// A worker can be paused or killed before and after each operation takes effect.
+impl Storage for Shared {
+    async fn append(&self, file: &str, bytes: Vec<u8>) -> io::Result<()> {
+        sleep(STORAGE_DELAY).await;
+        self.files.lock().entry(file.to_owned()).or_default().extend(bytes);
+        sleep(STORAGE_DELAY).await;
+        Ok(())
+    }
+
+    async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
+        let bytes = self.files.lock().get(file).and_then(|it| it.get(from..).map(Vec::from));
+        sleep(STORAGE_DELAY).await;
+        Ok(bytes.unwrap_or_default())
+    }
+
+    async fn remove(&self, file: &str) -> io::Result<()> {
+        self.files.lock().remove(file);
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Workload(Arc<Shared>);
+
+impl ShardWorkload for Workload {
+    type Owner = Store<Shared>;
+
+    fn new_owner(&self, context: WorkerContext) -> Store<Shared> {
+        tokio::spawn(async move {
+            // It can fail, and the next worker tries again.
+            let request = Request::Create { name: "users".into(), shards: 3 };
+            let _ = context.call_manager::<Catalog>(&request).await;
+        });
+        Store::new(self.0.clone())
+    }
+
+    async fn request(
+        &self,
+        worker: &SimulatedWorker<Self::Owner>,
+        topic: &str,
+        index: i32,
+    ) -> Result<(), ShardError> {
+        let (shard, id) = (worker.shard(topic, index)?, (topic.to_owned(), index));
+
+        let last_key = self.0.last_keys.lock().get(&id).cloned();
+        if let Some(key) = last_key
+            && worker.owner().get(&shard, &key).await == "NONE"
+        {
+            let image = worker.context().image();
+            let is_deleted =
+                image.topics().by_name(topic).is_none_or(|it| image.is_being_deleted(it.id()));
+            assert!(is_deleted, "an acknowledged write is missing");
+        }
+
+        let key = worker.context().rng().uuid().to_string();
+        if worker.owner().put(&shard, &key, "value").await? == "OK" {
+            self.0.last_keys.lock().insert(id, key);
+        }
+        Ok(())
+    }
+
+    fn plugins(&self) -> Plugins {
+        Plugins::default().with_manager(Catalog)
+    }
+}
+
+#[test]
+fn every_read_sees_the_acknowledged_writes_under_faults() {
+    for seed in 0..3 {
+        let report = run(seed, ShardRunOptions::default(), Workload::default());
+        assert!(report.violation.is_none() && report.requests > 0, "{report}");
+    }
 }
 
 /// A process, which is killed when this is dropped.

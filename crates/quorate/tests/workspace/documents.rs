@@ -341,6 +341,21 @@ fn the_guide_to_managers_has_the_code_of_its_example() {
     assert!(tests.contains(test.split("```").next().unwrap()), "the page's test is not there");
 }
 
+#[test]
+fn the_guide_to_shards_quotes_its_example() {
+    let without_spaces = |text: &str| text.split_whitespace().collect::<String>();
+    let read = |path: &str| tree::read(&tree::root().join(path));
+    let example = without_spaces(
+        &(read("examples/sharded_store.rs") + &read("examples/tests/sharded_store.rs")),
+    );
+
+    let page = read("docs/shards.md");
+    for quote in page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next())
+    {
+        assert!(example.contains(&without_spaces(quote)), "the example does not have:\n{quote}");
+    }
+}
+
 /// The first release removes this test; see `docs/releasing.md`.
 #[test]
 fn no_page_claims_that_the_crates_are_published() {
