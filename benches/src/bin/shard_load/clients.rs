@@ -203,14 +203,22 @@ impl Load {
         Load { shared, routes: routes.clone(), tasks }
     }
 
-    /// Reads from a worker for that long, as clients do that still have the routes from now. They do not wait for each other.
-    pub async fn read_with_old_routes(&mut self, address: &str, time: Duration) {
-        let mut routes = self.routes.all();
-        routes.retain(|route| route.address == address);
+    /// Connects a client for each shard of a worker. They keep their routes.
+    pub async fn connect_to(&self, address: &str) -> io::Result<Vec<(Route, Router)>> {
+        let mut clients = Vec::new();
+        for route in self.routes.all().into_iter().filter(|route| route.address == address) {
+            let mut router = Router::new(&self.routes);
+            router.send_once(address, &get_request(route.index)).await?;
+            clients.push((route, router));
+        }
+        Ok(clients)
+    }
 
-        let count = (time.as_millis() / PAUSE.as_millis()) as usize;
-        for route in routes.into_iter().cycle().take(count) {
-            let (shared, mut router) = (self.shared.clone(), Router::new(&self.routes));
+    /// Lets each of those clients read once within that time. They do not wait for each other.
+    pub async fn read_with_old_routes(&mut self, clients: Vec<(Route, Router)>, time: Duration) {
+        let pause = time / clients.len().max(1) as u32;
+        for (route, mut router) in clients {
+            let shared = self.shared.clone();
             self.tasks.spawn(async move {
                 let request = get_request(route.index);
                 let send = async {
@@ -221,7 +229,7 @@ impl Load {
                 };
                 shared.check_read(route.index, send).await;
             });
-            sleep(PAUSE).await;
+            sleep(pause).await;
         }
     }
 

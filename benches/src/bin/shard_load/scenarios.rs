@@ -175,12 +175,13 @@ fn measure_sync(cluster: &Cluster) -> anyhow::Result<Duration> {
 async fn isolate_worker(setup: Setup, fault: Fault) -> Outcome {
     let (cluster, mut load) = start_under_load(setup).await?;
     let worker = &cluster.workers[0];
+    let clients = load.connect_to(&worker.address).await?;
 
     let partition = match fault {
         Fault::Signal => worker.signal("STOP").map(|()| None)?,
         Fault::Partition => Some(worker.cut_off_from_controllers()?),
     };
-    load.read_with_old_routes(&worker.address, 2 * setup.session).await;
+    load.read_with_old_routes(clients, 2 * setup.session).await;
     worker.signal("CONT")?;
     drop(partition);
     sleep(SECOND).await;
