@@ -98,7 +98,7 @@ impl BootstrapDirectory<'_> {
             (DirectoryState::Member(_), Some(configured)) => configured,
             _ => &cluster_id,
         };
-        let files = LogDirectory::open(self.vfs.clone(), self.path, expected, self.node, log)?;
+        let mut files = LogDirectory::open(self.vfs.clone(), self.path, expected, self.node, log)?;
 
         // Until the lock was taken, another process could change the directory.
         let mut status = self.read_status(&files.recovered_state)?;
@@ -113,6 +113,9 @@ impl BootstrapDirectory<'_> {
         };
         if self.mode == StartMode::Standalone && status.bootstrap().is_none() {
             self.bootstrap_alone(&mut status, new_cluster_id.clone(), now)?;
+
+            // Otherwise the check of the files would report this change as damage.
+            files.log.on_meta_properties_written()?;
         }
         let new_cluster_id = (self.mode == StartMode::BootstrapOrJoin).then_some(new_cluster_id);
         Ok((files, Discovery::new(status, new_cluster_id, now.mono)))

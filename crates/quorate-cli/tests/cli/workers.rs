@@ -80,6 +80,15 @@ fn a_worker_is_unregistered_and_a_refusal_has_the_controllers_message() {
 }
 
 #[test]
+fn a_standalone_controller_is_healthy_after_it_has_bootstrapped_its_directory() {
+    let cluster = Cluster::start();
+
+    #[allow(clippy::disallowed_methods, reason = "it checks its files once a second")]
+    std::thread::sleep(std::time::Duration::from_millis(2500));
+    assert_eq!(cluster.json(&["health"]).1["problems"], json!([]));
+}
+
+#[test]
 fn tables_are_listed_and_printed_with_their_control_characters_escaped() {
     let cluster = Cluster::start();
     assert_eq!(cluster.json(&["table"]), (0, json!([])));
