@@ -40,7 +40,6 @@ struct List {
 /// A registration in the output of [`List`].
 #[derive(Serialize)]
 struct ListedBroker {
-    /// That of a worker, or else the first listener.
     address: Option<String>,
     id: i32,
     labels: BTreeMap<String, String>,
@@ -113,10 +112,8 @@ impl List {
 impl ListedBroker {
     fn new(image: &MetadataImage, broker: &BrokerRegistration) -> ListedBroker {
         let worker = broker.worker.as_deref();
-        let address = worker.map(|it| it.address.clone()).filter(|address| !address.is_empty());
-        let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
         ListedBroker {
-            address: address.or(listener.map(|it| it.to_string())),
+            address: broker_address(broker),
             id: broker.id.0,
             labels: worker.map(|it| it.labels.clone()).unwrap_or_default(),
             leads: image.topics().broker_counts(broker.id).leaders,
@@ -124,6 +121,13 @@ impl ListedBroker {
             state: broker_state(broker),
         }
     }
+}
+
+/// The address that a worker has set, or else that of the first listener.
+pub fn broker_address(broker: &BrokerRegistration) -> Option<String> {
+    let address = broker.worker.as_ref().map(|it| it.address.clone()).filter(|it| !it.is_empty());
+    let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
+    address.or(listener.map(|it| it.to_string()))
 }
 
 /// The state of a registration in words.

@@ -1,6 +1,6 @@
 //! `quorate shards`: moves a shard of a single-owner topic, and retries one that is set aside.
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
 use quorate::metadata::ConfigKind;
 use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
@@ -83,7 +83,7 @@ impl Shards {
         let outcome = match (describe_owners(&args.client, &[&args.topic])?.pop(), &self.command) {
             (Some(Ok(true)), Command::Move { to, .. }) => args.move_to(*to)?,
             (Some(Ok(true)), Command::Retry(_)) => args.retry()?,
-            (Some(Err(error)), _) => Err(error),
+            (Some(Err(error)), _) => Err(error.to_string()),
             _ => Err("it is not a shard of a single-owner topic".to_owned()),
         };
 
@@ -163,7 +163,7 @@ impl ShardArgs {
 pub fn describe_owners(
     client: &ClientArgs,
     topics: &[&String],
-) -> anyhow::Result<Vec<Result<bool, String>>> {
+) -> anyhow::Result<Vec<anyhow::Result<bool>>> {
     let mut results = Vec::new();
     for names in topics.chunks(TOPICS_PER_REQUEST) {
         let resources = names.iter().map(|name| DescribeConfigsResource {
@@ -178,7 +178,7 @@ pub fn describe_owners(
         let response = client.send_with_retries(&request, |_| ErrorCode::None)?;
         results.extend(response.results.iter().map(|topic| match topic.error_code {
             ErrorCode::None => Ok(topic.configs.iter().any(|it| it.name == SINGLE_OWNER_CONFIG)),
-            code => Err(error_text(code, &topic.error_message)),
+            code => Err(anyhow!(error_text(code, &topic.error_message))),
         }));
     }
     Ok(results)

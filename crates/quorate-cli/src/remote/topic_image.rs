@@ -9,6 +9,7 @@ use quorate::protocol::messages::describe_topic_partitions::{
 use quorate::types::{DirectoryId, NodeId};
 use serde::Serialize;
 
+use super::brokers::broker_address;
 use super::format_table;
 
 /// A topic with replicas, as a broker describes it.
@@ -70,10 +71,10 @@ impl ShardedTopic {
     pub fn new(image: &MetadataImage, topic: Topic<'_>) -> ShardedTopic {
         let shards = topic.partitions().map(|(index, shard)| {
             let phase = ShardPhase::of(&shard);
-            let worker = phase.owner().and_then(|owner| image.worker(owner));
+            let worker = phase.owner().and_then(|owner| image.broker(owner));
             let failure = image.shard_failure(PartitionId::new(topic.id(), index));
             Shard {
-                address: worker.map(|it| it.address.clone()).filter(|it| !it.is_empty()),
+                address: worker.and_then(broker_address),
                 epoch: shard.leader_epoch.0,
                 failure: failure.map(|failure| failure.to_string()),
                 owner: phase.owner().map(|id| id.0),
