@@ -56,7 +56,7 @@ pub trait ControllerContext: CommandHandler {
     /// The placer that chooses the next worker of a shard.
     ///
     /// A cluster has single-owner topics only if it has finalized the feature for tables. Its controller must then run
-    /// [`run_shard_maintenance`](crate::replication::ReplicationControlManager::run_shard_maintenance) as a periodic
+    /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a periodic
     /// task, and [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for workers.
     fn placer(&self) -> &dyn ReplicaPlacer {
         &StripedPlacer

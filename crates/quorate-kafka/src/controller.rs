@@ -337,7 +337,7 @@ impl CommandHandler for KafkaController {
                 self.config.max_idle_interval
             }
             Task::ManagerTick => manager::run_tick(self, proposal)?,
-            Task::MaintainShards => Some(self.replication().run_shard_maintenance(proposal)?),
+            Task::MaintainShards => Some(self.cluster().run_shard_maintenance(proposal)?),
         })
     }
 

@@ -112,8 +112,11 @@ impl LocalShards {
             self.update_all_shards();
         } else if was_registered && delta.has_changed(ImageSection::Topics) {
             for change in delta.partitions() {
-                let after = change.after.filter(|shard| shard.has_replica(self.worker));
-                self.update_shard(change.key, after.as_ref());
+                let is_here = |shard: &&Partition| shard.has_replica(self.worker);
+                let after = change.after.as_ref().filter(is_here);
+                if after.or(change.before.as_ref().filter(is_here)).is_some() {
+                    self.update_shard(change.key, after);
+                }
             }
         }
 

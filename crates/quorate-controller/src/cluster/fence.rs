@@ -7,6 +7,7 @@ use quorate_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerRespon
 use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
+use super::worker_maintenance::find_overdue_workers;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::records::{fence_broker_record, unregister_broker_record};
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
@@ -57,6 +58,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.managers_mut().sessions.extend_sessions_after_stall(now);
         let mut expired: Vec<_> = proposal.managers().sessions.expired_brokers(now).collect();
         expired.retain(|(id, epoch)| has_broker_epoch(proposal.image(), *id, *epoch));
+
+        if expired.iter().any(|(id, _)| proposal.image().worker(*id).is_some()) {
+            find_overdue_workers(proposal);
+        }
 
         // All of them start to leave first, so that no leader moves from one of them to the next.
         for (id, _) in &expired {

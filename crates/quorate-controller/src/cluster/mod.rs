@@ -80,6 +80,7 @@ mod controller_registration;
 mod fence;
 mod listeners;
 mod worker_heartbeat;
+mod worker_maintenance;
 
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;

@@ -51,6 +51,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         // A fenced worker has no shards, and may take long to load the log.
         if is_caught_up || worker.fenced {
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+            proposal.managers_mut().shards.overdue_workers.remove(&id);
         }
 
         if request.want_fence && !worker.fenced {

@@ -23,8 +23,8 @@ use quorate_types::{ErrorCode, KRaftVersion, MonoTime, VersionRange};
 use super::BrokerNode;
 use super::forwarder::{OutboundChannel, RequestOrigin};
 use super::routing::{
-    ClientRequest, ClientSession, DenialQueue, RequestRouter, Route, RouterConfig, SessionError,
-    TopicCreation,
+    ClientRequest, ClientSession, DenialQueue, RequestRoute, RequestRouter, RouterConfig,
+    SessionError, TopicCreation,
 };
 use crate::events::KafkaEvent;
 
@@ -275,11 +275,11 @@ impl BrokerNode {
         &mut self,
         now: Now,
         slot: ResponseSlot,
-        route: Route,
+        route: RequestRoute,
     ) -> Result<(), SessionError> {
         match route {
-            Route::Storage(request) => self.handle_storage_request(now, slot, &request)?,
-            Route::Respond(local) => {
+            RequestRoute::Storage(request) => self.handle_storage_request(now, slot, &request)?,
+            RequestRoute::Respond(local) => {
                 let to = Responder::new(slot, &local.header);
                 to.send_response(&local.response, &mut self.connections);
                 if let Some(creation) = local.creation {
@@ -287,15 +287,15 @@ impl BrokerNode {
                 }
             }
 
-            Route::Forward(request) => {
+            RequestRoute::Forward(request) => {
                 let envelope = request.to_envelope()?;
                 let to = Responder::new(slot, request.header());
                 let origin = RequestOrigin::Client { to, request };
                 self.forward(now, envelope.into(), origin, FORWARD_TIMEOUT);
             }
 
-            Route::Login(frame) => self.connections.respond(slot, frame),
-            Route::LoginFailed { response, delay, reason } => {
+            RequestRoute::Login(frame) => self.connections.respond(slot, frame),
+            RequestRoute::LoginFailed { response, delay, reason } => {
                 self.clients.failed_logins.insert((now.mono + delay, slot), response);
                 if let Some(session) = self.clients.sessions.remove(&slot.conn()) {
                     let (listener, from) = (session.listener().into(), session.host().into());

@@ -2,7 +2,7 @@
 //!
 //! It has space for three replicas. ISR, ELRs and leader are positions among them. Partitions that
 //! need more (more replicas, a reassignment, an ELR member that is no replica) are stored out of
-//! line.
+//! line. Only the move of a shard has a packed form, because a worker can move thousands a second.
 
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{LeaderEpoch, NodeId, PartitionEpoch};
@@ -40,6 +40,8 @@ pub(super) struct PackedPartition {
 enum PackedLayout {
     Recovered,
     Recovering,
+    /// It is recovered, the first replica is being removed, and the others are being added.
+    Moving,
     /// Only the topic and the epochs are valid.
     OutOfLine,
 }
@@ -61,7 +63,10 @@ impl PackedPartition {
     ) -> Option<PackedPartition> {
         let count = partition.replicas.len();
         let paired = partition.directories.len() == count;
-        if count > MAX_REPLICAS || !paired || partition.is_reassigning() {
+        let is_moving = partition.leader_recovery == LeaderRecovery::Recovered
+            && partition.replicas.split_at_checked(1)
+                == Some((&partition.removing, &partition.adding));
+        if count > MAX_REPLICAS || !paired || (partition.is_reassigning() && !is_moving) {
             return None;
         }
         if partition.replicas.contains(&NodeId(NO_NODE)) {
@@ -70,6 +75,7 @@ impl PackedPartition {
 
         let mut packed = PackedPartition {
             layout: match partition.leader_recovery {
+                LeaderRecovery::Recovered if is_moving => PackedLayout::Moving,
                 LeaderRecovery::Recovered => PackedLayout::Recovered,
                 LeaderRecovery::Recovering => PackedLayout::Recovering,
             },
@@ -115,13 +121,13 @@ impl PackedPartition {
     #[inline(always)]
     pub(super) fn unpack(&self, directories: &DirectoryInterner) -> Option<Partition> {
         let leader_recovery = match self.layout {
-            PackedLayout::Recovered => LeaderRecovery::Recovered,
+            PackedLayout::Recovered | PackedLayout::Moving => LeaderRecovery::Recovered,
             PackedLayout::Recovering => LeaderRecovery::Recovering,
             PackedLayout::OutOfLine => return None,
         };
         let replicas = self.replicas();
         let numbers = &self.directories[..replicas.len()];
-        Some(Partition {
+        let mut partition = Partition {
             directories: map_to_list(numbers, |number| directories.get(number)),
             replicas: map_to_list(replicas, NodeId),
             isr: self.nodes_at(self.isr),
@@ -133,7 +139,12 @@ impl PackedPartition {
             leader_recovery,
             leader_epoch: LeaderEpoch(self.leader_epoch),
             partition_epoch: PartitionEpoch(self.partition_epoch),
-        })
+        };
+        if self.layout == PackedLayout::Moving {
+            partition.removing = map_to_list(&replicas[..1], NodeId);
+            partition.adding = map_to_list(&replicas[1..], NodeId);
+        }
+        Some(partition)
     }
 
     /// The partition after a change that does not affect the replicas and their directories. It
@@ -167,10 +178,13 @@ impl PackedPartition {
             packed.leader_epoch = packed.leader_epoch.wrapping_add(1);
         }
         if record.leader_recovery_state != SAME_RECOVERY {
-            packed.layout = match LeaderRecovery::from_wire(record.leader_recovery_state)? {
-                LeaderRecovery::Recovered => PackedLayout::Recovered,
-                LeaderRecovery::Recovering => PackedLayout::Recovering,
-            };
+            packed.layout =
+                match (LeaderRecovery::from_wire(record.leader_recovery_state)?, self.layout) {
+                    (LeaderRecovery::Recovered, PackedLayout::Moving) => PackedLayout::Moving,
+                    (LeaderRecovery::Recovering, PackedLayout::Moving) => return None,
+                    (LeaderRecovery::Recovered, _) => PackedLayout::Recovered,
+                    (LeaderRecovery::Recovering, _) => PackedLayout::Recovering,
+                };
         }
 
         packed.partition_epoch = packed.partition_epoch.wrapping_add(1);
@@ -220,7 +234,7 @@ impl PackedPartition {
             roles: SmallVec::from_buf_and_len(roles, count),
             leaderless: self.is_leaderless(),
             not_preferred: !self.has_preferred_leader(),
-            reassigning: false,
+            reassigning: self.layout == PackedLayout::Moving,
         }
     }
 

@@ -286,13 +286,17 @@ mod tests {
         #[test]
         fn changing_a_packed_partition_equals_changing_the_unpacked_one(
             replicas in prop::collection::vec(1..5, 0..4),
+            is_moving: bool,
             changes in prop::collection::vec(change(), 1..12),
         ) {
             let id = PartitionId::new(TOPIC.into(), 0);
             let mut fast = Topics::default();
             fast.create_topic(id.topic, "orders", false).unwrap();
             fast.put_partition(id, &Partition::default()).unwrap();
-            let first = PartitionChangeRecord { replicas: Some(replicas), ..changes[0].clone() };
+            let mut first = PartitionChangeRecord { replicas: Some(replicas.clone()), ..changes[0].clone() };
+            if is_moving && let Some((removing, adding)) = replicas.split_at_checked(1) {
+                (first.removing_replicas, first.adding_replicas) = (Some(removing.into()), Some(adding.into()));
+            }
             let mut whole = fast.clone();
             for record in std::iter::once(&first).chain(&changes) {
                 let expected = whole.update_partition(id, |partition| partition.merged(record));

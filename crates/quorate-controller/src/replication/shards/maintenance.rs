@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::TopicId;
 
@@ -11,7 +11,7 @@ use super::failures::Assignment;
 use super::placement::Candidates;
 use super::{ShardEvent, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::records::{remove_topic_record, unregister_broker_record, version_0_record};
+use crate::records::remove_topic_record;
 use crate::replication::ReplicationControlManager;
 use crate::replication::leader_and_isr::for_each_selected;
 
@@ -19,9 +19,6 @@ use crate::replication::leader_and_isr::for_each_selected;
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
-const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
 
 /// Looking at this many shards takes about as long as a record.
 const SHARDS_PER_BUDGET_UNIT: i32 = 8;
@@ -41,21 +38,16 @@ struct DeletionCursor {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// The periodic task of a controller with single-owner topics, in steps. It gives unowned shards to workers,
-    /// completes the deletion of topics, and removes workers with a drawn id that are gone. Returns the delay of the next
-    /// run.
-    pub fn run_shard_maintenance(
+    /// Gives unowned shards to workers, and completes the deletion of topics. It is the end of a periodic task, whose
+    /// progress it uses. Returns the delay of the next run.
+    pub(crate) fn maintain_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
     ) -> Result<Duration, EarlyReturn> {
-        proposal.allow_split();
-
         let mut stage = match proposal.progress::<Stage>() {
             Some(stage) => *stage,
             None => {
                 forget_outdated_state(proposal);
-                end_recovery_lease_wait(proposal)?;
-                remove_absent_workers(proposal)?;
                 Stage::Deleting(None)
             }
         };
@@ -128,49 +120,6 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let state = &mut proposal.managers_mut().shards;
     state.backoffs.retain(|_, backoff| !backoff.is_outdated(now));
     state.suspects.retain(|worker, _| image.broker(*worker).is_some());
-}
-
-/// The lost records may have given a shard to a worker that this log does not know. That worker is not waited for by a
-/// session, so all shards wait for the length of one.
-fn end_recovery_lease_wait<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-) -> Result<(), EarlyReturn> {
-    let Some(wait) = proposal.image().recovery_lease_wait() else {
-        return Ok(());
-    };
-
-    let managers = proposal.managers();
-    let wait = wait.max(managers.sessions.config().timeout);
-    if proposal.now().since(managers.shards.active_since) <= wait {
-        return Ok(());
-    }
-    proposal.push_metadata(version_0_record(recovery_lease_wait_record(None)))
-}
-
-fn remove_absent_workers<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-) -> Result<(), EarlyReturn> {
-    let (image, managers, now) = (proposal.image(), proposal.managers(), proposal.now());
-
-    // A fenced worker has no shards.
-    let mut absent = Vec::new();
-    for broker in image.brokers().filter(|broker| broker.fenced) {
-        let is_ephemeral = broker.worker.as_ref().is_some_and(|worker| worker.is_ephemeral);
-        if is_ephemeral && !managers.sessions.is_alive(broker.id, broker.epoch, now) {
-            let since = managers.shards.absent_workers.get(&broker.id).copied().unwrap_or(now);
-            absent.push((broker.id, broker.epoch, since));
-        }
-    }
-
-    proposal.managers_mut().shards.absent_workers.clear();
-    for (id, epoch, since) in absent {
-        if now.since(since) >= ABSENT_WORKER_RETENTION {
-            proposal.push_metadata(unregister_broker_record(id, epoch))?;
-        } else {
-            proposal.managers_mut().shards.absent_workers.insert(id, since);
-        }
-    }
-    Ok(())
 }
 
 /// Lets the owners close the shards of deleted topics, and removes the topics that are done. Returns the cursor for the

@@ -25,11 +25,12 @@ mod phases;
 mod placement;
 mod reports;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
 
 use self::failures::Backoff;
@@ -41,12 +42,14 @@ use crate::context::{ControllerContext, ManagerProposal};
 /// removal later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
-    active_since: MonoTime,
+    pub(crate) active_since: MonoTime,
     backoffs: BTreeMap<PartitionId, Backoff>,
     /// The last suspect that each worker was given.
     suspects: BTreeMap<NodeId, PartitionId>,
     /// Since when the workers with a drawn id have had no session.
-    absent_workers: BTreeMap<NodeId, MonoTime>,
+    pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
+    /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up to date.
+    pub(crate) overdue_workers: BTreeSet<NodeId>,
 }
 
 impl ShardLeaderState {
@@ -56,6 +59,7 @@ impl ShardLeaderState {
             backoffs: BTreeMap::new(),
             suspects: BTreeMap::new(),
             absent_workers: BTreeMap::new(),
+            overdue_workers: BTreeSet::new(),
         }
     }
 }
@@ -72,8 +76,29 @@ fn push_shard_event<C: ControllerContext>(
     phase: ShardPhase,
     event: ShardEvent,
 ) -> Result<(), EarlyReturn> {
-    let version = proposal.image().features().metadata_version();
-    let record = next_phase(phase, event).map(|next| next.to_record(id, version));
+    let record = shard_event_record(proposal.image(), id, phase, event);
     push_partition_change(proposal, record)?;
     Ok(())
+}
+
+/// The record for an event of a shard that is in `phase`; `None` if the event changes nothing.
+fn shard_event_record(
+    image: &MetadataImage,
+    id: PartitionId,
+    phase: ShardPhase,
+    event: ShardEvent,
+) -> Option<PartitionChangeRecord> {
+    let version = image.features().metadata_version();
+    let (before, mut record) =
+        (phase.to_record(id, version), next_phase(phase, event)?.to_record(id, version));
+
+    // Every node applies four records for each move, and one with fewer fields takes less time.
+    record.isr.take_if(|isr| before.isr.as_ref() == Some(isr));
+    record.replicas.take_if(|replicas| before.replicas.as_ref() == Some(replicas));
+    record.adding_replicas.take_if(|adding| before.adding_replicas.as_ref() == Some(adding));
+    record
+        .removing_replicas
+        .take_if(|removing| before.removing_replicas.as_ref() == Some(removing));
+    record.directories = None;
+    Some(record)
 }

@@ -8,7 +8,7 @@ use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::failures::{keeps_failing, record_death};
 use super::placement::Candidates;
-use super::{ShardEvent, next_phase, push_shard_event};
+use super::{ShardEvent, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::replication::ReplicationControlManager;
@@ -17,7 +17,7 @@ use crate::replication::leader_and_isr::for_each_selected;
 
 /// The shards of a leaving worker that move at a time. More would only wait at the workers, and make the steps that
 /// other heartbeats wait for longer.
-const MOVES_PER_WORKER_MAX: usize = 256;
+const MOVES_PER_WORKER_MAX: usize = 128;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there are none. `None` if
@@ -50,8 +50,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
             }
         };
-        let version = image.features().metadata_version();
-        Ok(next_phase(phase, event).map(|next| next.to_record(id, version)))
+        Ok(shard_event_record(image, id, phase, event))
     }
 
     /// Gives an unowned shard to a worker now, also if it is set aside or waits after a failure.

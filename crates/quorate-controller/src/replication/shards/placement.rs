@@ -40,8 +40,7 @@ impl Candidates {
 
         // Workers often die together. The shards of one would wait for the session of the next, and be blamed for
         // its death.
-        let (sessions, now) = (&proposal.managers().sessions, proposal.now());
-        workers.retain(|worker| !sessions.is_overdue(worker.id, now));
+        workers.retain(|worker| !proposal.managers().shards.overdue_workers.contains(&worker.id));
         Candidates(workers)
     }
 

@@ -14,17 +14,19 @@ use super::denials::report_denials_in_response;
 use super::describe_security::{
     describe_client_quotas, describe_delegation_tokens, describe_scram_credentials,
 };
-use super::{ClientRequest, ForwardedRequest, LocalResponse, Route, SessionError, TopicCreation};
+use super::{
+    ClientRequest, ForwardedRequest, LocalResponse, RequestRoute, SessionError, TopicCreation,
+};
 use crate::controller::authorization::error_response;
 
 /// Answers a request from the image, or forwards it.
 pub(super) fn route_to_broker(
     request: ClientRequest,
     rng: &mut Rng,
-) -> Result<Route, SessionError> {
+) -> Result<RequestRoute, SessionError> {
     let api = request.api();
     if api == ApiKey::ApiVersions {
-        return Ok(Route::Respond(Box::new(api_versions(&request))));
+        return Ok(RequestRoute::Respond(Box::new(api_versions(&request))));
     }
 
     // A request is decoded before it is forwarded too, so that the controller gets no malformed ones.
@@ -34,12 +36,12 @@ pub(super) fn route_to_broker(
     {
         let response = error_response(decoded, &error).ok_or_else(|| unsupported(&request))?;
         let local = LocalResponse { header: request.header, response, creation: None };
-        return Ok(Route::Respond(Box::new(local)));
+        return Ok(RequestRoute::Respond(Box::new(local)));
     }
     if FORWARDABLE_API_KEYS.contains(&api.code()) {
-        return Ok(Route::Forward(ForwardedRequest(request)));
+        return Ok(RequestRoute::Forward(ForwardedRequest(request)));
     }
-    Ok(Route::Respond(Box::new(dispatch_request(&request, decoded, rng)?)))
+    Ok(RequestRoute::Respond(Box::new(dispatch_request(&request, decoded, rng)?)))
 }
 
 /// The error of a request that is rejected as a whole.

@@ -4,7 +4,7 @@
 //! anything changes, so any number of threads can route without a lock. A [`ClientSession`] is the state of
 //! one connection. [`ClientSession::route`] decides about each frame, in this order:
 //!
-//! | Frame | [`Route`] |
+//! | Frame | [`RequestRoute`] |
 //! |---|---|
 //! | of a SASL login | answered |
 //! | of an API in [`RouterConfig::served_apis`] | passed to the storage; its body is neither decoded nor copied |
@@ -33,7 +33,7 @@ use quorate_types::{KRaftVersion, NodeId, Secret, VersionRange};
 pub use self::client_request::ClientRequest;
 pub(super) use self::denials::DenialQueue;
 pub use self::forwarding::{ForwardedRequest, TopicCreation};
-pub use self::session::{ClientSession, LocalResponse, Route, SessionError};
+pub use self::session::{ClientSession, LocalResponse, RequestRoute, SessionError};
 
 /// The APIs that the router answers itself.
 const LOCAL_APIS: [ApiKey; 12] = [

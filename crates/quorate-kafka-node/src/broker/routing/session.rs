@@ -21,7 +21,7 @@ use crate::controller::scram_users::{MetadataScramUsers, TokenCredentialCache};
 
 /// What to do with a frame.
 #[derive(Debug)]
-pub enum Route {
+pub enum RequestRoute {
     /// The storage handles the request.
     Storage(ClientRequest),
     /// Send this response.
@@ -171,7 +171,7 @@ impl ClientSession {
         now: Now,
         router: Arc<RequestRouter>,
         frame: Bytes,
-    ) -> Result<Route, SessionError> {
+    ) -> Result<RequestRoute, SessionError> {
         if let Some(route) = self.authenticate(now, &router, &frame)? {
             return Ok(route);
         }
@@ -206,7 +206,7 @@ impl ClientSession {
         }
 
         if router.config.is_served(api) {
-            return Ok(Route::Storage(request));
+            return Ok(RequestRoute::Storage(request));
         }
         route_to_broker(request, &mut self.rng)
     }
@@ -217,7 +217,7 @@ impl ClientSession {
         now: Now,
         router: &RequestRouter,
         frame: &Bytes,
-    ) -> Result<Option<Route>, SessionError> {
+    ) -> Result<Option<RequestRoute>, SessionError> {
         let Some(login) = &mut self.login else {
             return Ok(None);
         };
@@ -233,17 +233,19 @@ impl ClientSession {
         };
         match login.server.handle_frame(now.mono, frame, config, &mut users, &mut login.nonces) {
             AuthOutcome::Request => Ok(None),
-            AuthOutcome::Respond(response) => Ok(Some(Route::Login(response))),
+            AuthOutcome::Respond(response) => Ok(Some(RequestRoute::Login(response))),
             AuthOutcome::Authenticated { user, token_authenticated, response } => {
                 let client = Arc::make_mut(&mut self.client);
                 client.principal = Principal::user(user);
                 client.is_token_authenticated = token_authenticated;
                 self.is_authenticated = true;
-                Ok(Some(Route::Login(response)))
+                Ok(Some(RequestRoute::Login(response)))
             }
-            AuthOutcome::Failed { response, reason } => {
-                Ok(Some(Route::LoginFailed { response, delay: config.failure_delay, reason }))
-            }
+            AuthOutcome::Failed { response, reason } => Ok(Some(RequestRoute::LoginFailed {
+                response,
+                delay: config.failure_delay,
+                reason,
+            })),
             AuthOutcome::Close { reason } => Err(SessionError::NotAuthenticated(reason)),
         }
     }

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kafka_node::broker::routing::{ClientRequest, ClientSession, Route, SessionError};
+use quorate_kafka_node::broker::routing::{
+    ClientRequest, ClientSession, RequestRoute, SessionError,
+};
 use quorate_node::log_rate_limit::EventKind;
 use quorate_runtime::{os_random_bytes, os_seeded_rng};
 use quorate_sasl::Nonces;
@@ -88,23 +90,23 @@ impl Session {
         }
 
         match self.client.route(broker.clock.now(), broker.router.load_full(), frame)? {
-            Route::Storage(request) => Ok(Routed::Yours(request)),
-            Route::Respond(local) => {
+            RequestRoute::Storage(request) => Ok(Routed::Yours(request)),
+            RequestRoute::Respond(local) => {
                 let frame = local.to_frame()?;
                 if let Some(creation) = local.creation {
                     broker.messages.send(BrokerMessage::CreateTopics(creation));
                 }
                 Ok(Routed::Answered(frame))
             }
-            Route::Forward(request) => {
+            RequestRoute::Forward(request) => {
                 let result = broker.send_to_controller(request.to_envelope()?.into()).await;
                 let frame = request.to_response_frame(result.ok_or(SessionError::Stopped)?)?;
                 self.throttled_until =
                     request.throttle_time(&frame).map(|time| Instant::now() + time);
                 Ok(Routed::Answered(frame))
             }
-            Route::Login(frame) => Ok(Routed::Answered(frame)),
-            Route::LoginFailed { response, delay, reason } => {
+            RequestRoute::Login(frame) => Ok(Routed::Answered(frame)),
+            RequestRoute::LoginFailed { response, delay, reason } => {
                 let (from, listener) = (self.client.host(), self.client.listener());
                 broker.connection_log.log(
                     EventKind::LoginFailed,

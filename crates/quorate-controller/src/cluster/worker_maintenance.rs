@@ -1,0 +1,81 @@
+//! The periodic task for workers and their shards: everything that no report and no request starts.
+
+use std::time::Duration;
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::recovery_lease_wait_record;
+
+use super::ClusterControlManager;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::records::{unregister_broker_record, version_0_record};
+
+/// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
+const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
+
+impl<C: ControllerContext> ClusterControlManager<'_, C> {
+    /// The periodic task of a controller with single-owner topics, in steps. It removes workers with a drawn id that are
+    /// gone, gives unowned shards to workers, and completes the deletion of topics. Returns the delay of the next run.
+    pub fn run_shard_maintenance(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+    ) -> Result<Duration, EarlyReturn> {
+        proposal.allow_split();
+
+        find_overdue_workers(proposal);
+        end_recovery_lease_wait(proposal)?;
+        remove_absent_workers(proposal)?;
+        self.replication.maintain_shards(proposal)
+    }
+}
+
+/// Tells the replication manager which workers get no shards now.
+pub(super) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
+    let (sessions, now) = (&proposal.managers().sessions, proposal.now());
+    let workers = proposal.image().brokers().filter(|broker| broker.worker.is_some());
+    let overdue =
+        workers.map(|worker| worker.id).filter(|id| sessions.is_overdue(*id, now)).collect();
+    proposal.managers_mut().shards.overdue_workers = overdue;
+}
+
+/// The lost records may have given a shard to a worker that this log does not know. That worker is not waited for by a
+/// session, so all shards wait for the length of one.
+fn end_recovery_lease_wait<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+) -> Result<(), EarlyReturn> {
+    let Some(wait) = proposal.image().recovery_lease_wait() else {
+        return Ok(());
+    };
+
+    let managers = proposal.managers();
+    let wait = wait.max(managers.sessions.config().timeout);
+    if proposal.now().since(managers.shards.active_since) <= wait {
+        return Ok(());
+    }
+    proposal.push_metadata(version_0_record(recovery_lease_wait_record(None)))
+}
+
+fn remove_absent_workers<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+) -> Result<(), EarlyReturn> {
+    let (image, managers, now) = (proposal.image(), proposal.managers(), proposal.now());
+
+    // A fenced worker has no shards.
+    let mut absent = Vec::new();
+    for broker in image.brokers().filter(|broker| broker.fenced) {
+        let is_ephemeral = broker.worker.as_ref().is_some_and(|worker| worker.is_ephemeral);
+        if is_ephemeral && !managers.sessions.is_alive(broker.id, broker.epoch, now) {
+            let since = managers.shards.absent_workers.get(&broker.id).copied().unwrap_or(now);
+            absent.push((broker.id, broker.epoch, since));
+        }
+    }
+
+    proposal.managers_mut().shards.absent_workers.clear();
+    for (id, epoch, since) in absent {
+        if now.since(since) >= ABSENT_WORKER_RETENTION {
+            proposal.push_metadata(unregister_broker_record(id, epoch))?;
+        } else {
+            proposal.managers_mut().shards.absent_workers.insert(id, since);
+        }
+    }
+    Ok(())
+}
