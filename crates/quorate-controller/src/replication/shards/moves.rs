@@ -17,7 +17,7 @@ use crate::replication::leader_and_isr::for_each_selected;
 
 /// The shards of a leaving worker that move at a time. More would only wait at the workers, and make the steps that
 /// other heartbeats wait for longer.
-const MOVES_PER_WORKER_MAX: usize = 128;
+const MOVES_PER_WORKER_MAX: usize = 256;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there are none. `None` if
