@@ -98,8 +98,9 @@ impl ShardInvariants {
         }
 
         for (id, holders) in &mut self.holders {
+            // A grant that has ended too early must not hide the `close` that follows.
             holders.retain(|holder| {
-                holder.state == HolderState::Flushing
+                matches!(holder.state, HolderState::Open | HolderState::Flushing)
                     || holder.grant.check() != Err(NotOwner::NotOpen)
             });
 
@@ -155,7 +156,7 @@ impl ShardInvariants {
         self.holders.entry(id).or_default().push(new);
     }
 
-    /// Changes the newest grant that a machine has for a shard, unless it has ended.
+    /// Changes the newest grant that a machine has for a shard.
     fn set_state(&mut self, id: PartitionId, machine: NodeId, state: HolderState) {
         let mut holders = self.holders.get_mut(&id).into_iter().flatten();
         if let Some(holder) = holders.rfind(|holder| holder.machine == machine) {
