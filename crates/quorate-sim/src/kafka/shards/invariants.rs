@@ -49,6 +49,8 @@ struct Holder {
     state: HolderState,
     /// Whether its worker's session may have ended, so that a successor need not wait for its `close`.
     may_be_lost: bool,
+    /// Whether its grant was valid when its state last changed.
+    was_valid: bool,
     /// Whether the log that has granted it was lost in a disaster.
     is_from_lost_log: bool,
     /// Whether it was compared with the committed log since that has changed.
@@ -145,7 +147,10 @@ impl ShardInvariants {
 
         let mut holders = self.holders.get(&id).into_iter().flatten();
         let is_awaited = |old: &&Holder| {
+            // A timeout ends the grant during the `close`, whose future is dropped a moment later.
+            let has_timed_out = old.was_valid && old.grant.check() == Err(NotOwner::NotOpen);
             old.state == HolderState::Flushing
+                && !has_timed_out
                 && !old.may_be_lost
                 && old.grant.epoch() < new.grant.epoch()
         };
@@ -161,6 +166,7 @@ impl ShardInvariants {
         let mut holders = self.holders.get_mut(&id).into_iter().flatten();
         if let Some(holder) = holders.rfind(|holder| holder.machine == machine) {
             holder.state = state;
+            holder.was_valid = holder.grant.check().is_ok();
         }
     }
 }
@@ -231,6 +237,7 @@ impl<O: ShardOwner> ShardOwner for CheckedOwner<O> {
             grant: grant.clone(),
             state: HolderState::Opening,
             may_be_lost: false,
+            was_valid: false,
             is_from_lost_log: false,
             is_compared: false,
         };
