@@ -286,6 +286,7 @@ fn controller_config(
     let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
     settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
     settings.shards_enable = spec.has_shards;
+    settings.max_idle_interval = settings.max_idle_interval.filter(|_| spec.has_idle_records);
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
     settings.plugins = spec.plugins.clone();
 

@@ -18,6 +18,9 @@ const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(950);
 /// A delay of the log at which a worker gets no record, because its fetches time out.
 const ENDLESS_LAG: Duration = Duration::from_secs(3);
 
+/// A delay of the log at which a worker still knows the active controller.
+const UNNOTICED_LAG: Duration = Duration::from_millis(1400);
+
 impl<W: ShardWorkload> ShardSimulation<W> {
     /// Injects a random fault, and lets it last for a while.
     pub(super) fn inject_fault(&mut self) -> CheckResult {
@@ -27,7 +30,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         };
         let time = self.random_time();
 
-        match self.nodes.rng.below(20) {
+        match self.nodes.rng.below(24) {
             0 | 1 => self.crash_worker(worker)?,
             2 | 3 => {
                 self.invariants.lock().on_code_stopped(worker);
@@ -50,7 +53,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
                 }
                 self.add_worker(Some(self.workers[&worker]))?;
             }
-            13 | 14 => self.isolate_with_active_controller(worker),
+            13 | 14 => self.isolate_with_active_controller(worker)?,
             15 => {
                 let controller = self.active_or_first_controller();
                 self.nodes.pause(controller, time);
@@ -62,6 +65,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
                 self.nodes.kill(controller);
                 self.nodes.start(controller)?;
             }
+            17 => self.fence_unnoticed(&[worker])?,
+            18 => self.fence_unnoticed(&workers)?,
+            19 | 20 => self.deliver_old_heartbeats(worker)?,
             _ => self.nodes.inject_random_fault()?,
         }
 
@@ -153,6 +159,33 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         Ok(())
     }
 
+    /// The workers are fenced and unfenced before their logs tell them of it.
+    fn fence_unnoticed(&mut self, workers: &[NodeId]) -> CheckResult {
+        let session = self.nodes.cluster.spec.session_timeout;
+        self.set_heartbeat_loss(workers, true);
+        self.run_for(session / 2)?;
+
+        workers.iter().for_each(|it| self.delay_responses(*it, ApiKey::Fetch, UNNOTICED_LAG));
+        self.run_for(session * 6 / 10)?;
+
+        self.set_heartbeat_loss(workers, false);
+        self.run_for(UNNOTICED_LAG)
+    }
+
+    fn set_heartbeat_loss(&mut self, workers: &[NodeId], is_lost: bool) {
+        for &worker in workers {
+            self.nodes.note(Some(worker), || format!("loses its heartbeats: {is_lost}"));
+            self.worker_process(worker).into_iter().for_each(|it| it.loses_heartbeats = is_lost);
+        }
+    }
+
+    /// Reports arrive very late, as from a connection that the worker has given up.
+    fn deliver_old_heartbeats(&mut self, worker: NodeId) -> CheckResult {
+        self.nodes.note(Some(worker), || "its old heartbeats arrive again".to_owned());
+        let heartbeats = self.worker_process(worker).map(|it| it.kept_heartbeats.clone());
+        heartbeats.into_iter().flatten().try_for_each(|it| self.nodes.send_to_controller(it))
+    }
+
     /// Replaces all workers, one after the other. It does not always wait until one has left.
     fn replace_workers(&mut self) -> CheckResult {
         for worker in self.running_workers() {
@@ -165,7 +198,16 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     }
 
     /// The others elect a new controller, while the worker still reaches the old one.
-    fn isolate_with_active_controller(&mut self, worker: NodeId) {
+    fn isolate_with_active_controller(&mut self, worker: NodeId) -> CheckResult {
+        // A record that the old controller cannot commit would end the worker's renewals at once.
+        let spec = &self.nodes.cluster.spec;
+        let quiet_time = spec.fetch_timeout * 2 + spec.session_timeout;
+        let is_quiet = !spec.has_idle_records;
+        if is_quiet {
+            self.pause_operator(quiet_time);
+            self.run_for(self.options.call_timeout / 2)?;
+        }
+
         let minority = [worker, self.active_or_first_controller()];
         for other in Vec::from_iter(self.nodes.machines.keys().copied()) {
             for id in minority.into_iter().filter(|_| !minority.contains(&other)) {
@@ -175,5 +217,6 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         }
         self.nodes.counts.network_partitions += 1;
         self.nodes.note(Some(worker), || format!("is isolated with {}", minority[1]));
+        if is_quiet { self.run_for(quiet_time) } else { Ok(()) }
     }
 }

@@ -144,6 +144,12 @@ fn random_spec(rng: &mut Rng, options: ShardRunOptions) -> ClusterSpec {
     // With short steps, a heartbeat can arrive while its worker is being fenced.
     spec.engine.step_records_max = [2, spec.engine.step_records_max][rng.index(2)];
 
+    // A deposed controller can renew a lease only while it writes nothing, and until it notices.
+    if rng.one_in(4) {
+        spec.has_idle_records = false;
+        spec.fetch_timeout = Duration::from_secs(2);
+    }
+
     // A recovery is over before a short lease is, so that its wait would not matter.
     let seconds = if options.has_disaster { 3 } else { 1 + rng.below(2) };
     spec.session_timeout = Duration::from_secs(seconds);
@@ -165,7 +171,7 @@ fn random_clock_rate(rng: &mut Rng) -> ClockRate {
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
     workload: Arc<W>,
-    options: ShardRunOptions,
+    pub(super) options: ShardRunOptions,
     /// The number of workers that run when there is no fault.
     worker_count: usize,
     /// The worker id of each machine that has had a worker. Two machines can have the same.
@@ -227,6 +233,11 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             }
             self.send_random_request()?;
         }
+    }
+
+    /// Delays the operator's next request.
+    pub(super) fn pause_operator(&mut self, time: Duration) {
+        self.next_request_at = self.next_request_at.map(|at| at + time);
     }
 
     /// Checks what the last event or fault has changed.

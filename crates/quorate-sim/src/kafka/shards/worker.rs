@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate_kafka::features::supported_features;
@@ -20,7 +21,8 @@ use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::{ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::startup::initial_raft_state;
-use quorate_protocol::messages::{ApiKey, Response};
+use quorate_protocol::extensions::{Extension, ShardReports};
+use quorate_protocol::messages::{ApiKey, Request, Response, decode_request};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetadataLog};
 use quorate_types::{IncarnationId, MonoTime, NodeId, ReplicaKey, Rng};
@@ -41,6 +43,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A worker fetches the log without an id, and never gives up its registration.
 const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The number of heartbeats with reports that a fault can deliver again.
+const KEPT_HEARTBEATS_MAX: usize = 32;
 
 /// Makes the future of a call.
 pub(super) type CallSpawner =
@@ -71,6 +76,10 @@ pub struct WorkerProcess {
     delay: Option<(ApiKey, Duration)>,
     /// The inputs that arrive late, in order, with their times.
     delayed_inputs: VecDeque<(MonoTime, NodeInput)>,
+    /// Whether its heartbeats are lost, while its fetches are not.
+    pub(super) loses_heartbeats: bool,
+    /// Its latest heartbeats with reports.
+    pub(super) kept_heartbeats: VecDeque<Request>,
 }
 
 impl WorkerProcess {
@@ -117,6 +126,8 @@ impl WorkerProcess {
             apis: BTreeMap::new(),
             delay: None,
             delayed_inputs: VecDeque::new(),
+            loses_heartbeats: false,
+            kept_heartbeats: VecDeque::new(),
         })
     }
 
@@ -172,9 +183,9 @@ impl WorkerProcess {
             let mut jobs = Vec::new();
             while let Some(output) = self.node.poll() {
                 if let NodeOutput::Send { conn, frame } = &output
-                    && let Some(code) = frame.first_chunk()
+                    && !self.on_send(*conn, frame)
                 {
-                    self.apis.insert(*conn, ApiKey::from_code(i16::from_be_bytes(*code)));
+                    continue;
                 }
                 match output {
                     NodeOutput::Disk(job) => jobs.push(job),
@@ -189,6 +200,25 @@ impl WorkerProcess {
                 self.node.handle(now, NodeInput::Disk(done));
             }
         }
+    }
+
+    /// Remembers what the faults need of a request. Returns whether it reaches the network.
+    fn on_send(&mut self, conn: ConnId, frame: &Bytes) -> bool {
+        let Ok((_, request)) = decode_request(frame) else {
+            return true;
+        };
+        self.apis.insert(conn, request.key());
+
+        let Request::BrokerHeartbeat(heartbeat) = &request else {
+            return true;
+        };
+        if ShardReports::find_in(&heartbeat.unknown_tags).is_some_and(|it| !it.reports.is_empty()) {
+            if self.kept_heartbeats.len() == KEPT_HEARTBEATS_MAX {
+                self.kept_heartbeats.pop_front();
+            }
+            self.kept_heartbeats.push_back(request);
+        }
+        !self.loses_heartbeats
     }
 
     /// Passes the node's calls and responses to the tasks.
@@ -234,7 +264,9 @@ impl Node for WorkerProcess {
 
     fn drive(&mut self, now: Now) {
         self.set_lease_time(now.mono);
-        while let Some((_, input)) = self.delayed_inputs.pop_front_if(|(at, _)| *at <= now.mono) {
+        while self.delayed_inputs.front().is_some_and(|(at, _)| *at <= now.mono)
+            && let Some((_, input)) = self.delayed_inputs.pop_front()
+        {
             self.node.handle(now, input);
             self.has_inputs = true;
         }
