@@ -3,7 +3,7 @@
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
 use quorate_metadata::MetadataImage;
-use quorate_placement::{ReplicaPlacer, StripedPlacer};
+use quorate_placement::{LabelPlacer, ReplicaPlacer};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{BrokerEpoch, NodeId};
 
@@ -59,7 +59,7 @@ pub trait ControllerContext: CommandHandler {
     /// [`run_shard_maintenance`](crate::replication::ReplicationControlManager::run_shard_maintenance) as a periodic
     /// task, and [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for workers.
     fn placer(&self) -> &dyn ReplicaPlacer {
-        &StripedPlacer
+        &LabelPlacer
     }
 
     /// The value of the topic configuration `key` that a placer sees, if the topic's own value is

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_config::ConfigKey;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
-use quorate_placement::{ReplicaPlacer, StripedPlacer};
+use quorate_placement::{LabelPlacer, ReplicaPlacer};
 
 use crate::configs::TopicConfigKeys;
 use crate::manager::{InstalledManager, RawManager};
@@ -32,7 +32,7 @@ pub struct Plugins {
 impl Default for Plugins {
     fn default() -> Plugins {
         Plugins {
-            placer: Arc::new(StripedPlacer),
+            placer: Arc::new(LabelPlacer),
             create_topic_policy: None,
             alter_config_policy: None,
             authorizer: None,

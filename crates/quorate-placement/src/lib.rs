@@ -1,13 +1,14 @@
 //! The placement of replicas.
 //!
 //! - A [`ReplicaPlacer`] chooses the brokers for the partitions of a new or growing topic. [`StripedPlacer`] does it
-//!   like Kafka.
+//!   like Kafka. [`LabelPlacer`], the default, also follows labels and weights. A placer's rules hold when replicas
+//!   move later.
 //! - [`rebalance`] plans the moves of existing replicas that balance a cluster.
 //! - [`conformance`] checks the results of both. It has all properties that a controller relies on, and those of a good
 //!   general placer.
 //! - `proptest_strategies` generates clusters and requests for tests with `proptest` (feature `proptest`).
 //!
-//! A placer gets the rack, the state, the directories and the number of replicas of each broker. It can look up the
+//! A placer gets the rack, labels, weight, state, directories and number of replicas of each broker. It can look up the
 //! name, the configuration and the existing replicas of the topic ([`TopicDescriber`]). `Plugins` of the crate
 //! `quorate-kafka` pass it to a controller.
 //!
@@ -46,14 +47,18 @@
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod label;
 mod placer;
 #[cfg(any(test, feature = "proptest"))]
 pub mod proptest_strategies;
 pub mod rebalance;
+mod rules;
 mod striped;
 mod topic;
 
+pub use label::{InvalidPlacementConfig, LabelPlacer};
 pub use placer::{InvalidPlacement, PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
+pub use rules::RuleViolations;
 pub use striped::StripedPlacer;
 pub use topic::{TopicDescriber, TopicDescription};
 

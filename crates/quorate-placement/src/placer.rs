@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use quorate_types::{DirectoryId, NodeId, Rng};
 
+use crate::rules::RuleViolations;
 use crate::topic::TopicDescriber;
 
-/// A policy that chooses the brokers of new partitions.
+/// A policy that chooses the brokers of new partitions, and whose rules hold when replicas move later.
 ///
 /// A placer has no state, since another controller may become active between two calls. It need not use the
 /// random number generator.
@@ -20,7 +21,8 @@ pub trait ReplicaPlacer: Send + Sync {
     /// [`conformance`](crate::conformance) suite defines and checks all requirements.
     ///
     /// # Errors
-    /// If there are too few brokers, or all are fenced.
+    /// If there are too few brokers, or all are fenced. [`PlacementError::Refused`] if the placer's rules permit no
+    /// placement.
     fn place(
         &self,
         rng: &mut Rng,
@@ -28,6 +30,27 @@ pub trait ReplicaPlacer: Send + Sync {
         spec: PlacementSpec,
         brokers: &[UsableBroker],
     ) -> Result<Vec<Vec<NodeId>>, PlacementError>;
+
+    /// Counts the violations of the placer's rules by a partition of `topic` with these `replicas`, which begin with
+    /// the preferred leader. Returns `None` if the placer has no rules for the topic, which is the default.
+    ///
+    /// A controller refuses a manual assignment with a violation, and a reassignment that raises the count. The planner
+    /// never raises the count, and lowers it where it can. It moves one replica at a time, so count each misplaced
+    /// replica: three replicas on wrong brokers have no first move that is allowed, but one that is better.
+    ///
+    /// - Whether the result is `None` depends only on the topic. Callers may find out with an empty list.
+    /// - The count depends only on the topic's name and configuration, and on the ids, racks and labels of the brokers.
+    ///   Otherwise a restart or a new topic would move replicas.
+    /// - [`place`](Self::place) obeys the rules. If that is impossible, it refuses, or it violates a rule that is only
+    ///   a preference. The planner repairs that later.
+    fn check_rules(
+        &self,
+        topic: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let _ = (topic, replicas);
+        None
+    }
 }
 
 /// The partitions to place.
@@ -120,10 +143,17 @@ pub struct UsableBroker {
     pub replica_count: usize,
     /// The number of partitions that the broker leads now.
     pub leader_count: usize,
+    /// The broker's labels by name, such as `disk` = `ssd`.
+    pub labels: Arc<BTreeMap<String, String>>,
+    /// The broker's capacity, relative to that of others: twice the weight asks for twice the replicas and leaders.
+    pub weight: u32,
 }
 
 impl UsableBroker {
-    /// An unfenced broker without replicas.
+    /// The weight of a broker for which none is set.
+    pub const DEFAULT_WEIGHT: u32 = 100;
+
+    /// An unfenced broker without replicas and labels, with the default weight.
     pub fn new(id: i32, rack: Option<&str>) -> UsableBroker {
         UsableBroker {
             id: NodeId(id),
@@ -132,12 +162,36 @@ impl UsableBroker {
             directories: Vec::new(),
             replica_count: 0,
             leader_count: 0,
+            labels: Arc::default(),
+            weight: UsableBroker::DEFAULT_WEIGHT,
+        }
+    }
+
+    /// Sets a label.
+    #[must_use]
+    pub fn with_label(mut self, name: &str, value: &str) -> UsableBroker {
+        Arc::make_mut(&mut self.labels).insert(name.to_owned(), value.to_owned());
+        self
+    }
+
+    /// Sets the weight.
+    #[must_use]
+    pub fn with_weight(self, weight: u32) -> UsableBroker {
+        UsableBroker { weight, ..self }
+    }
+
+    /// The value of a label. The label `rack` is the broker's rack, unless the broker has a label of that name.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        match self.labels.get(name) {
+            Some(value) => Some(value),
+            None if name == "rack" => self.rack.as_deref(),
+            None => None,
         }
     }
 }
 
 /// Why no placement is possible. Clients get the error `INVALID_REPLICATION_FACTOR` for all of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {
     /// The replication factor is not positive.
@@ -162,6 +216,19 @@ pub enum PlacementError {
         /// The number of brokers.
         brokers: usize,
     },
+    /// The placer's rules permit no placement on these brokers.
+    #[error("{reason}")]
+    Refused {
+        /// One or more sentences for the client: which rule cannot be met, and what to change.
+        reason: String,
+    },
+}
+
+impl PlacementError {
+    /// [`PlacementError::Refused`] with this reason.
+    pub fn refused(reason: impl Into<String>) -> PlacementError {
+        PlacementError::Refused { reason: reason.into() }
+    }
 }
 
 /// Why the result of a placer is invalid. This is a bug of the placer and not an error of the request.

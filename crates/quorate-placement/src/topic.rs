@@ -36,6 +36,13 @@ impl TopicDescription {
     pub fn new(name: &str) -> TopicDescription {
         TopicDescription { name: name.to_owned(), ..TopicDescription::default() }
     }
+
+    /// Sets a configuration.
+    #[must_use]
+    pub fn with_config(mut self, name: &str, value: &str) -> TopicDescription {
+        self.configs.insert(name.to_owned(), value.to_owned());
+        self
+    }
 }
 
 impl TopicDescriber for TopicDescription {

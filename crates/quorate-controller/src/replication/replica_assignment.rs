@@ -151,12 +151,12 @@ fn usable_brokers(active: ActiveBrokers<'_>) -> (Vec<UsableBroker>, usize) {
 
         let counts = active.image.topics().broker_counts(broker.id);
         usable.push(UsableBroker {
-            id: broker.id,
             rack: broker.rack.clone(),
             fenced: broker.fenced || active.isr_removals.is_leaving_isrs(broker.id),
             directories: broker.uncordoned_directories().collect(),
             replica_count: counts.replicas,
             leader_count: counts.leaders,
+            ..UsableBroker::new(broker.id.0, None)
         });
     }
     (usable, cordoned)

@@ -261,7 +261,7 @@ fn random_case(rng: &mut Rng, size: u64) -> (PlacementSpec, Vec<UsableBroker>) {
             fenced: rng.one_in(fenced_one_in),
             directories: (0..rng.below(3)).map(|_| DirectoryId(rng.uuid())).collect(),
             replica_count: rng.index(20),
-            leader_count: 0,
+            ..UsableBroker::new(0, None)
         }
     });
     let by_id: BTreeMap<NodeId, UsableBroker> = brokers.map(|broker| (broker.id, broker)).collect();

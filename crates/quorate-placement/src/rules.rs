@@ -1,0 +1,44 @@
+//! The result of checking replicas against a placer's rules.
+
+use std::fmt::Display;
+
+/// How often the replicas of a partition violate a placer's rules, and why. The default has no violation and
+/// allocates nothing.
+///
+/// ```
+/// use quorate_placement::{RuleViolations, UsableBroker};
+///
+/// let mut violations = RuleViolations::default();
+/// for broker in [UsableBroker::new(1, None), UsableBroker::new(2, None)] {
+///     if broker.label("disk") != Some("ssd") {
+///         violations.add(format_args!("Broker {} has no SSD.", broker.id));
+///     }
+/// }
+/// assert_eq!((violations.count, violations.reason.as_str()), (2, "Broker 1 has no SSD."));
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RuleViolations {
+    /// The number of violations; 0 if the rules hold.
+    pub count: u32,
+    /// A sentence for the client about the first violation; empty if the rules hold.
+    pub reason: String,
+    /// Whether the planner also spreads the replicas over the racks of the brokers that the rules allow. If not, the
+    /// rules replace the planner's rule about racks. It must be the same for all partitions of a topic.
+    pub keeps_rack_spread: bool,
+}
+
+impl RuleViolations {
+    /// No violations, for rules that say nothing about failure domains: the planner keeps its own rule about racks.
+    pub fn with_rack_spread() -> RuleViolations {
+        RuleViolations { keeps_rack_spread: true, ..RuleViolations::default() }
+    }
+
+    /// Counts a violation. Only the first reason is formatted and kept.
+    pub fn add(&mut self, reason: impl Display) {
+        if self.count == 0 {
+            self.reason = reason.to_string();
+        }
+        self.count = self.count.saturating_add(1);
+    }
+}
