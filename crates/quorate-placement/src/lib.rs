@@ -45,6 +45,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+pub mod balancer;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod label;

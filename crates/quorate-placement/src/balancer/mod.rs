@@ -1,0 +1,107 @@
+//! Balancers, which move the owners of shards and the leaders of replicated partitions while a cluster runs.
+//!
+//! A controller works in rounds:
+//! 1. It describes the cluster in a [`ClusterView`].
+//! 2. A [`Balancer`] returns the next moves.
+//! 3. A [`MoveChecker`] drops the moves that are not allowed, and the controller starts the others.
+//!
+//! These moves cost a record each. Replicas cost their bytes, so only [`rebalance`](crate::rebalance) moves them.
+
+mod check;
+mod view;
+
+use quorate_types::{NodeId, TopicId};
+
+pub use self::check::{InvalidMove, MoveChecker};
+pub use self::view::{BrokerState, BrokerView, ClusterView, PartitionView, ShardView, TopicView};
+
+/// A policy that chooses the next moves of shards and leaders.
+///
+/// A balancer has no state, since another controller may become active between two calls.
+///
+/// A rolling replacement that adds one worker and then stops one moves each shard once only if two things hold. The
+/// worker stops within the [`fill_delay`](ClusterView::fill_delay), and its shards go to the least loaded worker. So
+/// show a stopping worker as [`BrokerState::Draining`], and leave its shards to the balancer.
+pub trait Balancer: Send + Sync {
+    /// Returns the next moves, the most urgent first. With the moves in flight, they must stay within `limits`.
+    ///
+    /// The result must depend only on the arguments, so that a run can be reproduced.
+    fn next_moves(&self, view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan;
+}
+
+/// The result of one round.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BalancerPlan {
+    /// The moves to start now.
+    pub moves: Vec<Move>,
+    /// Whether the balancer has begun to even out the load, and has not finished. The next view has it as
+    /// [`ClusterView::is_balancing`], so that a balancer can start and stop at different thresholds.
+    pub is_balancing: bool,
+    /// Sentences for an operator about what the balancer leaves undone, and why. Empty if nothing is left.
+    pub obstacles: Vec<String>,
+}
+
+impl From<Vec<Move>> for BalancerPlan {
+    fn from(moves: Vec<Move>) -> BalancerPlan {
+        BalancerPlan { moves, ..BalancerPlan::default() }
+    }
+}
+
+/// A new owner for a shard, or a new leader for a replicated partition. The replicas of a partition and their order stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Move {
+    /// The topic.
+    pub topic: TopicId,
+    /// The index of the shard or partition.
+    pub partition: i32,
+    /// The present owner or leader. A move is dropped if that has changed since the view.
+    pub from: NodeId,
+    /// The new owner or leader.
+    pub to: NodeId,
+    /// The purpose, for logs and metrics.
+    pub reason: MoveReason,
+}
+
+/// The purpose of a [`Move`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum MoveReason {
+    /// The owner or leader is draining or demoted.
+    Drain,
+    /// The owner violates a rule of the placer.
+    Rule,
+    /// The new owner has less load.
+    Load,
+    /// The preferred leader is in sync again.
+    PreferredLeader,
+}
+
+impl MoveReason {
+    /// The name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            MoveReason::Drain => "drain",
+            MoveReason::Rule => "rule",
+            MoveReason::Load => "load",
+            MoveReason::PreferredLeader => "preferred_leader",
+        }
+    }
+}
+
+/// How much may move at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MoveLimits {
+    /// The most shards that move at a time, including those in flight.
+    pub moves_max: usize,
+    /// The most shards that move to or from one worker at a time, including those in flight.
+    pub worker_moves_max: usize,
+    /// The most leaders of replicated partitions that move in one round.
+    pub leader_moves_max: usize,
+}
+
+impl Default for MoveLimits {
+    fn default() -> MoveLimits {
+        MoveLimits { moves_max: 256, worker_moves_max: 32, leader_moves_max: 100 }
+    }
+}
