@@ -54,6 +54,7 @@
 
 mod apply;
 pub mod authorizer;
+pub mod balancing;
 mod change;
 mod delta;
 #[cfg(feature = "directory")]

@@ -178,6 +178,8 @@ pub enum NodeOutput {
         /// The connection.
         conn: ConnId,
     },
+    /// Run a computation on a thread of its own. Nothing is reported.
+    Compute(Computation),
     /// Execute a disk job.
     Disk(DiskJob),
     /// The node has stopped. No more outputs follow.
@@ -185,6 +187,16 @@ pub enum NodeOutput {
         /// The error that stopped it, if there was one.
         fault: Option<NodeFailure>,
     },
+}
+
+/// Work without I/O that takes too long for the event loop. It may be a user's code that never returns, so nothing may
+/// wait for its thread. It passes its result to the node by itself.
+pub struct Computation(pub Box<dyn FnOnce() + Send>);
+
+impl std::fmt::Debug for Computation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Computation")
+    }
 }
 
 /// An error that stops a node. Its text is for the operator.

@@ -17,7 +17,7 @@ use crate::fair_queue::FairQueue;
 use crate::inbox::EventLoopMessage;
 use crate::loop_times::EventLoopTimes;
 use crate::messages::DeliverMessage;
-use crate::node_handle::OnEvent;
+use crate::node_handle::{OnEvent, spawn_thread};
 
 /// The maximum number of inputs in a round. They share one sync of the log, but wait for each other.
 const ROUND_INPUTS_MAX: usize = 4096;
@@ -223,6 +223,12 @@ impl<N: Node> EventLoop<N> {
                     if let Some(sender) = self.senders.get(&conn) {
                         sender.throttle(duration);
                     }
+                }
+
+                // The thread is never joined, because a user's code may hang. If it cannot start, the node finds the
+                // computation dropped.
+                NodeOutput::Compute(computation) => {
+                    drop(spawn_thread("quorate-compute".to_owned(), computation.0));
                 }
 
                 NodeOutput::Disk(job) => {

@@ -520,6 +520,9 @@ impl<C: SimulatedCluster> Simulation<C> {
             NodeOutput::Authenticated { .. } | NodeOutput::Throttle { .. } => {}
             NodeOutput::Close { conn } => self.close(Socket { machine: id, pid, conn }),
 
+            // The node sees the result at its next timer, so other inputs can come between.
+            NodeOutput::Compute(computation) => (computation.0)(),
+
             NodeOutput::Disk(job) => {
                 if self.history.is_traced()
                     && let Some(line) = trace::describe_disk_job(&job)

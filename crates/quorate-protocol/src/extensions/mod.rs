@@ -16,6 +16,8 @@
 //! | 10008 | the request BrokerRegistration, and its record | [`WorkerRegistration`] |
 //! | 10009 | the record of a topic | [`SingleOwnerTopic`] |
 //! | 10010 | BrokerHeartbeat | [`ShardReports`], [`LeaseRenewal`] |
+//! | 10011 | the request BrokerHeartbeat | [`ShardLoads`] |
+//! | 10012 | the request BrokerRegistration | [`BrokerLabels`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
 //! the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -31,12 +33,14 @@
 //! assert_eq!(AttemptTimeout::find_in(&request.unknown_tags), Some(timeout));
 //! ```
 
+mod balancing;
 mod health;
 mod quorum;
 mod service;
 mod shards;
 mod snapshot;
 
+pub use balancing::{BrokerLabels, ShardLoad, ShardLoads};
 pub use health::{
     HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
 };

@@ -1,0 +1,309 @@
+//! The labels, weights and marks of brokers, and the settings of the balancer.
+//!
+//! All of them are dynamic configurations of brokers, so they are in the log and work with Kafka's own brokers too. Set
+//! them with IncrementalAlterConfigs. Those brokers describe unknown keys as sensitive, so read them from an image.
+//!
+//! A controller refuses invalid values. The readers here skip one that another controller has accepted.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quorate_types::NodeId;
+
+use crate::{ConfigKind, ConfigResource, MetadataImage};
+
+/// The labels of one broker, such as `zone=a,disk=ssd`.
+pub const LABELS_CONFIG: &str = "quorate.labels";
+/// The share of one broker, relative to the others.
+pub const WEIGHT_CONFIG: &str = "quorate.weight";
+/// The [`BrokerMark`] of one broker: `drain` or `demote`.
+pub const MARK_CONFIG: &str = "quorate.mark";
+/// The keys that belong to one broker. They are removed when an operator unregisters it.
+pub const BROKER_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
+
+/// The keys of the [`BalancerSettings`] begin with this. They are set for all brokers.
+pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
+/// The key of [`BalancerSettings::is_paused`].
+pub const PAUSED_CONFIG: &str = "quorate.balancer.paused";
+
+/// The weight of a broker that has none set.
+pub const DEFAULT_WEIGHT: u32 = 100;
+
+const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
+
+/// Labels are parsed for each placement, so their text is limited.
+const LABELS_BYTES_MAX: usize = 4096;
+
+/// Why a value of one of these keys is refused. The text does not name the key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidBalancingConfig(String);
+
+/// What an operator wants a broker to give up. A marked broker gets no new replicas or shards, and is elected only if no
+/// other replica can lead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BrokerMark {
+    /// It gives up its leaderships, and keeps its replicas. A worker gives up its shards.
+    Demote,
+    /// It gives up its replicas too.
+    Drain,
+}
+
+impl BrokerMark {
+    /// The value of [`MARK_CONFIG`].
+    pub fn name(self) -> &'static str {
+        match self {
+            BrokerMark::Demote => "demote",
+            BrokerMark::Drain => "drain",
+        }
+    }
+
+    /// The mark with that [name](Self::name).
+    pub fn from_name(name: &str) -> Option<BrokerMark> {
+        [BrokerMark::Demote, BrokerMark::Drain].into_iter().find(|mark| mark.name() == name.trim())
+    }
+}
+
+impl fmt::Display for BrokerMark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The labels, the weight and the mark of a broker or worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BrokerSettings {
+    /// Those of a worker's registration, and over them those of [`LABELS_CONFIG`].
+    pub labels: BTreeMap<String, String>,
+    /// From 1 to 1,000,000; by default [`DEFAULT_WEIGHT`].
+    pub weight: u32,
+    /// Its mark.
+    pub mark: Option<BrokerMark>,
+}
+
+/// What a broker or worker still has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DrainProgress {
+    /// Its replicas, or the shards that it owns or prepares.
+    pub replicas: usize,
+    /// The partitions that it leads, or the shards that it owns.
+    pub leaders: usize,
+    /// Those of its replicas or shards that are moving away.
+    pub moving: usize,
+}
+
+impl DrainProgress {
+    /// Whether the broker has given up all that the mark asks for. A drained broker may then stop for good.
+    pub fn is_done(self, mark: BrokerMark) -> bool {
+        match mark {
+            BrokerMark::Demote => self.leaders == 0,
+            BrokerMark::Drain => self.replicas == 0,
+        }
+    }
+}
+
+/// The settings of the controller's balancer. Each key begins with [`BALANCER_CONFIG_PREFIX`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BalancerSettings {
+    /// `paused`: whether it starts no moves. By default false.
+    pub is_paused: bool,
+    /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of leader moves. By default
+    /// one second.
+    pub interval: Duration,
+    /// `moves.max`: the most shards that move at a time. By default 256.
+    pub moves_max: usize,
+    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 32.
+    pub worker_moves_max: usize,
+    /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By default 100.
+    pub leader_moves_max: usize,
+    /// `leader.return.enable`: whether it returns leaders to their preferred replicas gradually, in place of Kafka's
+    /// periodic election. By default false.
+    pub returns_leaders: bool,
+    /// `leader.return.delay.ms`: how long a broker must have been in sync for that. By default one minute.
+    pub leader_return_delay: Duration,
+}
+
+impl Default for BalancerSettings {
+    fn default() -> BalancerSettings {
+        BalancerSettings {
+            is_paused: false,
+            interval: Duration::from_secs(1),
+            moves_max: 256,
+            worker_moves_max: 32,
+            leader_moves_max: 100,
+            returns_leaders: false,
+            leader_return_delay: Duration::from_secs(60),
+        }
+    }
+}
+
+impl BalancerSettings {
+    /// Sets the value of a key without its prefix.
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let count = || parse_number(value, 1..=10_000).map(|count| count as usize);
+        let duration =
+            |min| parse_number(value, min..=86_400_000).map(|ms| Duration::from_millis(ms.into()));
+
+        match name {
+            "paused" => self.is_paused = parse_boolean(value)?,
+            "interval.ms" => self.interval = duration(10)?,
+            "moves.max" => self.moves_max = count()?,
+            "worker.moves.max" => self.worker_moves_max = count()?,
+            "leader.moves.max" => self.leader_moves_max = count()?,
+            "leader.return.enable" => self.returns_leaders = parse_boolean(value)?,
+            "leader.return.delay.ms" => self.leader_return_delay = duration(0)?,
+            _ => {
+                return Err("the balancer has only the settings paused, interval.ms, moves.max, worker.moves.max, \
+                            leader.moves.max, leader.return.enable and leader.return.delay.ms"
+                    .to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Labels, weights, marks and the balancer.
+impl MetadataImage {
+    /// The labels, the weight and the mark of a broker or worker, which need not be registered.
+    pub fn broker_settings(&self, id: NodeId) -> BrokerSettings {
+        let labels = self.worker(id).map(|worker| worker.labels.clone()).unwrap_or_default();
+        let mut settings = BrokerSettings { labels, weight: DEFAULT_WEIGHT, mark: None };
+
+        for (key, value) in self.configs().entries(&broker_resource(id)) {
+            match key {
+                LABELS_CONFIG => settings.labels.extend(parse_labels(value).unwrap_or_default()),
+                WEIGHT_CONFIG => {
+                    settings.weight = parse_number(value, WEIGHTS).unwrap_or(DEFAULT_WEIGHT);
+                }
+                MARK_CONFIG => settings.mark = BrokerMark::from_name(value),
+                _ => {}
+            }
+        }
+        settings
+    }
+
+    /// The mark of a broker or worker.
+    pub fn broker_mark(&self, id: NodeId) -> Option<BrokerMark> {
+        BrokerMark::from_name(self.configs().get(&broker_resource(id), MARK_CONFIG)?)
+    }
+
+    /// The registered brokers and workers that have a mark, in an unspecified order.
+    pub fn marked_brokers(&self) -> impl Iterator<Item = (NodeId, BrokerMark)> {
+        self.configs().resources_of(ConfigKind::BROKER).filter_map(|resource| {
+            let mark = BrokerMark::from_name(self.configs().get(resource, MARK_CONFIG)?)?;
+            let broker = self.broker(NodeId(resource.name.parse().ok()?))?;
+            (*resource == broker_resource(broker.id)).then_some((broker.id, mark))
+        })
+    }
+
+    /// What a broker or worker still has. The cost grows with the pending reassignments.
+    pub fn drain_progress(&self, id: NodeId) -> DrainProgress {
+        let counts = self.topics().broker_counts(id);
+        let moving = self.topics().reassigning().filter(|(_, it)| it.removing.contains(&id));
+        DrainProgress { replicas: counts.replicas, leaders: counts.leaders, moving: moving.count() }
+    }
+
+    /// The settings of the balancer.
+    pub fn balancer_settings(&self) -> BalancerSettings {
+        let mut settings = BalancerSettings::default();
+        for (key, value) in self.configs().entries(&ConfigResource::cluster()) {
+            if let Some(name) = key.strip_prefix(BALANCER_CONFIG_PREFIX) {
+                // An invalid value leaves the default.
+                let _ = settings.set(name, value);
+            }
+        }
+        settings
+    }
+}
+
+/// The resource with the configurations of one broker.
+pub fn broker_resource(id: NodeId) -> ConfigResource {
+    ConfigResource::new(ConfigKind::BROKER, id.to_string())
+}
+
+/// Whether a configuration of brokers is one of this module.
+pub fn is_balancing_config(key: &str) -> bool {
+    BROKER_CONFIGS.contains(&key) || key.starts_with(BALANCER_CONFIG_PREFIX)
+}
+
+/// Checks a value for one broker, or for all if `broker` is `None`. Keys of other modules pass.
+///
+/// # Errors
+/// If the value is invalid, the balancer has no such setting, or the key belongs to the other kind of resource.
+pub fn check_config(
+    broker: Option<NodeId>,
+    key: &str,
+    value: &str,
+) -> Result<(), InvalidBalancingConfig> {
+    check_value(broker, key, value).map_err(InvalidBalancingConfig)
+}
+
+fn check_value(broker: Option<NodeId>, key: &str, value: &str) -> Result<(), String> {
+    if let Some(name) = key.strip_prefix(BALANCER_CONFIG_PREFIX) {
+        if broker.is_some() {
+            return Err("set it for all brokers, not for one".to_owned());
+        }
+        return BalancerSettings::default().set(name, value);
+    }
+
+    match key {
+        _ if broker.is_none() && BROKER_CONFIGS.contains(&key) => {
+            Err("set it for one broker, not for all".to_owned())
+        }
+        LABELS_CONFIG => parse_label_list(value).map(|_| ()),
+        WEIGHT_CONFIG => parse_number(value, WEIGHTS).map(|_| ()),
+        MARK_CONFIG if BrokerMark::from_name(value).is_none() => {
+            Err("expected drain or demote; delete the key to restore the broker".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Parses a value of [`LABELS_CONFIG`]. Spaces around names and values are dropped.
+///
+/// # Errors
+/// If an item is not `name=value`, a name occurs twice, or the text has more than 4,096 bytes.
+pub fn parse_labels(text: &str) -> Result<BTreeMap<String, String>, InvalidBalancingConfig> {
+    parse_label_list(text).map_err(InvalidBalancingConfig)
+}
+
+fn parse_label_list(text: &str) -> Result<BTreeMap<String, String>, String> {
+    if text.len() > LABELS_BYTES_MAX {
+        return Err(format!("the labels have more than {LABELS_BYTES_MAX} bytes"));
+    }
+
+    let is_word =
+        |text: &str| !text.is_empty() && !text.contains(|c: char| c == '=' || c.is_control());
+    let mut labels = BTreeMap::new();
+    for item in text.split(',').filter(|item| !item.trim().is_empty()) {
+        let pair = item.split_once('=').map(|(name, value)| (name.trim(), value.trim()));
+        let Some((name, value)) = pair.filter(|(name, value)| is_word(name) && is_word(value))
+        else {
+            return Err(format!("{item:?} is not a label; expected a list like zone=a,disk=ssd"));
+        };
+        if labels.insert(name.to_owned(), value.to_owned()).is_some() {
+            return Err(format!("the label {name:?} occurs twice"));
+        }
+    }
+    Ok(labels)
+}
+
+/// The value of [`LABELS_CONFIG`] for these labels.
+pub fn format_labels(labels: &BTreeMap<String, String>) -> String {
+    let items: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    items.join(",")
+}
+
+fn parse_number(text: &str, range: RangeInclusive<u32>) -> Result<u32, String> {
+    let number = text.trim().parse().ok().filter(|number| range.contains(number));
+    number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
+}
+
+fn parse_boolean(text: &str) -> Result<bool, String> {
+    text.trim().to_ascii_lowercase().parse().map_err(|_| "expected true or false".to_owned())
+}

@@ -1,0 +1,59 @@
+//! What brokers and workers tell the controller's placer and balancer.
+
+use quorate_types::Uuid;
+
+use super::Extension;
+use crate::codec::{Fields, Message, UnknownTags};
+
+/// The loads of some of a worker's shards, in the request BrokerHeartbeat. Consecutive heartbeats go round all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ShardLoads {
+    /// The number of shards in a whole round, so that a new controller knows when it has all loads.
+    pub shard_count: i32,
+    /// At most [`LOADS_MAX`](Self::LOADS_MAX) loads.
+    pub loads: Vec<ShardLoad>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl ShardLoads {
+    /// The most loads in one heartbeat. The controller handles them in one step, while other heartbeats wait.
+    pub const LOADS_MAX: usize = 1024;
+}
+
+impl Extension for ShardLoads {
+    const TAG: u32 = 10_011;
+    const BYTES_MAX: usize = ShardLoads::LOADS_MAX * 32;
+}
+
+/// The load of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct ShardLoad {
+    /// The shard's topic.
+    pub topic_id: Uuid,
+    /// The shard's index.
+    pub index: i32,
+    /// Its load, in a unit that all workers share; not negative.
+    pub load: i64,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// The labels and the weight that a broker or worker sets for itself, in the request BrokerRegistration. The controller
+/// stores them as its dynamic configurations.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct BrokerLabels {
+    /// The value of `quorate.labels`; null leaves it as it is.
+    pub labels: Option<String>,
+    /// The value of `quorate.weight`; 0 leaves it as it is.
+    pub weight: i32,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for BrokerLabels {
+    const TAG: u32 = 10_012;
+    const BYTES_MAX: usize = 8 * 1024;
+}
