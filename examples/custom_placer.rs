@@ -4,16 +4,15 @@
 //!
 //! The example `custom_controller` runs a controller with a placer.
 //!
-//! The placer has all properties that a controller requires, and distributes replicas among racks. It
-//! deliberately violates one recommended property: brokers outside the home rack are never leaders. The
-//! conformance suite detects that, and the printed charts show it.
+//! The placer declares its preference as a rule. So a rebalance keeps the leaders at home, and the conformance
+//! suite does not expect leaders in other racks.
 
 use std::collections::BTreeMap;
 
 use quorate_placement::conformance::{self, PlacerSuite};
 use quorate_placement::{
-    PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
-    UsableBroker,
+    PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
+    TopicDescription, UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
@@ -67,6 +66,21 @@ impl ReplicaPlacer for HomeRackPlacer {
         }
         Ok(placed)
     }
+
+    fn check_rules(
+        &self,
+        _topic: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let mut violations = RuleViolations::with_rack_spread();
+        if let Some(leader) = replicas.first()
+            && leader.rack.as_deref() != Some(self.home)
+        {
+            violations
+                .add(format_args!("Broker {} leads, but is not in {}.", leader.id, self.home));
+        }
+        Some(violations)
+    }
 }
 
 impl HomeRackPlacer {
@@ -113,12 +127,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     print_placement("Kafka's stripes", &StripedPlacer, &brokers)?;
     print_placement("Leaders at home", &home_rack, &brokers)?;
 
-    println!("Conformance of the placer with leaders at home:");
-    PlacerSuite::new().required_only().check(&home_rack)?;
-    println!("  A controller accepts its results.");
-    match conformance::check(&home_rack) {
-        Ok(()) => println!("  It distributes replicas and leaders evenly."),
-        Err(violation) => println!("  Expected: {:?}: {}", violation.property, violation.details),
+    conformance::check(&home_rack)?;
+    println!("The placer with leaders at home has all properties of the suite.");
+
+    // It lacks this one, and the suite finds a small case that shows it.
+    let suite = PlacerSuite::new().property("leaders are always at home", |placement| {
+        let mut leaders = placement.partitions.iter().map(|replicas| replicas[0]);
+        match leaders.find(|leader| leader.rack.as_deref() != Some("rack-1")) {
+            Some(leader) => Err(format!("broker {} leads", leader.id)),
+            None => Ok(()),
+        }
+    });
+    if let Err(violation) = suite.check(&home_rack) {
+        println!("Without a broker at home, another one leads:\n{violation}");
     }
     Ok(())
 }

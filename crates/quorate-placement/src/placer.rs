@@ -229,6 +229,23 @@ impl PlacementError {
     pub fn refused(reason: impl Into<String>) -> PlacementError {
         PlacementError::Refused { reason: reason.into() }
     }
+
+    /// Turns an error about a subset of the brokers into a refusal that names the subset, such as `brokers with SSDs`.
+    /// Otherwise a client would read that all brokers are fenced while most of them run.
+    #[must_use]
+    pub fn among(self, subset: &str) -> PlacementError {
+        match self {
+            PlacementError::AllFenced => {
+                PlacementError::refused(format!("There are no unfenced {subset}."))
+            }
+            PlacementError::TooFewBrokers { replication_factor, brokers } => {
+                PlacementError::refused(format!(
+                    "{replication_factor} replicas need as many {subset}, but the cluster has {brokers}."
+                ))
+            }
+            other => other,
+        }
+    }
 }
 
 /// Why the result of a placer is invalid. This is a bug of the placer and not an error of the request.

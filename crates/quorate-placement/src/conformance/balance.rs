@@ -5,9 +5,11 @@
 
 use quorate_types::{NodeId, Rng};
 
+use super::call::{PlacerCall, without_panic};
+use super::cases::add_partition_load;
 use super::property::{BrokerCounts, check_follower_spread};
-use super::{PlacerCall, PlacerProperty, PlacerSuite, Violation, add_partition_load};
-use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
+use super::{PlacerProperty, PlacerSuite, Violation};
+use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 
 /// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor of its topics.
 #[derive(Clone, Copy)]
@@ -50,34 +52,58 @@ const FENCED_CLUSTERS: &[BalanceCluster] = &[
     BalanceCluster { fenced: &[0, 4], ..cluster(2, 3, 2) },
 ];
 
+/// For a suite with labels or weights. Each broker stands for one broker with each combination of them.
+const LABELED_CLUSTERS: &[BalanceCluster] = &[cluster(1, 2, 1), cluster(1, 2, 3), cluster(2, 1, 2)];
+
+const LABELED_FENCED_CLUSTERS: &[BalanceCluster] =
+    &[BalanceCluster { fenced: &[0], ..cluster(1, 3, 2) }];
+
 /// The number of partitions for each broker, and the allowed difference from its share.
 const SAMPLE: (usize, f64) = (400, 0.25);
 
 /// The same for a growing topic.
 const GROWTH_SAMPLE: (usize, f64) = (100, 0.5);
 
-impl BalanceCluster {
+impl PlacerSuite {
     /// The clusters for a property. There are none if one call of a placer shows the property.
-    pub(super) fn for_property(property: PlacerProperty) -> &'static [BalanceCluster] {
+    pub(super) fn balance_clusters(&self, property: PlacerProperty) -> &'static [BalanceCluster] {
+        let is_labeled = !self.labels.is_empty() || !self.weights.is_empty();
         match property {
+            _ if property < PlacerProperty::AllRacksUsed => &[],
+            PlacerProperty::FencedLeaderBalance if is_labeled => LABELED_FENCED_CLUSTERS,
+            _ if is_labeled => LABELED_CLUSTERS,
             PlacerProperty::FollowerSpread => FOLLOWER_CLUSTERS,
             PlacerProperty::GrowthBalance => GROWTH_CLUSTERS,
             PlacerProperty::FencedLeaderBalance => FENCED_CLUSTERS,
-            _ if property >= PlacerProperty::AllRacksUsed => CLUSTERS,
-            _ => &[],
+            _ => CLUSTERS,
         }
     }
 
-    fn brokers(&self) -> Vec<UsableBroker> {
-        let broker = |index: usize| UsableBroker {
-            fenced: self.fenced.contains(&(index as i32)),
-            ..UsableBroker::new(index as i32, Some(&format!("rack-{}", index / self.rack_size)))
-        };
-        (0..self.racks * self.rack_size).map(broker).collect()
-    }
-}
+    fn balance_brokers(&self, cluster: BalanceCluster) -> Vec<UsableBroker> {
+        let rack = |index: usize| format!("rack-{}", index / cluster.rack_size);
+        let indexes = 0..cluster.racks * cluster.rack_size;
+        let mut brokers: Vec<_> = indexes.map(|at| UsableBroker::new(0, Some(&rack(at)))).collect();
 
-impl PlacerSuite {
+        for (name, values) in &self.labels {
+            let with_values = |it: UsableBroker| {
+                values.iter().map(move |value| it.clone().with_label(name, value))
+            };
+            brokers = brokers.into_iter().flat_map(with_values).collect();
+        }
+        if !self.weights.is_empty() {
+            let with_weights = |it: UsableBroker| {
+                self.weights.iter().map(move |weight| it.clone().with_weight(*weight))
+            };
+            brokers = brokers.into_iter().flat_map(with_weights).collect();
+        }
+
+        for (id, broker) in (0..).zip(&mut brokers) {
+            broker.id = NodeId(id);
+            broker.fenced = cluster.fenced.contains(&id);
+        }
+        brokers
+    }
+
     /// Places many partitions on a cluster, and checks their distribution.
     pub(super) fn check_balance(
         &self,
@@ -86,7 +112,7 @@ impl PlacerSuite {
         seed: u64,
         cluster: BalanceCluster,
     ) -> Result<(), Violation<PlacerProperty>> {
-        let brokers = cluster.brokers();
+        let brokers = self.balance_brokers(cluster);
         let replication_factor = cluster.replication_factor;
         let (per_broker, tolerance) = match property {
             PlacerProperty::GrowthBalance => GROWTH_SAMPLE,
@@ -95,7 +121,7 @@ impl PlacerSuite {
             PlacerProperty::LeaderBalance | PlacerProperty::FencedLeaderBalance
                 if cluster.racks > 1 =>
             {
-                (SAMPLE.0 * cluster.rack_size, SAMPLE.1)
+                (SAMPLE.0 * brokers.len() / cluster.racks, SAMPLE.1)
             }
             _ => SAMPLE,
         };
@@ -124,26 +150,28 @@ impl PlacerSuite {
             call_seed = rng.next_u64();
             let call =
                 PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &loaded };
-            // Errors are checked by another property.
             let result = call.place(&loaded).map_err(|failure| call.with_case(failure))?;
+            // Other properties check errors and refusals.
+            if matches!(result, Err(PlacementError::Refused { .. })) {
+                return Ok(());
+            }
             let partitions = result.unwrap_or_default();
             add_partition_load(&mut loaded, &partitions);
             placed.extend(partitions);
         }
 
-        let checked = self.check_distribution(
-            property,
-            &brokers,
-            &placed,
-            (total, replication_factor),
-            tolerance,
-        );
-        checked.map_err(|mut failure| {
+        let call = PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &brokers };
+        let checked = without_panic(|| {
+            if placer.check_rules(&topic, &[]).is_some() || !self.weights.is_empty() {
+                return self.check_pools(property, &call, &placed, tolerance);
+            }
+            let requested = (total, replication_factor);
+            self.check_distribution(property, &brokers, &placed, requested, tolerance)
+        });
+        checked.and_then(|checked| checked).map_err(|mut failure| {
             if property == PlacerProperty::TopicBalance && !self.topic.contains('*') {
                 failure.details += "; all topics have the same name, unless it contains a *";
             }
-            let call =
-                PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &brokers };
             call.with_case(failure)
         })
     }
@@ -178,7 +206,7 @@ impl PlacerSuite {
             PlacerProperty::AllRacksUsed => held.check_all_racks_used(&shares),
             PlacerProperty::LeaderBalance => check_leaders(&replicas),
             PlacerProperty::ReplicaBalance => check_replicas(),
-            PlacerProperty::FollowerSpread => check_follower_spread(brokers, placed),
+            PlacerProperty::FollowerSpread => check_follower_spread(brokers, brokers, placed),
             // The expected replicas count, since a broker may also get the replicas of the fenced one.
             PlacerProperty::FencedLeaderBalance => check_leaders(&shares),
             _ => check_replicas().and_then(|()| check_leaders(&replicas)),
@@ -193,25 +221,33 @@ impl PlacerSuite {
 
         let mut shares = vec![0.0; brokers.len()];
         for rack in racks {
-            let mut rest = in_rack;
-            let mut open: Vec<usize> =
-                (0..brokers.len()).filter(|at| brokers[*at].rack == *rack).collect();
-            loop {
-                let weight = |at: &usize| f64::from((self.replica_weight)(&brokers[*at]));
-                let sum = open.iter().map(weight).sum::<f64>().max(1.0);
-                let share = |at: &usize| rest * weight(at) / sum;
-                let (full, fitting): (Vec<usize>, Vec<usize>) =
-                    open.iter().copied().partition(|at| share(at) > partitions);
-                if full.is_empty() {
-                    fitting.iter().for_each(|at| shares[*at] = share(at));
-                    break;
-                }
-                rest -= partitions * full.len() as f64;
-                full.into_iter().for_each(|at| shares[at] = partitions);
-                open = fitting;
+            let members = (0..brokers.len()).filter(|at| brokers[*at].rack == *rack);
+            let weight = |at: usize| f64::from((self.replica_weight)(&brokers[at]));
+            let weights: Vec<f64> = members.clone().map(weight).collect();
+            for (at, share) in members.zip(divide_by_weight(in_rack, &weights, partitions)) {
+                shares[at] = share;
             }
         }
-
         shares
+    }
+}
+
+/// Divides `total` in proportion to `weights`. The excess of a share above `share_max` goes to the others.
+pub(super) fn divide_by_weight(total: f64, weights: &[f64], share_max: f64) -> Vec<f64> {
+    let mut shares = vec![0.0; weights.len()];
+    let mut rest = total;
+    let mut open: Vec<usize> = (0..weights.len()).collect();
+    loop {
+        let sum = open.iter().map(|at| weights[*at]).sum::<f64>().max(1.0);
+        let share = |at: &usize| rest * weights[*at] / sum;
+        let (full, fitting): (Vec<usize>, Vec<usize>) =
+            open.iter().copied().partition(|at| share(at) > share_max);
+        if full.is_empty() {
+            fitting.iter().for_each(|at| shares[*at] = share(at));
+            return shares;
+        }
+        rest -= share_max * full.len() as f64;
+        full.into_iter().for_each(|at| shares[at] = share_max);
+        open = fitting;
     }
 }

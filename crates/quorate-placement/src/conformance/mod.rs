@@ -5,6 +5,10 @@
 //! goals than an even distribution describes them with a [`PlacerSuite`]. [`check_cluster`] checks replicas that exist, for
 //! example after [`rebalance`](crate::rebalance::rebalance).
 //!
+//! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A random case that
+//! violates a property is shrunk. The environment variable `QUORATE_PLACER_SEEDS=100` repeats each check with that many
+//! seeds.
+//!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
 //! use quorate_placement::StripedPlacer;
@@ -21,26 +25,31 @@
 //! ```
 
 mod balance;
+mod call;
+mod cases;
+mod pool_balance;
 mod property;
+mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
 
+use quorate_types::Rng;
 pub use quorate_types::Violation;
-use quorate_types::{DirectoryId, NodeId, Rng, catch_panic};
 
-use self::balance::BalanceCluster;
-use self::property::check_partition;
+pub use self::call::Placement;
+use self::call::PlacerCall;
+#[cfg(any(test, feature = "proptest"))]
+pub(crate) use self::cases::existing_partitions;
 pub use self::property::{PlacerProperty, check_cluster};
-use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
+use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
-/// How many brokers the message of a violation lists.
-const MAX_LISTED_BROKERS: usize = 15;
-
-/// A broker that existing partitions have replicas on, but that is not available for new ones.
-const MISSING_BROKER: NodeId = NodeId(i32::MAX);
+/// A placer that refuses this many possible requests, and accepts none, has not been tested.
+const REFUSALS_MAX: usize = 30;
 
 /// Checks all properties.
 ///
@@ -50,17 +59,33 @@ pub fn check(placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>
     PlacerSuite::new().check(placer)
 }
 
-/// The properties to check, the topic, and the expected shares of brokers.
-#[derive(Debug, Clone, Copy)]
+/// The properties to check, the topic, the labels and weights of brokers, and their expected shares.
+#[derive(Debug, Clone)]
 pub struct PlacerSuite {
     topic: &'static str,
     configs: &'static [(&'static str, &'static str)],
+    labels: Vec<(&'static str, &'static [&'static str])>,
+    weights: &'static [u32],
     seed: u64,
     cases: usize,
-    /// A bit for each property that is not checked.
-    skipped_properties: u32,
+    skipped_properties: BTreeSet<PlacerProperty>,
+    custom_properties: Vec<CustomProperty>,
     replica_weight: fn(&UsableBroker) -> u32,
     leader_weight: fn(&UsableBroker) -> u32,
+}
+
+type CustomCheck = dyn Fn(&Placement<'_>) -> Result<(), String> + Send + Sync;
+
+#[derive(Clone)]
+struct CustomProperty {
+    name: &'static str,
+    check: Arc<CustomCheck>,
+}
+
+impl fmt::Debug for CustomProperty {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
 }
 
 impl Default for PlacerSuite {
@@ -71,29 +96,33 @@ impl Default for PlacerSuite {
 
 impl PlacerSuite {
     /// All properties, with equal shares.
-    pub const fn new() -> PlacerSuite {
+    pub fn new() -> PlacerSuite {
         PlacerSuite {
             topic: "topic-*",
             configs: &[],
+            labels: Vec::new(),
+            weights: &[],
             seed: 1,
             cases: 300,
-            skipped_properties: 0,
-            replica_weight: |_| 1,
+            skipped_properties: BTreeSet::new(),
+            custom_properties: Vec::new(),
+            replica_weight: |broker| broker.weight,
             leader_weight: |_| 1,
         }
     }
 
-    /// Only the properties that a controller requires.
+    /// Only the properties that a controller requires, and your own.
     #[must_use]
-    pub const fn required_only(mut self) -> PlacerSuite {
-        self.skipped_properties |= u32::MAX << (PlacerProperty::Deterministic as u32 + 1);
+    pub fn required_only(mut self) -> PlacerSuite {
+        let all = PlacerProperty::ALL.into_iter();
+        self.skipped_properties.extend(all.filter(|it| *it > PlacerProperty::Custom));
         self
     }
 
     /// Switches a property off, for a placer that violates it on purpose.
     #[must_use]
-    pub const fn without(mut self, property: PlacerProperty) -> PlacerSuite {
-        self.skipped_properties |= 1 << property as u32;
+    pub fn without(mut self, property: PlacerProperty) -> PlacerSuite {
+        self.skipped_properties.insert(property);
         self
     }
 
@@ -102,7 +131,7 @@ impl PlacerSuite {
     /// A `*` in the name stands for a number that differs for each topic, as in the default `topic-*`. A placer that
     /// hashes the name needs one.
     #[must_use]
-    pub const fn topic(
+    pub fn topic(
         mut self,
         name: &'static str,
         configs: &'static [(&'static str, &'static str)],
@@ -112,31 +141,76 @@ impl PlacerSuite {
         self
     }
 
+    /// Gives brokers a label with one of these values. In random clusters, some brokers lack it.
+    ///
+    /// The clusters that show the balance have brokers for each combination of labels and weights, so list few values.
+    #[must_use]
+    pub fn label(mut self, name: &'static str, values: &'static [&'static str]) -> PlacerSuite {
+        if !values.is_empty() {
+            self.labels.push((name, values));
+        }
+        self
+    }
+
+    /// Gives each broker one of these weights, and expects shares in proportion to them.
+    #[must_use]
+    pub fn weights(mut self, weights: &'static [u32]) -> PlacerSuite {
+        self.weights = weights;
+        self
+    }
+
+    /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name. `check` gets each
+    /// valid result for the random clusters, and returns what is wrong with it, or panics.
+    ///
+    /// ```
+    /// use quorate_placement::StripedPlacer;
+    /// use quorate_placement::conformance::PlacerSuite;
+    ///
+    /// let suite = PlacerSuite::new().property("no fenced replicas", |placement| {
+    ///     match placement.partitions.iter().flatten().find(|broker| broker.fenced) {
+    ///         Some(broker) => Err(format!("broker {} is fenced", broker.id)),
+    ///         None => Ok(()),
+    ///     }
+    /// });
+    /// let violation = suite.check(&StripedPlacer).unwrap_err();
+    /// assert!(violation.details.starts_with("no fenced replicas: broker"));
+    /// ```
+    #[must_use]
+    pub fn property(
+        mut self,
+        name: &'static str,
+        check: impl Fn(&Placement<'_>) -> Result<(), String> + Send + Sync + 'static,
+    ) -> PlacerSuite {
+        self.custom_properties.push(CustomProperty { name, check: Arc::new(check) });
+        self
+    }
+
     /// The seed of the random clusters.
     #[must_use]
-    pub const fn seed(mut self, seed: u64) -> PlacerSuite {
+    pub fn seed(mut self, seed: u64) -> PlacerSuite {
         self.seed = seed;
         self
     }
 
     /// The number of random clusters.
     #[must_use]
-    pub const fn cases(mut self, cases: usize) -> PlacerSuite {
+    pub fn cases(mut self, cases: usize) -> PlacerSuite {
         self.cases = cases;
         self
     }
 
     /// The expected number of replicas of a broker, relative to others in its rack. All racks have the same
-    /// share. The clusters have up to 12 brokers with ids from 0 in racks `rack-0` to `rack-3`.
+    /// share. The default is the broker's weight. Without labels and weights, the clusters have up to 12 brokers with ids
+    /// from 0 in racks `rack-0` to `rack-3`.
     #[must_use]
-    pub const fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
+    pub fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.replica_weight = weight;
         self
     }
 
     /// How often a broker leads a partition that it has a replica of, relative to other brokers.
     #[must_use]
-    pub const fn leader_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
+    pub fn leader_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.leader_weight = weight;
         self
     }
@@ -160,28 +234,56 @@ impl PlacerSuite {
         property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
     ) -> Result<(), Violation<PlacerProperty>> {
-        let clusters = BalanceCluster::for_property(property);
         if !self.has_property(property) {
             return Ok(());
         }
-        if !clusters.is_empty() {
-            let mut clusters = clusters.iter();
-            return clusters
-                .try_for_each(|it| self.check_balance(property, placer, self.seed, *it));
-        }
 
-        let mut rng = Rng::new(self.seed);
-        for case in 0..self.cases {
-            // The first violation is often in a small cluster.
-            let size = 1 + 9 * case as u64 / self.cases as u64;
-            let (spec, mut brokers) = random_case(&mut rng, size);
-            let topic = TopicDescription {
-                partitions: existing_partitions(spec, &mut brokers),
-                ..self.new_topic(case as u64)
-            };
-            self.check_case(property, placer, rng.next_u64(), &topic, spec, &brokers)?;
+        let clusters = self.balance_clusters(property);
+        let seeds = std::env::var("QUORATE_PLACER_SEEDS").ok().and_then(|it| it.parse().ok());
+        for offset in 0..seeds.unwrap_or(1u64).max(1) {
+            let seed = self.seed.wrapping_add(offset);
+            if clusters.is_empty() {
+                self.check_random_cases(property, placer, seed)?;
+            }
+            for cluster in clusters {
+                self.check_balance(property, placer, seed, *cluster)?;
+            }
         }
         Ok(())
+    }
+
+    fn check_random_cases(
+        &self,
+        property: PlacerProperty,
+        placer: &dyn ReplicaPlacer,
+        seed: u64,
+    ) -> Result<(), Violation<PlacerProperty>> {
+        let mut rng = Rng::new(seed);
+        let (mut refusals, mut has_placed) = (Vec::new(), false);
+        for number in 0..self.cases {
+            // The first violation is often in a small cluster.
+            let size = 1 + 9 * number as u64 / self.cases as u64;
+            let case = self.random_case(&mut rng, size, number as u64);
+            match case.call(placer).check(self, property) {
+                Err(violation) => return Err(self.shrink(property, placer, case, violation)),
+                Ok(Ok(_)) => has_placed = true,
+                Ok(Err(error)) if case.is_possible() => refusals.push(error),
+                Ok(Err(_)) => {}
+            }
+        }
+
+        // Refusals satisfy most properties, so the suite would pass without having seen a placement.
+        let is_untested = !has_placed && refusals.len() >= REFUSALS_MAX;
+        match refusals.last() {
+            Some(error) if is_untested && property == PlacerProperty::Errors => {
+                let details = format!(
+                    "the placer refused every case, the last one with \"{error}\"; if it needs labels or \
+                     configurations, set them with PlacerSuite::label and PlacerSuite::topic"
+                );
+                Err(Violation::new(property, details))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks one property with one case, if it belongs to the suite. This is for cases from a generator such as
@@ -204,19 +306,17 @@ impl PlacerSuite {
         if !self.has_property(property) {
             return Ok(());
         }
-        let clusters = BalanceCluster::for_property(property);
+        let clusters = self.balance_clusters(property);
         if let Some(cluster) = clusters.get(Rng::new(seed).index(clusters.len())) {
             return self.check_balance(property, placer, seed, *cluster);
         }
 
         let call = PlacerCall { placer, seed, topic, spec, brokers };
-        let checked =
-            call.place(brokers).and_then(|result| call.check_placement(property, &result));
-        checked.map_err(|failure| call.with_case(failure))
+        call.check(self, property).map(drop)
     }
 
     fn has_property(&self, property: PlacerProperty) -> bool {
-        self.skipped_properties & (1 << property as u32) == 0
+        !self.skipped_properties.contains(&property)
     }
 
     fn topic_name(&self, number: u64) -> String {
@@ -249,173 +349,6 @@ pub fn check_case(
     PlacerSuite::new().check_case(property, placer, seed, topic, spec, brokers)
 }
 
-/// Clusters with up to `size` brokers in up to four racks, and partitions to place, which may be impossible.
-fn random_case(rng: &mut Rng, size: u64) -> (PlacementSpec, Vec<UsableBroker>) {
-    let racks = rng.below(5);
-    let fenced_one_in = rng.below(5);
-    let brokers = (0..rng.below(size + 1)).map(|_| {
-        let rack = rng.below(racks + 1);
-        UsableBroker {
-            id: NodeId(rng.below(1000) as i32),
-            rack: (rack > 0).then(|| format!("rack-{rack}").into()),
-            fenced: rng.one_in(fenced_one_in),
-            directories: (0..rng.below(3)).map(|_| DirectoryId(rng.uuid())).collect(),
-            replica_count: rng.index(20),
-            ..UsableBroker::new(0, None)
-        }
-    });
-    let by_id: BTreeMap<NodeId, UsableBroker> = brokers.map(|broker| (broker.id, broker)).collect();
-
-    let spec = PlacementSpec {
-        start_partition: rng.below(3) as i32,
-        partitions: rng.below(4 * size) as i32,
-        replication_factor: rng.below(6) as i16,
-    };
-    let mut brokers: Vec<UsableBroker> = by_id.into_values().collect();
-    rng.shuffle(&mut brokers);
-    (spec, brokers)
-}
-
-/// The replicas of the partitions before the new ones: on the brokers in turn, and on a missing one. They are added to
-/// the load of the brokers.
-pub(crate) fn existing_partitions(
-    spec: PlacementSpec,
-    brokers: &mut [UsableBroker],
-) -> Vec<Vec<NodeId>> {
-    let ids: Vec<NodeId> = brokers.iter().map(|broker| broker.id).chain([MISSING_BROKER]).collect();
-    let factor = usize::try_from(spec.replication_factor).unwrap_or(0).clamp(1, ids.len());
-    let replicas = |partition| {
-        let in_turn = ids.iter().cycle().skip(partition);
-        in_turn.take(factor).copied().collect()
-    };
-    let count = usize::try_from(spec.start_partition).unwrap_or(0);
-    let partitions: Vec<Vec<NodeId>> = (0..count).map(replicas).collect();
-    add_partition_load(brokers, &partitions);
-    partitions
-}
-
-/// Adds the replicas and leaders of partitions to those of the brokers.
-fn add_partition_load(brokers: &mut [UsableBroker], partitions: &[Vec<NodeId>]) {
-    for replicas in partitions {
-        for (index, id) in replicas.iter().enumerate() {
-            if let Some(broker) = brokers.iter_mut().find(|broker| broker.id == *id) {
-                broker.replica_count += 1;
-                broker.leader_count += usize::from(index == 0 && !broker.fenced);
-            }
-        }
-    }
-}
-
-/// A call of a placer.
-#[derive(Clone, Copy)]
-struct PlacerCall<'a> {
-    placer: &'a dyn ReplicaPlacer,
-    seed: u64,
-    topic: &'a TopicDescription,
-    spec: PlacementSpec,
-    brokers: &'a [UsableBroker],
-}
-
-type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
-
-impl PlacerCall<'_> {
-    fn place(
-        &self,
-        brokers: &[UsableBroker],
-    ) -> Result<PlacementResult, Violation<PlacerProperty>> {
-        let placed = catch_panic(|| {
-            self.placer.place(&mut Rng::new(self.seed), self.topic, self.spec, brokers)
-        });
-        placed
-            .map_err(|panic| Violation::new(PlacerProperty::NoPanic, format!("the placer {panic}")))
-    }
-
-    fn check_placement(
-        &self,
-        property: PlacerProperty,
-        result: &PlacementResult,
-    ) -> Result<(), Violation<PlacerProperty>> {
-        let fault = |details: String| Err(Violation::new(property, details));
-        let expected = self.spec.validate(self.brokers).err();
-
-        match (property, result) {
-            (PlacerProperty::Errors, result) if result.as_ref().err() != expected.as_ref() => {
-                let text = |error: Option<&PlacementError>| match error {
-                    Some(error) => format!("the error \"{error}\""),
-                    None => "no error".to_string(),
-                };
-                let (got, expected) = (text(result.as_ref().err()), text(expected.as_ref()));
-                fault(format!("the placer returned {got}; expected was {expected}"))
-            }
-
-            (PlacerProperty::Deterministic, result) => {
-                let mut reversed = self.brokers.to_vec();
-                reversed.reverse();
-                for (brokers, what) in [
-                    (self.brokers, "for the same arguments"),
-                    (&reversed, "if the order of the brokers is reversed"),
-                ] {
-                    if self.place(brokers)? != *result {
-                        return fault(format!("the result differs {what}"));
-                    }
-                }
-                Ok(())
-            }
-
-            (_, Ok(placed)) if expected.is_none() => {
-                match self.spec.check_placement(self.brokers, placed).map_err(Violation::from) {
-                    Err(fault) if fault.property == property => Err(fault),
-                    Ok(())
-                        if matches!(
-                            property,
-                            PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst
-                        ) =>
-                    {
-                        placed.iter().try_for_each(|replicas| {
-                            check_partition(property, self.brokers, replicas)
-                        })
-                    }
-                    // Another property is violated.
-                    _ => Ok(()),
-                }
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Adds the arguments of this call to a violation.
-    fn with_case(&self, violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
-        let mut case = format!(
-            "seed {}, topic {}, {:?}, on
-",
-            self.seed, self.topic.name, self.spec
-        );
-
-        for broker in self.brokers.iter().take(MAX_LISTED_BROKERS) {
-            let rack = broker.rack.as_deref().unwrap_or("(none)");
-            case += &format!("  broker {} in rack {rack}", broker.id);
-            if broker.fenced {
-                case += ", fenced";
-            }
-            if broker.replica_count > 0 {
-                let (replicas, leaders) = (broker.replica_count, broker.leader_count);
-                case += &format!(", with {replicas} replicas and {leaders} leaders");
-            }
-            case += "
-";
-        }
-        if self.brokers.len() > MAX_LISTED_BROKERS {
-            case += &format!(
-                "  and {} more
-",
-                self.brokers.len() - MAX_LISTED_BROKERS
-            );
-        }
-
-        Violation { case, ..violation }
-    }
-}
-
 /// Expands to one test for each [`PlacerProperty`](crate::conformance::PlacerProperty) of a placer.
 ///
 /// ```
@@ -438,7 +371,11 @@ macro_rules! placer_tests {
             known_brokers KnownBrokers,
             distinct_brokers DistinctBrokers,
             unfenced_leader UnfencedLeader,
+            stable_rules StableRules,
+            obeys_rules ObeysRules,
             deterministic Deterministic,
+            custom_properties Custom,
+            justified_refusal JustifiedRefusal,
             rack_spread RackSpread,
             unfenced_first UnfencedFirst,
             all_racks_used AllRacksUsed,

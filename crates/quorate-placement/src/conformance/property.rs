@@ -8,15 +8,18 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 
 /// A property of a placer, or of a balanced cluster.
 ///
-/// A controller requires the properties up to [`PlacerProperty::Deterministic`] and creates no topic if one is
-/// violated. The others hold for a good general placer, and [`PlacerSuite::without`](super::PlacerSuite::without) switches
-/// each of them off.
+/// A controller and the planner rely on the properties up to [`PlacerProperty::Deterministic`]. The recommended ones
+/// hold for a good general placer, and [`PlacerSuite::without`](super::PlacerSuite::without) switches each of them off.
+///
+/// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as far as the rules
+/// permit. Shares are then compared only between brokers that the rules treat alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PlacerProperty {
     /// Required: the placer does not panic.
     NoPanic,
-    /// Required: it returns an error if and only if no placement is possible, and the correct one.
+    /// Required: it returns the correct error if no placement is possible, and otherwise none. It may always refuse with
+    /// a reason instead, but not in all cases.
     Errors,
     /// Required: the number of partitions and of their replicas is correct.
     Counts,
@@ -26,8 +29,18 @@ pub enum PlacerProperty {
     DistinctBrokers,
     /// Required: the first replica, which is the preferred leader, is on an unfenced broker.
     UnfencedLeader,
+    /// Required: the count of violations does not depend on the state, load or weight of brokers, each violation has a
+    /// reason, and a topic has rules for all replicas or for none.
+    StableRules,
+    /// Required: the result violates the placer's own rules only if every placement does.
+    ObeysRules,
     /// Required: the result depends only on the seed and the brokers, and not on their order.
     Deterministic,
+    /// The properties that were added with [`PlacerSuite::property`](super::PlacerSuite::property).
+    Custom,
+    /// Recommended: the placer refuses only if every placement violates its rules. Otherwise it has a rule that it does
+    /// not declare, and that the planner will break.
+    JustifiedRefusal,
     /// Recommended: the replicas of a partition are distributed evenly among racks, as far as these have
     /// brokers.
     RackSpread,
@@ -53,14 +66,18 @@ pub enum PlacerProperty {
 impl PlacerProperty {
     /// All properties, in the order in which they are checked. The violation of a property often causes that of a
     /// later one.
-    pub const ALL: [PlacerProperty; 16] = [
+    pub const ALL: [PlacerProperty; 20] = [
         PlacerProperty::NoPanic,
         PlacerProperty::Errors,
         PlacerProperty::Counts,
         PlacerProperty::KnownBrokers,
         PlacerProperty::DistinctBrokers,
         PlacerProperty::UnfencedLeader,
+        PlacerProperty::StableRules,
+        PlacerProperty::ObeysRules,
         PlacerProperty::Deterministic,
+        PlacerProperty::Custom,
+        PlacerProperty::JustifiedRefusal,
         PlacerProperty::RackSpread,
         PlacerProperty::UnfencedFirst,
         PlacerProperty::AllRacksUsed,
@@ -192,8 +209,9 @@ pub(super) fn check_partition(
     Ok(())
 }
 
-/// Checks [`PlacerProperty::FollowerSpread`] for many partitions.
+/// Checks [`PlacerProperty::FollowerSpread`] for many partitions: the followers of `leaders` among `brokers`.
 pub(super) fn check_follower_spread(
+    leaders: &[UsableBroker],
     brokers: &[UsableBroker],
     partitions: &[Vec<NodeId>],
 ) -> Result<(), Violation<PlacerProperty>> {
@@ -209,7 +227,7 @@ pub(super) fn check_follower_spread(
     };
     let all = followers_of(None);
     let is_one_rack = brokers.windows(2).all(|pair| pair[0].rack == pair[1].rack);
-    for leader in brokers {
+    for leader in leaders {
         let own = followers_of(Some(leader.id));
         let candidates = (0..brokers.len()).filter(|at| {
             brokers[*at].id != leader.id && (is_one_rack || brokers[*at].rack != leader.rack)

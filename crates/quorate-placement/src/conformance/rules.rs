@@ -1,0 +1,153 @@
+//! The properties of a placer's rules. The clusters are small, so the suite finds out what the rules permit by trying
+//! the placements.
+
+use std::ops::ControlFlow;
+
+use quorate_types::Violation;
+
+use super::PlacerProperty;
+use super::call::{Checked, PlacerCall};
+use crate::placer::{PlacementError, UsableBroker};
+
+/// How many placements a search tries. It is enough for the suite's own random clusters. In a larger one a fault may be
+/// missed, but none is invented.
+const SEARCH_STEPS_MAX: usize = 3000;
+
+impl<'a> PlacerCall<'a> {
+    pub fn violation_count(&self, replicas: &[&UsableBroker]) -> u32 {
+        self.placer.check_rules(self.topic, replicas).map_or(0, |violations| violations.count)
+    }
+
+    pub fn check_stable_rules(&self) -> Checked {
+        let change = |broker: &UsableBroker| UsableBroker {
+            fenced: !broker.fenced,
+            directories: Vec::new(),
+            replica_count: broker.replica_count + 1000,
+            leader_count: broker.leader_count + 1000,
+            weight: broker.weight / 2 + 1,
+            ..broker.clone()
+        };
+        let changed: Vec<UsableBroker> = self.brokers.iter().map(change).collect();
+        let check = |replicas: &[UsableBroker]| {
+            self.placer.check_rules(self.topic, &replicas.iter().collect::<Vec<_>>())
+        };
+        let kind = check(&[]).map(|rules| rules.keeps_rack_spread);
+
+        for length in 1..=self.brokers.len() {
+            let (before, after) = (check(&self.brokers[..length]), check(&changed[..length]));
+            let problem = if before.as_ref().map(|rules| rules.keeps_rack_spread) != kind {
+                "the topic has other rules than for no replicas"
+            } else if before.as_ref().is_some_and(|it| it.count > 0 && it.reason.is_empty()) {
+                "a violation has no reason"
+            } else if before.map(|it| it.count) != after.map(|it| it.count) {
+                "the count of violations changes with the state, load or weight of the brokers"
+            } else {
+                continue;
+            };
+            let details = format!("for replicas on {:?}, {problem}", ids(&self.brokers[..length]));
+            return Err(Violation::new(PlacerProperty::StableRules, details));
+        }
+        Ok(())
+    }
+
+    pub fn check_obeys_rules(
+        &self,
+        mut partitions: impl Iterator<Item = Vec<&'a UsableBroker>>,
+    ) -> Checked {
+        let violating = partitions.find_map(|replicas| {
+            let violations = self.placer.check_rules(self.topic, &replicas)?;
+            (violations.count > 0).then(|| (ids(replicas), violations.reason))
+        });
+        if let Some((replicas, reason)) = violating
+            && let Some(allowed) = self.find_allowed_placement()
+        {
+            let details = format!(
+                "a partition is on {replicas:?}, although {allowed:?} is allowed: {reason}"
+            );
+            return Err(Violation::new(PlacerProperty::ObeysRules, details));
+        }
+        Ok(())
+    }
+
+    pub fn check_refusal(&self, error: &PlacementError) -> Checked {
+        let Some(allowed) = self.find_allowed_placement() else {
+            return Ok(());
+        };
+        let details = format!(
+            "the placer refused with \"{error}\", but its check_rules finds nothing wrong with {allowed:?}"
+        );
+        Err(Violation::new(PlacerProperty::JustifiedRefusal, details))
+    }
+
+    /// The brokers of `replicas`, and those that can replace one of them without more violations.
+    pub fn substitutes(&self, replicas: &[&'a UsableBroker]) -> Vec<UsableBroker> {
+        let count = self.violation_count(replicas);
+        let can_replace = |broker: &'a UsableBroker, at: usize| {
+            let mut changed = replicas.to_vec();
+            changed[at] = broker;
+            self.violation_count(&changed) <= count
+        };
+        let is_substitute = |broker: &&'a UsableBroker| {
+            replicas.iter().any(|replica| replica.id == broker.id)
+                || (0..replicas.len()).rev().any(|at| can_replace(broker, at))
+        };
+        self.brokers.iter().filter(is_substitute).cloned().collect()
+    }
+
+    fn find_allowed_placement(&self) -> Option<Vec<i32>> {
+        let (mut found, mut steps) = (None, 0);
+        self.for_each_placement(|replicas| {
+            steps += 1;
+            if self.violation_count(replicas) == 0 {
+                found = Some(ids(replicas.iter().copied()));
+            }
+            if found.is_some() || steps == SEARCH_STEPS_MAX {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        found
+    }
+
+    /// Visits each unfenced leader with each set of followers, in one order and in its reverse. For up to three
+    /// replicas these are all placements.
+    pub fn for_each_placement(
+        &self,
+        mut visit: impl FnMut(&[&'a UsableBroker]) -> ControlFlow<()>,
+    ) {
+        let followers =
+            usize::try_from(self.spec.replication_factor).unwrap_or(0).saturating_sub(1);
+        let _ = self.brokers.iter().filter(|broker| !broker.fenced).try_for_each(|leader| {
+            let others: Vec<_> = self.brokers.iter().filter(|it| it.id != leader.id).collect();
+            visit_followers(&mut vec![leader], &others, followers, &mut visit)
+        });
+    }
+}
+
+/// Completes `replicas` in each way with `missing` of the `candidates`.
+fn visit_followers<'a>(
+    replicas: &mut Vec<&'a UsableBroker>,
+    candidates: &[&'a UsableBroker],
+    missing: usize,
+    visit: &mut impl FnMut(&[&'a UsableBroker]) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    if missing == 0 {
+        if replicas.len() > 2 {
+            let mut reversed = replicas.clone();
+            reversed[1..].reverse();
+            visit(&reversed)?;
+        }
+        return visit(replicas);
+    }
+
+    for at in 0..(candidates.len() + 1).saturating_sub(missing) {
+        replicas.push(candidates[at]);
+        visit_followers(replicas, &candidates[at + 1..], missing - 1, visit)?;
+        replicas.pop();
+    }
+    ControlFlow::Continue(())
+}
+
+fn ids<'a>(brokers: impl IntoIterator<Item = &'a UsableBroker>) -> Vec<i32> {
+    brokers.into_iter().map(|broker| broker.id.0).collect()
+}

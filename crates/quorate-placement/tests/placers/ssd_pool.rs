@@ -1,0 +1,116 @@
+//! The suite fits a placer that uses a subset of the brokers, and names the faults that such a placer can have.
+
+use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
+use quorate_placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
+    UsableBroker,
+};
+use quorate_types::{NodeId, Rng};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Fault {
+    MisleadingError,
+    EmptyReason,
+    RuleAboutFencing,
+    FollowersOnAnyDisk,
+    UndeclaredRule,
+    IgnoresRacks,
+    FixedSeed,
+    SkipsABroker,
+}
+
+/// Keeps a topic on the brokers whose label `disk` is the topic's configuration `disk`.
+struct DiskPlacer(Option<Fault>);
+
+impl ReplicaPlacer for DiskPlacer {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let Some(disk) = topic.config("disk") else {
+            return StripedPlacer.place(rng, topic, spec, brokers);
+        };
+        let mut pool = brokers.to_vec();
+        pool.retain(|broker| broker.label("disk") == Some(&disk));
+
+        match self.0 {
+            Some(Fault::FollowersOnAnyDisk) if spec.replication_factor > 1 => {
+                pool = brokers.to_vec()
+            }
+            Some(Fault::IgnoresRacks) => pool.iter_mut().for_each(|broker| broker.rack = None),
+            Some(Fault::FixedSeed) => *rng = Rng::new(0),
+            Some(Fault::SkipsABroker) if spec.partitions > 100 && spec.replication_factor == 1 => {
+                pool.pop();
+            }
+            _ => {}
+        }
+        StripedPlacer.place(rng, topic, spec, &pool).map_err(|error| match self.0 {
+            Some(Fault::MisleadingError) => error,
+            Some(Fault::EmptyReason) => PlacementError::refused(""),
+            _ => error.among(&format!("brokers with disk={disk}")),
+        })
+    }
+
+    fn check_rules(
+        &self,
+        topic: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let disk = topic.config("disk").filter(|_| self.0 != Some(Fault::UndeclaredRule))?;
+        let mut violations = RuleViolations::with_rack_spread();
+        for broker in replicas {
+            if broker.label("disk") != Some(&disk) {
+                violations.add(format_args!("Broker {} has no {disk}.", broker.id));
+            }
+            if broker.fenced && self.0 == Some(Fault::RuleAboutFencing) {
+                violations.add("A broker is fenced.");
+            }
+        }
+        Some(violations)
+    }
+}
+
+fn suite() -> PlacerSuite {
+    PlacerSuite::new().topic("topic-*", &[("disk", "ssd")]).label("disk", &["ssd", "hdd"])
+}
+
+mod conforms {
+    quorate_placement::placer_tests!(super::DiskPlacer(None), super::suite());
+}
+
+#[test]
+fn each_fault_violates_the_expected_property() {
+    for (fault, property) in [
+        (Fault::MisleadingError, PlacerProperty::Errors),
+        (Fault::EmptyReason, PlacerProperty::Errors),
+        (Fault::RuleAboutFencing, PlacerProperty::StableRules),
+        (Fault::FollowersOnAnyDisk, PlacerProperty::ObeysRules),
+        (Fault::UndeclaredRule, PlacerProperty::JustifiedRefusal),
+        (Fault::IgnoresRacks, PlacerProperty::RackSpread),
+        (Fault::SkipsABroker, PlacerProperty::ReplicaBalance),
+        (Fault::FixedSeed, PlacerProperty::TopicBalance),
+    ] {
+        let violation = suite().check(&DiskPlacer(Some(fault))).unwrap_err();
+        println!("{fault:?}: {violation}");
+        assert_eq!(violation.property, property, "{fault:?}: {violation}");
+    }
+}
+
+#[test]
+fn a_suite_without_the_labels_does_not_pass_on_refusals_alone() {
+    let suite = PlacerSuite::new().topic("topic-*", &[("disk", "ssd")]);
+    let violation = suite.check(&DiskPlacer(None)).unwrap_err();
+    assert!(violation.details.contains("PlacerSuite::label"), "{violation}");
+}
+
+#[test]
+fn a_case_that_violates_a_rule_is_shrunk() {
+    // Two replicas, two SSDs for an allowed placement, and one other broker.
+    let violation = suite().check(&DiskPlacer(Some(Fault::FollowersOnAnyDisk))).unwrap_err();
+    assert!(violation.case.contains("partitions: 1, replication_factor: 2"), "{violation}");
+    assert_eq!(violation.case.matches("  broker ").count(), 3, "{violation}");
+    assert_eq!(violation.case.matches("disk=ssd").count(), 2, "{violation}");
+}
