@@ -279,7 +279,7 @@ fn an_impossible_plan_is_an_error() {
     let mut two = brokers(1..=2, 0);
     let error = rebalance(&two, &partitions, by(Measure::Replicas)).unwrap_err();
     let expected = RebalanceError::TooFewBrokers {
-        partition: error_partition(error),
+        partition: error_partition(&error),
         replicas: 3,
         brokers: 2,
     };
@@ -291,8 +291,8 @@ fn an_impossible_plan_is_an_error() {
     assert_eq!(rebalance(&[], &[], by(Measure::Bytes)), Ok(vec![]));
 }
 
-fn error_partition(error: RebalanceError) -> usize {
-    match error {
+fn error_partition(error: &RebalanceError) -> usize {
+    match *error {
         RebalanceError::TooFewBrokers { partition, .. } => partition,
         _ => usize::MAX,
     }

@@ -2,17 +2,20 @@
 //!
 //! A controller works in rounds:
 //! 1. It describes the cluster in a [`ClusterView`].
-//! 2. A [`Balancer`] returns the next moves.
+//! 2. A [`Balancer`] returns the next moves. [`DefaultBalancer`] does so unless the user supplies another one.
 //! 3. A [`MoveChecker`] drops the moves that are not allowed, and the controller starts the others.
 //!
 //! These moves cost a record each. Replicas cost their bytes, so only [`rebalance`](crate::rebalance) moves them.
 
 mod check;
+mod default;
+mod shards;
 mod view;
 
 use quorate_types::{NodeId, TopicId};
 
 pub use self::check::{InvalidMove, MoveChecker};
+pub use self::default::DefaultBalancer;
 pub use self::view::{BrokerState, BrokerView, ClusterView, PartitionView, ShardView, TopicView};
 
 /// A policy that chooses the next moves of shards and leaders.

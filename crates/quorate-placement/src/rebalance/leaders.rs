@@ -2,22 +2,36 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::NodeId;
-
-use super::loads::{BalanceLoads, BrokerLoads};
-use super::{AssignedPartition, PlannedPartition};
+use super::loads::{BalanceLoads, BrokerLoads, Tolerance, Weighted};
+use super::{AssignedPartition, Measure, PlannedPartition, Planner};
 
 /// The preferred leaders of a cluster.
-pub(super) struct LeaderBalancer {
+pub(super) struct LeaderBalancer<'a> {
+    planner: &'a Planner<'a>,
+    measure: Measure,
     partitions: Vec<PlannedPartition>,
     /// The movable partitions that each broker leads.
     led_partitions: Vec<BTreeSet<usize>>,
-    /// The number of partitions that each broker leads.
-    loads: BrokerLoads<usize>,
-    /// The number of partitions of each topic that each broker leads.
-    topic_leader_counts: BTreeMap<(usize, usize), usize>,
+    /// The partitions or bytes that each broker leads.
+    amounts: Vec<u64>,
+    loads: BrokerLoads<u128>,
+    /// The partitions or bytes of each topic that each broker leads, by topic and broker.
+    topic_amounts: BTreeMap<(usize, usize), u64>,
+    /// The mean level of bytes, unless rules may divide the cluster into pools.
+    mean_level: Option<u128>,
     /// Whether transfers that make the leaders of a topic less even are forbidden.
     keeps_topics_spread: bool,
+    transfer_count: usize,
+    transfers_max: usize,
+}
+
+/// What a [`LeaderBalancer`] evens out. In a plan by bytes, the large partitions even out the bytes, and then the small
+/// ones even out the numbers. So neither step undoes the other.
+#[derive(Clone, Copy)]
+pub(super) struct LeaderStep {
+    pub(super) measure: Measure,
+    /// The size from which a partition is large. `None` if all are small.
+    pub(super) large_bytes: Option<u64>,
 }
 
 /// A partition that gets another leader.
@@ -27,39 +41,90 @@ struct LeaderTransfer {
     from: usize,
 }
 
-impl LeaderBalancer {
-    /// All replicas of movable partitions must be on these brokers.
-    pub(super) fn new(ids: &[NodeId], all: &[AssignedPartition]) -> LeaderBalancer {
-        let mut partitions = Vec::new();
-        let mut led_partitions = vec![BTreeSet::new(); ids.len()];
-        let mut counts = vec![0; ids.len()];
-        let mut topic_leader_counts = BTreeMap::new();
-        let position = |id: &NodeId| ids.binary_search(id).ok();
+impl<'a> LeaderBalancer<'a> {
+    /// All replicas of movable partitions must be on the planner's brokers.
+    pub(super) fn new(
+        planner: &'a Planner<'a>,
+        all: &[AssignedPartition],
+        step: LeaderStep,
+    ) -> Self {
+        let ids = &planner.ids;
+        let mut this = LeaderBalancer {
+            planner,
+            measure: step.measure,
+            partitions: Vec::new(),
+            led_partitions: vec![BTreeSet::new(); ids.len()],
+            amounts: vec![0; ids.len()],
+            loads: BrokerLoads::new(Vec::new()),
+            topic_amounts: BTreeMap::new(),
+            mean_level: None,
+            keeps_topics_spread: false,
+            transfer_count: 0,
+            transfers_max: usize::MAX,
+        };
 
+        let position = |id| ids.binary_search(id).ok();
         for (index, partition) in all.iter().enumerate() {
+            let AssignedPartition { topic_number, replica_bytes, .. } = *partition;
+            let is_large = step.large_bytes.is_some_and(|large| replica_bytes >= large);
+            let (size, is_in_step) = match step.measure {
+                Measure::Replicas => (1, !is_large),
+                Measure::Bytes => (if is_large { replica_bytes } else { 0 }, is_large),
+            };
             let Some(leader) = partition.replicas.first().and_then(position) else {
                 continue;
             };
-            counts[leader] += 1;
-            *topic_leader_counts.entry((partition.topic_number, leader)).or_default() += 1;
-            if partition.is_movable {
-                led_partitions[leader].insert(partitions.len());
-                partitions.push(PlannedPartition {
+
+            this.change_amount(topic_number, leader, |amount| amount.saturating_add(size));
+            if partition.is_movable && is_in_step {
+                this.led_partitions[leader].insert(this.partitions.len());
+                let replicas = partition.replicas.iter().filter_map(position).collect();
+                this.partitions.push(PlannedPartition {
                     index,
-                    topic_number: partition.topic_number,
-                    replicas: partition.replicas.iter().filter_map(position).collect(),
-                    replica_bytes: partition.replica_bytes,
+                    topic_number,
+                    replicas,
+                    replica_bytes,
                 });
             }
         }
 
-        LeaderBalancer {
-            partitions,
-            led_partitions,
-            loads: BrokerLoads::new(counts),
-            topic_leader_counts,
-            keeps_topics_spread: false,
+        this.loads = BrokerLoads::new((0..ids.len()).map(|broker| this.load(broker)).collect());
+        this.mean_level =
+            planner.mean_level(this.amounts.iter().copied().fold(0, u64::saturating_add));
+        this
+    }
+
+    /// Ends the plan when it has this many transfers.
+    pub(super) fn limit_transfers(&mut self, transfers_max: usize) {
+        self.transfers_max = transfers_max;
+    }
+
+    pub(super) fn transfer_count(&self) -> usize {
+        self.transfer_count
+    }
+
+    fn amount(&self, broker: usize) -> Weighted {
+        self.planner.weighted(broker, self.amounts[broker])
+    }
+
+    fn load(&self, broker: usize) -> u128 {
+        match self.measure {
+            Measure::Replicas => self.amount(broker).level_when_giving(),
+            Measure::Bytes => self.amount(broker).level(),
         }
+    }
+
+    fn size(&self, partition: usize) -> u64 {
+        match self.measure {
+            Measure::Replicas => 1,
+            Measure::Bytes => self.partitions[partition].replica_bytes,
+        }
+    }
+
+    fn change_amount(&mut self, topic: usize, broker: usize, change: impl Fn(u64) -> u64) {
+        self.amounts[broker] = change(self.amounts[broker]);
+        let of_topic = self.topic_amounts.entry((topic, broker)).or_default();
+        *of_topic = change(*of_topic);
     }
 
     /// Forbids transfers that make the leaders of a topic less even.
@@ -68,9 +133,107 @@ impl LeaderBalancer {
     }
 
     fn can_transfer(&self, partition: usize, from: usize, to: usize) -> bool {
-        let topic = self.partitions[partition].topic_number;
-        let led = |broker| self.topic_leader_counts.get(&(topic, broker)).copied().unwrap_or(0);
-        !self.keeps_topics_spread || led(from) > led(to)
+        let PlannedPartition { topic_number: topic, ref replicas, .. } = self.partitions[partition];
+        if self.keeps_topics_spread {
+            let [more, less] = [from, to].map(|broker| {
+                let amount = self.topic_amounts.get(&(topic, broker)).copied().unwrap_or(0);
+                self.planner.weighted(broker, amount)
+            });
+            let size = self.size(partition);
+            let is_even = match self.measure {
+                Measure::Replicas => size <= more.gap_to(less),
+                Measure::Bytes => level_with(less, size, 0) <= more.level(),
+            };
+            if !is_even {
+                return false;
+            }
+        }
+
+        let rules = &self.planner.rules;
+        if !rules.has_rules(topic) {
+            return true;
+        }
+        let mut after = replicas.clone();
+        after.swap(0, replicas.iter().position(|at| *at == to).unwrap_or(0));
+        rules.count(topic, &after) <= rules.count(topic, replicas)
+    }
+
+    fn transfer(&mut self, partition: usize, to: usize) {
+        let size = self.size(partition);
+        let PlannedPartition { topic_number: topic, ref mut replicas, .. } =
+            self.partitions[partition];
+        let (from, slot) = (replicas[0], replicas.iter().position(|at| *at == to).unwrap_or(0));
+        replicas.swap(0, slot);
+
+        self.led_partitions[from].remove(&partition);
+        self.led_partitions[to].insert(partition);
+        self.change_amount(topic, from, |amount| amount.saturating_sub(size));
+        self.change_amount(topic, to, |amount| amount.saturating_add(size));
+        for broker in [from, to] {
+            self.loads.set_load(broker, self.load(broker));
+        }
+        self.transfer_count += 1;
+    }
+
+    /// The partitions that a broker leads, each with each of its other replicas.
+    fn followers(&self, leader: usize) -> impl Iterator<Item = (usize, usize)> {
+        self.led_partitions[leader].iter().flat_map(|partition| {
+            self.partitions[*partition].replicas[1..].iter().map(|to| (*partition, *to))
+        })
+    }
+
+    /// Relieves a broker by bytes: it transfers a partition to a broker that leads much less, or to a second broker,
+    /// which transfers another one to such a broker. All of them end below its present level, so the plan ends.
+    fn relieve_by_bytes(&mut self, first: usize) -> bool {
+        let (amount, level) = (self.amount(first), self.loads.get(first));
+        let is_low = |to| Tolerance::BYTES.is_exceeded(amount, self.amount(to), self.mean_level);
+        let can_take = |&(partition, to): &(usize, usize)| {
+            let size = self.size(partition);
+            is_low(to)
+                && size <= Tolerance::BYTES.size_max(amount, self.amount(to))
+                && level_with(self.amount(to), size, 0) < level
+                && self.can_transfer(partition, self.partitions[partition].replicas[0], to)
+        };
+        if !self.loads.ascending().take(1).all(is_low) {
+            return false;
+        }
+
+        let direct = self.followers(first).filter(can_take).min_by_key(|&(partition, to)| {
+            let size = self.size(partition);
+            level_with(amount, 0, size).max(level_with(self.amount(to), size, 0))
+        });
+        if let Some((partition, to)) = direct {
+            self.transfer(partition, to);
+            return true;
+        }
+
+        // The smallest partition for each second broker, which is the easiest to make room for.
+        let mut smallest: BTreeMap<usize, (u64, usize)> = BTreeMap::new();
+        for (partition, to) in
+            self.followers(first).filter(|(it, to)| self.can_transfer(*it, first, *to))
+        {
+            let offer = (self.size(partition), partition);
+            smallest.entry(to).and_modify(|it| *it = offer.min(*it)).or_insert(offer);
+        }
+        let indirect = smallest.into_iter().find_map(|(second, (size, partition))| {
+            let makes_room = |(other, _): &(usize, usize)| {
+                level_with(self.amount(second), size, self.size(*other)) < level
+            };
+            let onward = self.followers(second).filter(makes_room).find(can_take)?;
+            Some([onward, (partition, second)])
+        });
+        indirect.into_iter().flatten().for_each(|(partition, to)| self.transfer(partition, to));
+        indirect.is_some()
+    }
+
+    /// Whether one leader fewer on the first broker and one more on the second improve the balance.
+    fn is_uneven(&self, from: usize, to: usize) -> bool {
+        self.loads.get(from) > self.amount(to).level_when_taking()
+    }
+
+    /// The broker that is the best for one more leader.
+    fn least_loaded(&self, brokers: impl Iterator<Item = usize>) -> Option<usize> {
+        brokers.min_by_key(|to| (self.amount(*to).level_when_taking(), *to))
     }
 
     /// Finds a short way to relieve a broker: it transfers a partition to a second broker, which transfers another
@@ -105,9 +268,8 @@ impl LeaderBalancer {
                 }
             }
 
-            let least = reached.iter().copied().min_by_key(|to| (self.loads.get(*to), *to));
-            if let Some(last) = least.filter(|to| self.loads.get(*to) + 2 <= self.loads.get(first))
-            {
+            let least = self.least_loaded(reached.iter().copied());
+            if let Some(last) = least.filter(|to| self.is_uneven(first, *to)) {
                 return Ok((last, transfers));
             }
             reached_last = reached;
@@ -122,37 +284,39 @@ impl LeaderBalancer {
     }
 }
 
-impl BalanceLoads for LeaderBalancer {
-    type Load = usize;
+/// The level of a broker after it has gained and lost these amounts.
+fn level_with(present: Weighted, gained: u64, lost: u64) -> u128 {
+    Weighted { amount: present.amount.saturating_add(gained).saturating_sub(lost), ..present }
+        .level()
+}
 
-    fn loads(&self) -> &BrokerLoads<usize> {
+impl BalanceLoads for LeaderBalancer<'_> {
+    type Load = u128;
+
+    fn loads(&self) -> &BrokerLoads<u128> {
         &self.loads
     }
 
+    fn has_moves_left(&self) -> bool {
+        self.transfer_count < self.transfers_max
+    }
+
     fn relieve_broker(&mut self, broker: usize) -> Result<(), Vec<usize>> {
+        if self.measure == Measure::Bytes {
+            return if self.relieve_by_bytes(broker) { Ok(()) } else { Err(vec![broker]) };
+        }
+
         // With a difference of one, a transfer would only swap the loads of the two brokers.
-        let lowest = self.loads.next_broker_by_load(None).unwrap_or(broker);
-        if self.loads.get(lowest) + 2 > self.loads.get(broker) {
+        let lowest = self.least_loaded(0..self.amounts.len()).unwrap_or(broker);
+        if !self.is_uneven(broker, lowest) {
             return Err(vec![broker]);
         }
 
-        let (last, transfers) = self.find_transfers(broker, lowest)?;
-        let mut to = last;
+        let (mut to, transfers) = self.find_transfers(broker, lowest)?;
         while let Some(LeaderTransfer { partition, from }) = transfers[to] {
-            let replicas = &mut self.partitions[partition].replicas;
-            let slot = replicas.iter().position(|at| *at == to).unwrap_or(0);
-            replicas.swap(0, slot);
-            self.led_partitions[from].remove(&partition);
-            self.led_partitions[to].insert(partition);
-
-            let topic = self.partitions[partition].topic_number;
-            self.topic_leader_counts.entry((topic, from)).and_modify(|count| *count -= 1);
-            *self.topic_leader_counts.entry((topic, to)).or_default() += 1;
+            self.transfer(partition, to);
             to = from;
         }
-
-        self.loads.set_load(broker, self.loads.get(broker) - 1);
-        self.loads.set_load(last, self.loads.get(last) + 1);
         Ok(())
     }
 }

@@ -4,9 +4,13 @@
 //! [properties](crate::conformance::PlacerProperty) as that of a placer, as far as the cluster permits:
 //! 1. Replicas are only on the given brokers. Replicas on other brokers are moved first, so a broker is drained
 //!    by leaving it out.
-//! 2. The replicas of a partition are distributed evenly among racks.
-//! 3. All brokers have the same number of replicas, or of bytes.
-//! 4. All brokers are the preferred leader of the same number of partitions, as far as they have replicas of them.
+//! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does so less often if one
+//!    move at a time can achieve that.
+//! 3. The replicas of a partition are distributed evenly among racks, unless a placer's rules replace this one.
+//! 4. All brokers have the same number of replicas, or of bytes, for each unit of their weight. Rules can divide a
+//!    cluster into pools, each of which is then balanced by itself.
+//! 5. Likewise, all brokers are the preferred leader of the same number of partitions, or of bytes, as far as they have
+//!    replicas of them.
 //!
 //! Algorithm: while a broker has too much, the most loaded broker gives a replica to the least loaded broker
 //! that may have it. Then preferred leaders change within the replicas of their partitions, which moves no data.
@@ -21,14 +25,17 @@
 mod leaders;
 mod loads;
 mod replicas;
+mod rules;
 
 use std::collections::BTreeMap;
 
 use quorate_types::NodeId;
 
-use self::leaders::LeaderBalancer;
-use self::loads::BalanceLoads;
-use self::replicas::ReplicaBalancer;
+use self::leaders::{LeaderBalancer, LeaderStep};
+pub(crate) use self::loads::{BalanceLoads, Tolerance, Weighted};
+pub(crate) use self::replicas::{ReplicaBalancer, ReplicaMove};
+pub use self::rules::PlacementRules;
+use self::rules::RuleCounter;
 use crate::placer::UsableBroker;
 
 /// A partition of a cluster to balance.
@@ -51,7 +58,8 @@ pub enum Measure {
     /// bytes are balanced as well, as far as no additional moves are necessary.
     #[default]
     Replicas,
-    /// The bytes differ by at most a tenth of the average.
+    /// The bytes differ by at most a tenth of the average. The leaders of large partitions are spread by their bytes
+    /// too, and those of empty and very small ones even out the numbers.
     Bytes,
 }
 
@@ -64,12 +72,13 @@ pub enum Goal {
     /// Each topic with movable partitions is distributed evenly, and the totals only break ties. This is for a few
     /// topics of a cluster: they could balance the totals only by ending up on a few brokers.
     EachTopic,
-    /// Nothing else changes. A new replica has the position of the one that it replaces.
+    /// Nothing else changes. A new replica has the position of the one that it replaces, unless a rule asks for
+    /// another preferred leader.
     DrainOnly,
 }
 
 /// How a cluster is balanced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct RebalanceOptions<'a> {
     /// What brokers have equal amounts of.
@@ -78,10 +87,24 @@ pub struct RebalanceOptions<'a> {
     pub goal: Goal,
     /// The only brokers that get replicas, also if another one is in a better rack. `None` means all.
     pub receivers: Option<&'a [NodeId]>,
+    /// The rules of a placer. `None` means that no topic has any.
+    pub rules: Option<PlacementRules<'a>>,
+    /// Ends a plan for [`Goal::Totals`] after about this many moves of replicas and leaders, which saves time in a
+    /// large cluster. Drains are always complete. `None` means no limit.
+    pub moves_max: Option<usize>,
+}
+
+/// A partition that cannot leave a removed broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UndrainablePartition {
+    /// The index of the partition in the arguments.
+    pub partition: usize,
+    /// The placer's objection to the best receiver.
+    pub reason: String,
 }
 
 /// Why a cluster cannot be balanced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebalanceError {
     /// A broker is fenced. Its replicas should neither be moved during a short outage, nor be ignored.
@@ -106,13 +129,23 @@ pub enum RebalanceError {
         /// The index of the partition in the arguments.
         partition: usize,
     },
+    /// Replicas have to leave their brokers, but each receiver would violate a rule of the placer.
+    #[error(
+        "the placer's rules permit no other broker for {} partition(s). {}",
+        partitions.len(),
+        partitions.first().map_or("", |first| &first.reason)
+    )]
+    Undrainable {
+        /// All such partitions, with the reasons.
+        partitions: Vec<UndrainablePartition>,
+    },
 }
 
 /// Returns balanced replicas for each partition, in the order of `partitions`. Each list begins with the
 /// preferred leader. A partition that need not change keeps its list.
 ///
 /// # Errors
-/// If a broker is fenced, or there are too few brokers or receivers.
+/// If a broker is fenced, there are too few brokers or receivers, or the rules forbid a drain.
 ///
 /// ```
 /// use quorate_placement::UsableBroker;
@@ -139,20 +172,13 @@ pub fn rebalance(
     if let Some(broker) = brokers.iter().find(|broker| broker.fenced) {
         return Err(RebalanceError::Fenced { broker: broker.id });
     }
-    // Sorted by id, so the result does not depend on the order of `brokers`.
-    let by_id: BTreeMap<NodeId, Option<&str>> =
-        brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();
-    let is_receiver = |id| options.receivers.is_none_or(|receivers| receivers.contains(id));
-    let planner = Planner {
-        ids: by_id.keys().copied().collect(),
-        racks: by_id.values().copied().collect(),
-        is_receiver: by_id.keys().map(is_receiver).collect(),
-        measure: options.measure,
-    };
+    let planner = Planner::new(brokers, options);
 
     let mut partitions = partitions.to_vec();
     match options.goal {
-        Goal::Totals => planner.balance_totals(&mut partitions)?,
+        Goal::Totals => {
+            planner.balance_totals(&mut partitions, options.moves_max.unwrap_or(usize::MAX))?
+        }
         Goal::EachTopic => {
             let topics = movable_topics(&partitions);
             planner.spread_replicas(&mut partitions, &topics)?;
@@ -168,23 +194,85 @@ pub fn rebalance(
 }
 
 /// The brokers of a plan, sorted by id, and the steps of each goal.
-struct Planner<'a> {
+pub(crate) struct Planner<'a> {
     ids: Vec<NodeId>,
     racks: Vec<Option<&'a str>>,
+    weights: Vec<u64>,
     is_receiver: Vec<bool>,
     measure: Measure,
+    rules: RuleCounter<'a>,
 }
 
-impl Planner<'_> {
-    fn balance_totals(&self, partitions: &mut [AssignedPartition]) -> Result<(), RebalanceError> {
+impl<'a> Planner<'a> {
+    pub(crate) fn new(brokers: &'a [UsableBroker], options: RebalanceOptions<'a>) -> Planner<'a> {
+        // Sorted by id, so the result does not depend on the order of `brokers`.
+        let by_id: BTreeMap<NodeId, &UsableBroker> = brokers.iter().map(|it| (it.id, it)).collect();
+        let is_receiver = |id| options.receivers.is_none_or(|receivers| receivers.contains(id));
+        Planner {
+            ids: by_id.keys().copied().collect(),
+            racks: by_id.values().map(|broker| broker.rack.as_deref()).collect(),
+            weights: by_id.values().map(|broker| broker.weight.into()).collect(),
+            is_receiver: by_id.keys().map(is_receiver).collect(),
+            measure: options.measure,
+            rules: RuleCounter::new(options.rules, by_id.values().copied().collect()),
+        }
+    }
+
+    fn weighted(&self, broker: usize, amount: u64) -> Weighted {
+        Weighted::new(amount, self.weights[broker])
+    }
+
+    /// The level of all brokers if they share `total`. `None` if rules may divide the cluster into pools.
+    fn mean_level(&self, total: u64) -> Option<u128> {
+        (!self.rules.has_any_rules())
+            .then(|| Weighted::new(total, self.weights.iter().sum()).level())
+    }
+
+    /// The size from which a replica matters for the bytes. Smaller ones would be many moves with little effect.
+    fn relevant_bytes(&self, partitions: &[AssignedPartition], mean_bytes: u64) -> u64 {
+        // A topic with rules may have a pool to itself, in which its replicas matter however large others are.
+        let mut largest: BTreeMap<usize, u64> = BTreeMap::new();
+        for partition in partitions.iter().filter(|it| self.rules.has_rules(it.topic_number)) {
+            let of_topic = largest.entry(partition.topic_number).or_default();
+            *of_topic = partition.replica_bytes.max(*of_topic);
+        }
+        (largest.into_values().filter(|bytes| *bytes > 0).fold(mean_bytes, u64::min) / 100).max(1)
+    }
+
+    fn leader_steps(&self, partitions: &[AssignedPartition]) -> Vec<LeaderStep> {
+        if self.measure == Measure::Replicas {
+            return vec![LeaderStep { measure: Measure::Replicas, large_bytes: None }];
+        }
+        let total = partitions.iter().map(|it| it.replica_bytes).fold(0, u64::saturating_add);
+        let large_bytes =
+            Some(self.relevant_bytes(partitions, total / partitions.len().max(1) as u64));
+        [Measure::Bytes, Measure::Replicas]
+            .map(|measure| LeaderStep { measure, large_bytes })
+            .into()
+    }
+
+    fn balance_totals(
+        &self,
+        partitions: &mut [AssignedPartition],
+        moves_max: usize,
+    ) -> Result<(), RebalanceError> {
         let mut replicas = ReplicaBalancer::new(self, partitions);
+        replicas.limit_moves(moves_max);
         replicas.move_where_necessary()?;
         replicas.balance_loads();
+        let mut moves_left = moves_max.saturating_sub(replicas.moves().len());
         self.apply(partitions, replicas.into_movable_partitions());
 
-        let mut leaders = LeaderBalancer::new(&self.ids, partitions);
-        leaders.balance_loads();
-        self.apply(partitions, leaders.into_movable_partitions());
+        for step in self.leader_steps(partitions) {
+            if moves_left == 0 {
+                break;
+            }
+            let mut leaders = LeaderBalancer::new(self, partitions, step);
+            leaders.limit_transfers(moves_left);
+            leaders.balance_loads();
+            moves_left = moves_left.saturating_sub(leaders.transfer_count());
+            self.apply(partitions, leaders.into_movable_partitions());
+        }
         Ok(())
     }
 
@@ -196,19 +284,29 @@ impl Planner<'_> {
         // This ends: a step for a topic makes it more even, and a step for the cluster makes no topic less even.
         loop {
             let mut totals = ReplicaBalancer::new(self, partitions).broker_amounts();
+            let mut undrainable = Vec::new();
             for indices in topics {
                 let mut replicas = ReplicaBalancer::new(self, &select(partitions, indices));
                 replicas.break_ties_by_totals(&totals);
-                replicas.move_where_necessary().map_err(|error| error.in_cluster(indices))?;
+                match replicas.move_where_necessary().map_err(|error| error.in_cluster(indices)) {
+                    Err(RebalanceError::Undrainable { partitions }) => {
+                        undrainable.extend(partitions);
+                        continue;
+                    }
+                    result => result?,
+                }
                 replicas.balance_loads();
                 totals = replicas.broker_amounts();
                 self.apply(partitions, in_cluster(replicas.into_movable_partitions(), indices));
+            }
+            if !undrainable.is_empty() {
+                return Err(RebalanceError::Undrainable { partitions: undrainable });
             }
 
             let mut replicas = ReplicaBalancer::new(self, partitions);
             replicas.keep_topics_spread();
             replicas.balance_loads();
-            if !replicas.has_moves() {
+            if replicas.moves().is_empty() {
                 return Ok(());
             }
             self.apply(partitions, replicas.into_movable_partitions());
@@ -216,23 +314,35 @@ impl Planner<'_> {
     }
 
     fn spread_leaders(&self, partitions: &mut [AssignedPartition], topics: &[Vec<usize>]) {
-        for indices in topics {
-            let mut leaders = LeaderBalancer::new(&self.ids, &select(partitions, indices));
-            leaders.balance_loads();
-            self.apply(partitions, in_cluster(leaders.into_movable_partitions(), indices));
-        }
+        for step in self.leader_steps(partitions) {
+            // This ends for the same reason as the loop for replicas.
+            loop {
+                for indices in topics {
+                    let mut leaders = LeaderBalancer::new(self, &select(partitions, indices), step);
+                    leaders.balance_loads();
+                    self.apply(partitions, in_cluster(leaders.into_movable_partitions(), indices));
+                }
 
-        let mut leaders = LeaderBalancer::new(&self.ids, partitions);
-        leaders.keep_topics_spread();
-        leaders.balance_loads();
-        self.apply(partitions, leaders.into_movable_partitions());
+                let mut leaders = LeaderBalancer::new(self, partitions, step);
+                leaders.keep_topics_spread();
+                leaders.balance_loads();
+                // By numbers, a topic that was as even as possible still is.
+                let is_done = leaders.transfer_count() == 0 || step.measure == Measure::Replicas;
+                self.apply(partitions, leaders.into_movable_partitions());
+                if is_done {
+                    break;
+                }
+            }
+        }
     }
 
     /// Gives partitions their planned replicas.
     fn apply(&self, partitions: &mut [AssignedPartition], planned: Vec<PlannedPartition>) {
         for planned in planned {
             let ids = planned.replicas.iter().map(|at| self.ids[*at]);
-            partitions[planned.index].replicas = ids.collect();
+            let replicas = &mut partitions[planned.index].replicas;
+            replicas.clear();
+            replicas.extend(ids);
         }
     }
 }
@@ -260,8 +370,14 @@ fn in_cluster(mut planned: Vec<PlannedPartition>, indices: &[usize]) -> Vec<Plan
 impl RebalanceError {
     /// Changes the index from that within a topic to that within the cluster.
     fn in_cluster(mut self, indices: &[usize]) -> RebalanceError {
-        if let Self::TooFewBrokers { partition, .. } | Self::NoReceiver { partition } = &mut self {
-            *partition = indices[*partition];
+        match &mut self {
+            Self::TooFewBrokers { partition, .. } | Self::NoReceiver { partition } => {
+                *partition = indices[*partition]
+            }
+            Self::Undrainable { partitions } => {
+                partitions.iter_mut().for_each(|it| it.partition = indices[it.partition])
+            }
+            Self::Fenced { .. } => {}
         }
         self
     }

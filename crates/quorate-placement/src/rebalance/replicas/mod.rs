@@ -1,9 +1,11 @@
 //! Distributes replicas among brokers.
 
+mod repair;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::loads::{BalanceLoads, BrokerLoads};
-use super::{AssignedPartition, Measure, PlannedPartition, Planner, RebalanceError};
+use super::loads::{BalanceLoads, BrokerLoads, Tolerance, Weighted};
+use super::{AssignedPartition, Measure, PlannedPartition, Planner, UndrainablePartition};
 
 /// A broker that is not in the list of brokers, and has to be left.
 const REMOVED_BROKER: usize = usize::MAX;
@@ -21,8 +23,19 @@ struct BrokerTotals {
     bytes: u64,
 }
 
+/// A move of a replica. Brokers are numbered by their position in the sorted ids.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplicaMove {
+    /// The index of the partition in the arguments.
+    pub(crate) partition: usize,
+    /// `None` for a removed broker.
+    pub(crate) from: Option<usize>,
+    pub(crate) to: usize,
+}
+
 /// The replicas of a cluster.
-pub(super) struct ReplicaBalancer {
+pub(crate) struct ReplicaBalancer<'a> {
+    planner: &'a Planner<'a>,
     measure: Measure,
     /// The number of each broker's rack. Brokers without a rack form a rack.
     broker_racks: Vec<usize>,
@@ -35,30 +48,40 @@ pub(super) struct ReplicaBalancer {
     /// Whether a replica of the partition has moved. The replicas of others are preferred, since a partition
     /// should not move as a whole.
     has_moved: Vec<bool>,
-    /// The number of moves so far.
-    move_count: usize,
+    /// The moves so far, in their order.
+    moves: Vec<ReplicaMove>,
+    /// With this many moves, only drains go on.
+    moves_max: usize,
+    /// The violations that partitions with a replica on a removed broker had, by their index.
+    violations_before_drain: BTreeMap<usize, u32>,
+    /// The partitions whose drain would raise their violations.
+    undrainable: Vec<UndrainablePartition>,
+    /// False if no replica of the broker can move to another rack. It saves searching its partitions for each broker.
+    may_leave_rack: Vec<bool>,
     /// The movable partitions on each broker.
     partitions_on_broker: Vec<BTreeSet<usize>>,
     broker_totals: Vec<BrokerTotals>,
     /// What each broker has of other partitions than the given ones. If it is known, it breaks ties.
     other_amounts: Option<Vec<u64>>,
-    /// The amount of each broker by the measure, and what breaks ties.
-    loads: BrokerLoads<(u64, u64)>,
-    /// What each broker has of each topic, by topic and broker.
-    topic_totals: BTreeMap<(usize, usize), BrokerTotals>,
+    /// The level of each broker by the measure, and what breaks ties.
+    loads: BrokerLoads<(u128, u128)>,
+    /// What each broker has of each topic, sorted by topic.
+    topic_totals: Vec<Vec<(usize, BrokerTotals)>>,
     /// The first movable partition of each topic, if moves that make a topic less even are forbidden.
     spread_topics: Option<BTreeMap<usize, usize>>,
     /// For two brokers, the first partition that may be movable from the one to the other. It saves
     /// searching the same partitions again. The list of a broker is empty until it is needed.
     first_movable_cache: Vec<Vec<usize>>,
-    /// If the loads of two brokers differ by no more than this, they are balanced.
-    tolerance: u64,
+    /// When two brokers are balanced by bytes.
+    tolerance: Tolerance,
+    /// The mean level of bytes, unless rules may divide the cluster into pools.
+    mean_level: Option<u128>,
     /// The first partition that is large enough to matter.
     first_relevant: usize,
 }
 
-impl ReplicaBalancer {
-    pub(super) fn new(planner: &Planner<'_>, partitions: &[AssignedPartition]) -> ReplicaBalancer {
+impl<'a> ReplicaBalancer<'a> {
+    pub(crate) fn new(planner: &'a Planner<'a>, partitions: &[AssignedPartition]) -> Self {
         let (ids, measure) = (&planner.ids, planner.measure);
         let mut rack_numbers: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         let mut rack_sizes = Vec::new();
@@ -73,28 +96,49 @@ impl ReplicaBalancer {
         }
 
         let mut this = ReplicaBalancer {
+            planner,
             measure,
             broker_racks: racks,
             rack_sizes,
             is_receiver: planner.is_receiver.clone(),
             partitions: Vec::new(),
             has_moved: Vec::new(),
-            move_count: 0,
-            partitions_on_broker: vec![BTreeSet::new(); ids.len()],
+            moves: Vec::new(),
+            moves_max: usize::MAX,
+            violations_before_drain: BTreeMap::new(),
+            undrainable: Vec::new(),
+            may_leave_rack: vec![false; ids.len()],
+            partitions_on_broker: Vec::new(),
             broker_totals: vec![BrokerTotals::default(); ids.len()],
             loads: BrokerLoads::new(Vec::new()),
             other_amounts: None,
-            topic_totals: BTreeMap::new(),
+            topic_totals: vec![Vec::new(); ids.len()],
             spread_topics: None,
             first_movable_cache: vec![Vec::new(); ids.len()],
-            tolerance: 1,
+            tolerance: Tolerance::BYTES,
+            mean_level: None,
             first_relevant: 0,
         };
 
+        let total = this.add_partitions(partitions);
+        this.index_partitions();
+        this.loads = BrokerLoads::new((0..ids.len()).map(|broker| this.load(broker)).collect());
+        if measure == Measure::Bytes {
+            this.mean_level = planner.mean_level(total.bytes);
+            let relevant = planner.relevant_bytes(partitions, total.bytes / total.replicas.max(1));
+            this.first_relevant = this.first_with_min_size(relevant);
+        }
+        this
+    }
+
+    /// Counts all partitions, and keeps the movable ones. Returns what the cluster has after the drain.
+    fn add_partitions(&mut self, partitions: &[AssignedPartition]) -> BrokerTotals {
+        let Planner { ids, rules, .. } = self.planner;
         let mut total = BrokerTotals::default();
         let mut topic_sizes: BTreeMap<usize, usize> = BTreeMap::new();
         let mut sorted = Vec::new();
         for (index, partition) in partitions.iter().enumerate() {
+            let AssignedPartition { topic_number, replica_bytes, .. } = *partition;
             let mut replicas = Vec::with_capacity(partition.replicas.len());
             for id in &partition.replicas {
                 let broker = ids.binary_search(id).ok().filter(|broker| !replicas.contains(broker));
@@ -103,45 +147,91 @@ impl ReplicaBalancer {
 
             let known = replicas.iter().filter(|broker| **broker != REMOVED_BROKER);
             for broker in known.clone() {
-                this.broker_totals[*broker].add(partition.replica_bytes);
-                let of_topic = this.topic_totals.entry((partition.topic_number, *broker));
-                of_topic.or_default().add(partition.replica_bytes);
+                self.broker_totals[*broker].add(replica_bytes);
+                let of_topic = BrokerTotals { replicas: 1, bytes: replica_bytes };
+                self.topic_totals[*broker].push((topic_number, of_topic));
             }
             let counted = if partition.is_movable { replicas.len() } else { known.count() };
-            (0..counted).for_each(|_| total.add(partition.replica_bytes));
-
-            if partition.is_movable {
-                let in_topic = topic_sizes.entry(partition.topic_number).or_default();
-                *in_topic += 1;
-                let planned = PlannedPartition {
-                    index,
-                    topic_number: partition.topic_number,
-                    replicas,
-                    replica_bytes: partition.replica_bytes,
-                };
-                sorted.push((*in_topic, planned));
+            (0..counted).for_each(|_| total.add(replica_bytes));
+            if !partition.is_movable {
+                continue;
             }
+
+            if rules.has_rules(topic_number) && replicas.contains(&REMOVED_BROKER) {
+                let count = rules.count_with_removed(topic_number, &partition.replicas);
+                self.violations_before_drain.insert(index, count);
+            }
+            let in_topic = topic_sizes.entry(topic_number).or_default();
+            *in_topic += 1;
+            sorted.push((
+                *in_topic,
+                PlannedPartition { index, topic_number, replicas, replica_bytes },
+            ));
         }
 
         // Of partitions with the same size, neighbours are from different topics.
-        sorted.sort_by_key(|(in_topic, planned)| (planned.replica_bytes, *in_topic, planned.index));
-        this.partitions = sorted.into_iter().map(|(_, planned)| planned).collect();
-        this.has_moved = vec![false; this.partitions.len()];
-        for (number, partition) in this.partitions.iter().enumerate() {
-            for broker in partition.replicas.iter().filter(|broker| **broker != REMOVED_BROKER) {
-                this.partitions_on_broker[*broker].insert(number);
-            }
+        sorted.sort_unstable_by_key(|(in_topic, it)| (it.replica_bytes, *in_topic, it.index));
+        self.partitions = sorted.into_iter().map(|(_, planned)| planned).collect();
+        total
+    }
+
+    /// Builds the indices of each broker from sorted lists, which is much faster than inserting each replica.
+    fn index_partitions(&mut self) {
+        for totals in &mut self.topic_totals {
+            totals.sort_by_key(|(topic, _)| *topic);
+            totals.dedup_by(|(topic, replica), (kept_topic, kept)| {
+                if topic == kept_topic {
+                    kept.add(replica.bytes);
+                }
+                topic == kept_topic
+            });
         }
 
-        this.loads =
-            BrokerLoads::new(this.broker_totals.iter().map(|held| held.load(measure)).collect());
-        if measure == Measure::Bytes {
-            this.tolerance = total.bytes / (10 * ids.len().max(1) as u64);
-            // Smaller replicas would be many moves with little effect.
-            let relevant = (total.bytes / total.replicas.max(1) / 100).max(1);
-            this.first_relevant = this.first_with_min_size(relevant);
+        let mut on_broker = vec![Vec::new(); self.broker_totals.len()];
+        for number in 0..self.partitions.len() {
+            for broker in
+                self.partitions[number].replicas.iter().filter(|at| **at != REMOVED_BROKER)
+            {
+                on_broker[*broker].push(number);
+            }
+            self.update_may_leave_rack(number);
         }
-        this
+        self.partitions_on_broker = on_broker.into_iter().map(BTreeSet::from_iter).collect();
+        self.has_moved = vec![false; self.partitions.len()];
+    }
+
+    /// A partition that has the same number of replicas in every rack can move only within racks.
+    fn update_may_leave_rack(&mut self, number: usize) {
+        let PlannedPartition { topic_number, replicas, .. } = &self.partitions[number];
+        let known = replicas.iter().filter(|at| **at != REMOVED_BROKER);
+        let has_even_share = |broker: &usize| {
+            let is_in_rack = |at: &&usize| self.broker_racks[**at] == self.broker_racks[*broker];
+            known.clone().filter(is_in_rack).count() * self.rack_sizes.len() == replicas.len()
+        };
+        let is_bound = self.planner.rules.keeps_rack_spread(*topic_number)
+            && !replicas.contains(&REMOVED_BROKER)
+            && replicas.iter().all(has_even_share);
+        if !is_bound {
+            known.for_each(|broker| self.may_leave_rack[*broker] = true);
+        }
+    }
+
+    /// Ends the plan when it has this many moves. Drains go on.
+    pub(crate) fn limit_moves(&mut self, moves_max: usize) {
+        self.moves_max = moves_max;
+    }
+
+    pub(crate) fn set_tolerance(&mut self, tolerance: Tolerance) {
+        self.tolerance = tolerance;
+    }
+
+    /// Forbids further moves to a broker.
+    pub(crate) fn stop_receiving(&mut self, broker: usize) {
+        self.is_receiver[broker] = false;
+    }
+
+    pub(crate) fn moves(&self) -> &[ReplicaMove] {
+        &self.moves
     }
 
     /// Lets the amounts of the whole cluster decide between brokers that have the same of the given partitions.
@@ -165,112 +255,88 @@ impl ReplicaBalancer {
     pub(super) fn broker_amounts(&self) -> Vec<u64> {
         let amount = |broker: usize| {
             let others = self.other_amounts.as_ref().map_or(0, |others| others[broker]);
-            self.loads.get(broker).0.saturating_add(others)
+            self.amount(broker).amount.saturating_add(others)
         };
         (0..self.broker_totals.len()).map(amount).collect()
     }
 
-    pub(super) fn has_moves(&self) -> bool {
-        self.move_count > 0
+    /// What a broker has by the measure.
+    fn amount(&self, broker: usize) -> Weighted {
+        self.planner.weighted(broker, self.broker_totals[broker].load(self.measure).0)
+    }
+
+    fn load(&self, broker: usize) -> (u128, u128) {
+        let second = self.broker_totals[broker].load(self.measure).1;
+        let tie_breaker = self.other_amounts.as_ref().map_or(second, |others| others[broker]);
+        (self.amount(broker).level(), self.planner.weighted(broker, tie_breaker).level())
     }
 
     fn update_load(&mut self, broker: usize) {
-        let (amount, second) = self.broker_totals[broker].load(self.measure);
-        let tie_breaker = self.other_amounts.as_ref().map_or(second, |others| others[broker]);
-        self.loads.set_load(broker, (amount, tie_breaker));
+        self.loads.set_load(broker, self.load(broker));
+    }
+
+    /// Whether the first broker has so much more than the second that a replica should move.
+    fn is_uneven(&self, from: usize, to: usize) -> bool {
+        let (from, to) = (self.amount(from), self.amount(to));
+        match self.measure {
+            Measure::Replicas => from.level_when_giving() > to.level_when_taking(),
+            Measure::Bytes => self.tolerance.is_exceeded(from, to, self.mean_level),
+        }
     }
 
     fn topic_totals(&self, topic: usize, broker: usize) -> BrokerTotals {
-        self.topic_totals.get(&(topic, broker)).copied().unwrap_or_default()
+        let totals = &self.topic_totals[broker];
+        let found = totals.binary_search_by_key(&topic, |(topic, _)| *topic);
+        found.map_or(BrokerTotals::default(), |at| totals[at].1)
     }
 
-    /// Moves replicas off removed brokers, and to other racks if those have fewer replicas of the partition.
-    pub(super) fn move_where_necessary(&mut self) -> Result<(), RebalanceError> {
-        // Large partitions first: the small ones then compensate for differences.
-        for number in (0..self.partitions.len()).rev() {
-            self.drain_partition(number)?;
-            while let Some((slot, to)) = self.move_to_other_rack(number) {
-                self.put_replica(number, slot, to);
-            }
+    fn topic_totals_mut(&mut self, topic: usize, broker: usize) -> &mut BrokerTotals {
+        let totals = &mut self.topic_totals[broker];
+        let at = totals.binary_search_by_key(&topic, |(topic, _)| *topic).unwrap_or_else(|at| {
+            totals.insert(at, (topic, BrokerTotals::default()));
+            at
+        });
+        &mut totals[at].1
+    }
+
+    /// The violations of a partition as it is.
+    fn violations(&self, number: usize) -> u32 {
+        let partition = &self.partitions[number];
+        self.planner.rules.count(partition.topic_number, &partition.replicas)
+    }
+
+    /// The violations of a partition after [`put_replica`](Self::put_replica).
+    fn violations_after(&self, number: usize, slot: usize, to: usize) -> u32 {
+        let partition = &self.partitions[number];
+        if !self.planner.rules.has_rules(partition.topic_number) {
+            return 0;
         }
-        Ok(())
+        let mut replicas = partition.replicas.clone();
+        replicas[slot] = to;
+        self.planner.rules.choose_leader(partition.topic_number, &mut replicas)
     }
 
-    /// Moves replicas off removed brokers, and no others.
-    pub(super) fn drain_removed_brokers(&mut self) -> Result<(), RebalanceError> {
-        (0..self.partitions.len()).rev().try_for_each(|number| self.drain_partition(number))
-    }
-
-    fn drain_partition(&mut self, number: usize) -> Result<(), RebalanceError> {
-        let partition = self.partitions[number].index;
-        let (replicas, brokers) =
-            (self.partitions[number].replicas.len(), self.broker_totals.len());
-        if replicas > brokers {
-            return Err(RebalanceError::TooFewBrokers { partition, replicas, brokers });
-        }
-
-        for slot in 0..replicas {
-            if self.partitions[number].replicas[slot] == REMOVED_BROKER {
-                let to = self.best_receiver(number, &self.replicas_in_racks(number));
-                self.put_replica(number, slot, to.ok_or(RebalanceError::NoReceiver { partition })?);
-            }
-        }
-        Ok(())
-    }
-
-    /// The number of replicas of a partition in each rack.
-    fn replicas_in_racks(&self, number: usize) -> Vec<usize> {
-        let mut in_rack = vec![0; self.rack_sizes.len()];
-        for broker in self.partitions[number].replicas.iter().filter(|at| **at != REMOVED_BROKER) {
-            in_rack[self.broker_racks[*broker]] += 1;
-        }
-        in_rack
-    }
-
-    /// The least loaded receiver in the racks with the fewest replicas of a partition.
-    fn best_receiver(&self, number: usize, in_rack: &[usize]) -> Option<usize> {
-        let replicas = &self.partitions[number].replicas;
-        let brokers = 0..self.broker_totals.len();
-        let free = brokers.filter(|to| self.is_receiver[*to] && !replicas.contains(to));
-        free.min_by_key(|to| {
-            // Tiny replicas do not change which broker has the fewest bytes, so that one would get them all.
-            let is_tiny = number < self.first_relevant;
-            let replica_count = if is_tiny { self.broker_totals[*to].replicas } else { 0 };
-            (in_rack[self.broker_racks[*to]], replica_count, self.loads.get(*to))
-        })
-    }
-
-    /// A replica's position in the partition's list, and a broker in a rack that has at least two replicas fewer.
-    fn move_to_other_rack(&self, number: usize) -> Option<(usize, usize)> {
-        if self.rack_sizes.len() < 2 {
-            return None;
-        }
-        let in_rack = self.replicas_in_racks(number);
-        let to = self.best_receiver(number, &in_rack)?;
-        let replicas = self.partitions[number].replicas.iter().enumerate();
-        let key = |broker: usize| (in_rack[self.broker_racks[broker]], self.loads.get(broker));
-        let (slot, from) = replicas.max_by_key(|(_, broker)| key(**broker))?;
-        (in_rack[self.broker_racks[*from]] > in_rack[self.broker_racks[to]] + 1)
-            .then_some((slot, to))
-    }
-
-    /// Puts a replica on another broker.
+    /// Puts a replica on another broker. The preferred leader changes if the rules ask for that.
     fn put_replica(&mut self, number: usize, slot: usize, to: usize) {
         let partition = &mut self.partitions[number];
         let (topic, bytes) = (partition.topic_number, partition.replica_bytes);
         let from = std::mem::replace(&mut partition.replicas[slot], to);
+        self.planner.rules.choose_leader(topic, &mut partition.replicas);
+        let known_from = (from != REMOVED_BROKER).then_some(from);
+        self.moves.push(ReplicaMove { partition: partition.index, from: known_from, to });
+
         if from != REMOVED_BROKER {
             self.partitions_on_broker[from].remove(&number);
             self.broker_totals[from].subtract(bytes);
             self.update_load(from);
-            self.topic_totals.entry((topic, from)).and_modify(|totals| totals.subtract(bytes));
+            self.topic_totals_mut(topic, from).subtract(bytes);
         }
         self.partitions_on_broker[to].insert(number);
         self.broker_totals[to].add(bytes);
         self.update_load(to);
-        self.topic_totals.entry((topic, to)).or_default().add(bytes);
+        self.topic_totals_mut(topic, to).add(bytes);
         self.has_moved[number] = true;
-        self.move_count += 1;
+        self.update_may_leave_rack(number);
 
         // Other partitions of the topic may now be movable off `to`, or onto `from`.
         if let Some(first) = self.spread_topics.as_ref().and_then(|first| first.get(&topic)) {
@@ -292,23 +358,35 @@ impl ReplicaBalancer {
         }
     }
 
-    /// Whether a replica may move without making the distribution among racks less even, nor that of a topic
-    /// that has to stay spread.
+    /// Whether a replica may move without more violations, and without making the distribution among racks less even,
+    /// nor that of a topic that has to stay spread.
     fn is_movable(&self, number: usize, from: usize, to: usize) -> bool {
-        let replicas = &self.partitions[number].replicas;
+        let PlannedPartition { topic_number, replica_bytes, ref replicas, .. } =
+            self.partitions[number];
         if !self.is_receiver[to] || replicas.contains(&to) {
             return false;
         }
         if self.spread_topics.is_some() {
-            let PlannedPartition { topic_number, replica_bytes, .. } = self.partitions[number];
-            let mut after = self.topic_totals(topic_number, to);
-            after.add(replica_bytes);
-            let before = self.topic_totals(topic_number, from);
-            if after.load(self.measure).0 > before.load(self.measure).0 {
+            let [more, less] = [from, to].map(|broker| {
+                let amount = self.topic_totals(topic_number, broker).load(self.measure).0;
+                self.planner.weighted(broker, amount)
+            });
+            let size = BrokerTotals { replicas: 1, bytes: replica_bytes }.load(self.measure).0;
+            if more.level() < less.level() || size > more.gap_to(less) {
                 return false;
             }
         }
 
+        let rules = &self.planner.rules;
+        if rules.keeps_rack_spread(topic_number) && !self.keeps_racks_even(replicas, from, to) {
+            return false;
+        }
+        let slot = replicas.iter().position(|broker| *broker == from).unwrap_or(0);
+        let after = self.violations_after(number, slot, to);
+        after == 0 || after <= self.violations(number)
+    }
+
+    fn keeps_racks_even(&self, replicas: &[usize], from: usize, to: usize) -> bool {
         let (from, to) = (self.broker_racks[from], self.broker_racks[to]);
         if from == to {
             return true;
@@ -321,6 +399,11 @@ impl ReplicaBalancer {
 
     /// The first partition that can move from one broker to another.
     fn find_first_movable(&mut self, from: usize, to: usize) -> Option<usize> {
+        let is_other_rack = self.broker_racks[from] != self.broker_racks[to];
+        if !self.is_receiver[to] || is_other_rack && !self.may_leave_rack[from] {
+            return None;
+        }
+
         if self.first_movable_cache[from].is_empty() {
             self.first_movable_cache[from] = vec![0; self.broker_totals.len()];
         }
@@ -337,14 +420,17 @@ impl ReplicaBalancer {
     fn select_partition(&mut self, from: usize, to: usize) -> Option<usize> {
         let first = self.find_first_movable(from, to)?;
 
-        let (more, less) = (self.broker_totals[from], self.broker_totals[to]);
-        let bytes = more.bytes.saturating_sub(less.bytes);
+        let gap = |amount: fn(BrokerTotals) -> u64| {
+            let [more, less] =
+                [from, to].map(|at| self.planner.weighted(at, amount(self.broker_totals[at])));
+            more.gap_to(less)
+        };
+        let bytes = gap(|totals| totals.bytes);
         let (best, max) = match self.measure {
-            Measure::Replicas => {
-                (bytes / more.replicas.saturating_sub(less.replicas).max(1), u64::MAX)
+            Measure::Replicas => (bytes / gap(|totals| totals.replicas).max(1), u64::MAX),
+            Measure::Bytes => {
+                (bytes / 2, self.tolerance.size_max(self.amount(from), self.amount(to)))
             }
-            // A larger replica would only exchange the roles of the two brokers.
-            Measure::Bytes => (bytes / 2, bytes / 4 * 3),
         };
         let middle = self.first_with_min_size(best).max(first);
 
@@ -354,7 +440,7 @@ impl ReplicaBalancer {
             Measure::Replicas => ANY_SIZE_CANDIDATES,
             Measure::Bytes => 0,
         };
-        let samples = (first + self.move_count % interval..).step_by(interval).take(sample_count);
+        let samples = (first + self.moves.len() % interval..).step_by(interval).take(sample_count);
 
         let nearest = |may_have_moved: bool| {
             let is_suitable = |number: &usize| {
@@ -400,10 +486,8 @@ impl ReplicaBalancer {
     /// Relieves a broker in two moves: to a second broker, which gives a replica to a third one. Racks can
     /// make this necessary.
     fn relieve_in_two_moves(&mut self, from: usize) -> bool {
-        let load = self.loads.get(from).0;
         let brokers = 0..self.broker_totals.len();
-        let is_lower = |to: &usize| load - self.loads.get(*to).0.min(load) > self.tolerance;
-        let lower: Vec<usize> = brokers.clone().filter(is_lower).collect();
+        let lower: Vec<usize> = brokers.clone().filter(|to| self.is_uneven(from, *to)).collect();
         if lower.is_empty() {
             return false;
         }
@@ -430,20 +514,21 @@ impl ReplicaBalancer {
     }
 }
 
-impl BalanceLoads for ReplicaBalancer {
-    type Load = (u64, u64);
+impl BalanceLoads for ReplicaBalancer<'_> {
+    type Load = (u128, u128);
 
-    fn loads(&self) -> &BrokerLoads<(u64, u64)> {
+    fn loads(&self) -> &BrokerLoads<(u128, u128)> {
         &self.loads
+    }
+
+    fn has_moves_left(&self) -> bool {
+        self.moves.len() < self.moves_max
     }
 
     fn relieve_broker(&mut self, from: usize) -> Result<(), Vec<usize>> {
         let mut next = self.loads.next_broker_by_load(None);
-        while let Some(to) = next {
-            if self.loads.get(from).0 - self.loads.get(to).0 <= self.tolerance {
-                break;
-            }
-            if self.move_one_replica(from, to) {
+        while let Some(to) = next.filter(|to| self.loads.get(*to).0 < self.loads.get(from).0) {
+            if self.is_uneven(from, to) && self.move_one_replica(from, to) {
                 return Ok(());
             }
             next = self.loads.next_broker_by_load(next);

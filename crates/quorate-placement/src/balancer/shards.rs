@@ -1,0 +1,305 @@
+//! The default balancer's moves of shards.
+//!
+//! The planner gets each shard as a partition with one replica, whose size is its load. A shard in flight counts for its
+//! target. The planner ignores the limits, so that a busy worker is waited for and not replaced by a worse one. Of its
+//! moves, those start that the limits allow. The next round plans again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::NodeId;
+
+use super::{
+    BalancerPlan, BrokerState, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
+    MoveReason,
+};
+use crate::placer::UsableBroker;
+use crate::rebalance::{
+    AssignedPartition, BalanceLoads, Measure, PlacementRules, Planner, RebalanceError,
+    RebalanceOptions, ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
+};
+
+/// Balancing starts only if a move is possible at this tolerance. The size is smaller than that of [`STOP`], so that noise
+/// does not move a large shard that was just too large to help.
+const START: Tolerance = Tolerance { difference_percent: 10, size_percent: 60 };
+
+/// Balancing goes on until no move is possible at this tolerance.
+const STOP: Tolerance = Tolerance { difference_percent: 4, size_percent: 75 };
+
+/// How many moves are planned beyond the limit of the cluster, to find some between workers that are not busy.
+const SPARE_MOVES: usize = 2048;
+
+/// Larger loads count as this one, so that the sum of millions of shards cannot overflow.
+const LOAD_MAX: u64 = 1 << 40;
+
+pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan {
+    let mut plan = BalancerPlan::default();
+    let shards = Shards::new(view);
+    let has_leaving = shards.partitions.iter().any(|it| shards.position(it.replicas[0]).is_none());
+    if shards.active.is_empty() {
+        if has_leaving {
+            plan.obstacles
+                .push("Shards cannot leave their workers: no other worker is active.".to_owned());
+        }
+        return plan;
+    }
+
+    let pools = shards.pools();
+    let is_uneven = pools.iter().any(|pool| shards.is_uneven(pool));
+    let should_balance = (is_uneven || view.is_balancing) && !view.is_awaiting_loads;
+    if is_uneven && view.is_awaiting_loads {
+        plan.obstacles.push("The controller waits for the loads of the workers.".to_owned());
+    }
+    for worker in shards.active.iter().filter(|worker| shards.is_new(worker)) {
+        if !shards.partitions.is_empty() {
+            let id = worker.broker.id;
+            plan.obstacles.push(format!("Worker {id} is new, and is filled after the delay."));
+        }
+    }
+
+    // Most rounds end here.
+    let has_violations = shards.report_violations(&mut plan.obstacles);
+    if !has_leaving && !has_violations && !should_balance {
+        return plan;
+    }
+
+    let (moves, necessary) = shards.run_planner(should_balance, limits, &mut plan);
+    if should_balance
+        && is_uneven
+        && moves.is_empty()
+        && view.shards().all(|(_, it)| it.target.is_none())
+    {
+        plan.obstacles.push(
+            "The load is uneven, but no move would help: the shards are too few or too large, or rules keep them."
+                .to_owned(),
+        );
+    }
+    shards.start_moves(&moves, necessary, limits, &mut plan);
+    plan
+}
+
+/// The shards of active and leaving workers. Cordoned and fenced workers take no part.
+struct Shards<'a> {
+    view: &'a ClusterView<'a>,
+    /// The active workers, sorted by id as in the planner.
+    active: Vec<&'a BrokerView>,
+    leaving: Vec<UsableBroker>,
+    /// The load of each active worker.
+    loads: Vec<Weighted>,
+    /// The shards for the planner. Their topic numbers are positions in the view.
+    partitions: Vec<AssignedPartition>,
+    /// The index of each of them in its topic.
+    indices: Vec<i32>,
+}
+
+impl<'a> Shards<'a> {
+    fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
+        let workers = view.brokers.iter().filter(|it| it.is_worker);
+        let mut active: Vec<_> =
+            workers.clone().filter(|it| it.state == BrokerState::Active).collect();
+        active.sort_by_key(|it| it.broker.id);
+        let mut this = Shards {
+            view,
+            loads: active.iter().map(|it| Weighted::new(0, it.broker.weight.into())).collect(),
+            active,
+            leaving: workers
+                .filter(|it| it.state.is_leaving())
+                .map(|it| it.broker.clone())
+                .collect(),
+            partitions: Vec::new(),
+            indices: Vec::new(),
+        };
+
+        let known = view.shards().filter_map(|(_, shard)| shard.load);
+        let (count, total) = known.fold((0, 0u64), |(count, total), load| {
+            (count + 1, total.saturating_add(load.min(LOAD_MAX)))
+        });
+        let average = total.div_ceil(u64::max(count, 1));
+
+        let leaving: BTreeSet<NodeId> = this.leaving.iter().map(|it| it.id).collect();
+        for (topic_number, topic) in view.topics.iter().enumerate() {
+            for shard in &topic.shards {
+                // If no shard has a load, all count the same.
+                let load = if total == 0 { 1 } else { shard.load.unwrap_or(average).min(LOAD_MAX) };
+                let worker = shard.target.unwrap_or(shard.owner);
+                let is_movable = shard.is_movable && shard.target.is_none();
+                match this.position(worker) {
+                    Some(at) => this.loads[at].amount = this.loads[at].amount.saturating_add(load),
+                    None if is_movable && leaving.contains(&worker) => {}
+                    None => continue,
+                }
+                let replicas = vec![worker];
+                this.partitions.push(AssignedPartition {
+                    topic_number,
+                    replicas,
+                    replica_bytes: load,
+                    is_movable,
+                });
+                this.indices.push(shard.index);
+            }
+        }
+        this
+    }
+
+    fn position(&self, id: NodeId) -> Option<usize> {
+        self.active.binary_search_by_key(&id, |it| it.broker.id).ok()
+    }
+
+    fn is_new(&self, worker: &BrokerView) -> bool {
+        worker.in_sync_for < self.view.fill_delay
+    }
+
+    /// The violations of a shard on each active worker, for each topic with shards; `None` without rules.
+    fn violations(&self) -> impl Iterator<Item = (usize, Option<Vec<u32>>)> {
+        let topics = self.view.topics.iter().enumerate().filter(|(_, it)| !it.shards.is_empty());
+        topics.map(|(number, topic)| {
+            let check =
+                |it: &&BrokerView| self.view.placer.check_rules(topic.describer, &[&it.broker]);
+            (number, self.active.iter().map(|worker| Some(check(worker)?.count)).collect())
+        })
+    }
+
+    /// The distinct sets of workers that may own a topic, without new workers.
+    fn pools(&self) -> BTreeSet<Vec<usize>> {
+        let settled = || (0..self.active.len()).filter(|at| !self.is_new(self.active[*at]));
+        let distinct: BTreeSet<_> = self.violations().map(|(_, counts)| counts).collect();
+        let pools = distinct.iter().map(|counts| {
+            let is_best =
+                |at: &usize| counts.as_ref().is_none_or(|it| it.iter().min() == Some(&it[*at]));
+            settled().filter(is_best).collect()
+        });
+        pools.collect()
+    }
+
+    fn is_uneven(&self, pool: &[usize]) -> bool {
+        let loads = || pool.iter().map(|at| self.loads[*at]);
+        let total = loads().map(|it| it.amount).fold(0, u64::saturating_add);
+        let mean = Weighted::new(total, loads().map(|it| it.weight).sum()).level();
+        loads()
+            .any(|it| it.level().abs_diff(mean) * 100 > mean * u128::from(START.difference_percent))
+    }
+
+    /// Reports the topics that violate a rule on every worker. Returns whether a shard has a better worker.
+    fn report_violations(&self, obstacles: &mut Vec<String>) -> bool {
+        let mut is_misplaced: BTreeMap<usize, Vec<bool>> = BTreeMap::new();
+        for (number, counts) in self.violations() {
+            let Some(counts) = counts else { continue };
+            let fewest = counts.iter().copied().min().unwrap_or(0);
+            is_misplaced.insert(number, counts.iter().map(|count| *count > fewest).collect());
+
+            let topic = self.view.topics[number].describer;
+            if fewest > 0
+                && let Some(check) = self.view.placer.check_rules(topic, &[&self.active[0].broker])
+            {
+                obstacles.push(format!(
+                    "No active worker meets the rules of {}. {}",
+                    topic.name(),
+                    check.reason
+                ));
+            }
+        }
+
+        self.partitions.iter().any(|shard| {
+            let on_workers = is_misplaced.get(&shard.topic_number);
+            on_workers.is_some_and(|on| self.position(shard.replicas[0]).is_some_and(|at| on[at]))
+        })
+    }
+
+    /// Returns the planner's moves, and how many of the first ones are necessary whatever the load.
+    fn run_planner(
+        &self,
+        should_balance: bool,
+        limits: &MoveLimits,
+        plan: &mut BalancerPlan,
+    ) -> (Vec<ReplicaMove>, usize) {
+        let workers: Vec<UsableBroker> = self.active.iter().map(|it| it.broker.clone()).collect();
+        let topics: Vec<_> = self.view.topics.iter().map(|topic| topic.describer).collect();
+        let rules =
+            PlacementRules { placer: self.view.placer, topics: &topics, removed: &self.leaving };
+        let options =
+            RebalanceOptions { measure: Measure::Bytes, rules: Some(rules), ..Default::default() };
+        let planner = Planner::new(&workers, options);
+
+        let moves_max = limits.moves_max.saturating_add(SPARE_MOVES);
+        let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
+        replicas.limit_moves(moves_max);
+        // No other error is possible with one replica and an active worker.
+        if let Err(RebalanceError::Undrainable { partitions }) = replicas.move_where_necessary()
+            && let Some(first) = partitions.first()
+        {
+            let shard = &self.partitions[first.partition];
+            plan.obstacles.push(format!(
+                "{} shard(s) cannot leave their workers, such as {}-{} on worker {}. {}",
+                partitions.len(),
+                topics[shard.topic_number].name(),
+                self.indices[first.partition],
+                shard.replicas[0],
+                first.reason
+            ));
+        }
+        let necessary = replicas.moves().len();
+
+        if should_balance {
+            for at in (0..self.active.len()).filter(|at| self.is_new(self.active[*at])) {
+                replicas.stop_receiving(at);
+            }
+            if !self.view.is_balancing {
+                replicas.set_tolerance(START);
+                replicas.limit_moves(moves_max.min(necessary + 1));
+                replicas.balance_loads();
+            }
+            if self.view.is_balancing || replicas.moves().len() > necessary {
+                replicas.set_tolerance(STOP);
+                replicas.limit_moves(moves_max);
+                replicas.balance_loads();
+            }
+            plan.is_balancing = replicas.moves().len() > necessary;
+        }
+        (replicas.moves().to_vec(), necessary)
+    }
+
+    /// Adds the moves that the limits allow.
+    fn start_moves(
+        &self,
+        moves: &[ReplicaMove],
+        necessary: usize,
+        limits: &MoveLimits,
+        plan: &mut BalancerPlan,
+    ) {
+        let mut checker = MoveChecker::new(self.view, limits);
+        let mut loads = self.loads.clone();
+        let mut is_limited = false;
+        for (number, &ReplicaMove { partition, from, to }) in moves.iter().enumerate() {
+            let shard = &self.partitions[partition];
+            let load = shard.replica_bytes;
+            let reason = match from {
+                None => MoveReason::Drain,
+                Some(_) if number < necessary => MoveReason::Rule,
+                // The move may rely on an earlier one that has to wait. Alone it could make things worse.
+                Some(from) if load >= loads[from].gap_to(loads[to]) => continue,
+                Some(_) => MoveReason::Load,
+            };
+
+            let next = Move {
+                topic: self.view.topics[shard.topic_number].id,
+                partition: self.indices[partition],
+                from: from.map_or(shard.replicas[0], |at| self.active[at].broker.id),
+                to: self.active[to].broker.id,
+                reason,
+            };
+            if let Err(invalid) = checker.admit(&next) {
+                is_limited |= invalid == InvalidMove::OverLimit;
+                continue;
+            }
+
+            if let Some(from) = from {
+                loads[from].amount = loads[from].amount.saturating_sub(load);
+            }
+            loads[to].amount = loads[to].amount.saturating_add(load);
+            plan.moves.push(next);
+        }
+
+        if is_limited && plan.moves.is_empty() {
+            plan.obstacles.push("More shards move when the moves in flight have ended.".to_owned());
+        }
+    }
+}
