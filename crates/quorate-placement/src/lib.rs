@@ -4,7 +4,8 @@
 //!   like Kafka. [`LabelPlacer`], the default, also follows labels and weights. A placer's rules hold when replicas
 //!   move later.
 //! - [`rebalance`] plans the moves of existing replicas that balance a cluster.
-//! - [`conformance`] checks the results of both. It has all properties that a controller relies on, and those of a good
+//! - A [`Balancer`](balancer::Balancer) moves the owners of shards and the leaders of partitions while a cluster runs.
+//! - [`conformance`] checks placers and plans. It has all properties that a controller relies on, and those of a good
 //!   general placer.
 //! - `proptest_strategies` generates clusters and requests for tests with `proptest` (feature `proptest`).
 //!
@@ -67,3 +68,8 @@ pub use topic::{TopicDescriber, TopicDescription};
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// Runs the code in the guide to testing balancers as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/balancer-tests.md")]
+struct BalancerTests;

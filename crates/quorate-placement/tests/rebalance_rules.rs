@@ -1,8 +1,12 @@
 //! Plans with a placer's rules, with weights, and for the bytes of leaders.
 
-use quorate_placement::UsableBroker;
-use quorate_placement::rebalance::{AssignedPartition, Measure, RebalanceOptions, rebalance};
-use quorate_types::NodeId;
+use quorate_placement::rebalance::{
+    AssignedPartition, Goal, Measure, PlacementRules, RebalanceError, RebalanceOptions, rebalance,
+};
+use quorate_placement::{
+    LabelPlacer, ReplicaPlacer, TopicDescriber, TopicDescription, UsableBroker,
+};
+use quorate_types::{NodeId, Rng};
 
 fn partition(topic_number: usize, on: &[i32], replica_bytes: u64) -> AssignedPartition {
     let replicas = on.iter().copied().map(NodeId).collect();
@@ -21,4 +25,164 @@ fn a_plan_by_bytes_spreads_the_leaders_of_large_partitions() {
         rebalance(&[1, 2, 3].map(|id| UsableBroker::new(id, None)), &partitions, options).unwrap();
     let led = [1, 2, 3].map(|id| planned[50..].iter().filter(|it| it[0] == NodeId(id)).count());
     assert_eq!(led, [4, 4, 4]);
+}
+
+/// Plans with the rules of the built-in placer, for a drain of the first `removed` brokers.
+fn plan(
+    brokers: &[UsableBroker],
+    removed: usize,
+    topics: &[TopicDescription],
+    partitions: &[AssignedPartition],
+    (measure, goal): (Measure, Goal),
+) -> Result<Vec<Vec<NodeId>>, RebalanceError> {
+    let topics: Vec<_> = topics.iter().map(|topic| topic as &dyn TopicDescriber).collect();
+    let mut options = RebalanceOptions::default();
+    (options.measure, options.goal) = (measure, goal);
+    options.rules = Some(PlacementRules {
+        placer: &LabelPlacer,
+        topics: &topics,
+        removed: &brokers[..removed],
+    });
+    rebalance(&brokers[removed..], partitions, options)
+}
+
+const COUNTS: (Measure, Goal) = (Measure::Replicas, Goal::Totals);
+
+fn topic(config: &str, value: &str) -> TopicDescription {
+    TopicDescription::new("topic").with_config(config, value)
+}
+
+/// Brokers with ids from 0 that have these values of a label.
+fn labelled(name: &str, values: &[&str]) -> Vec<UsableBroker> {
+    values
+        .iter()
+        .zip(0..)
+        .map(|(value, id)| UsableBroker::new(id, None).with_label(name, value))
+        .collect()
+}
+
+/// The replicas and the preferred leaders of each broker.
+fn counts<const N: usize>(planned: &[Vec<NodeId>]) -> [[usize; N]; 2] {
+    let mut counts = [[0; N]; 2];
+    for replicas in planned {
+        replicas.iter().for_each(|id| counts[0][id.0 as usize] += 1);
+        counts[1][replicas[0].0 as usize] += 1;
+    }
+    counts
+}
+
+#[test]
+fn each_pool_is_balanced_by_itself_and_by_weight() {
+    let mut brokers = labelled("disk", &["ssd", "ssd", "hdd", "hdd"]);
+    brokers[1].weight = 300;
+    let topics = ["disk=ssd", "disk=hdd"].map(|pool| topic(LabelPlacer::POOL_CONFIG, pool));
+    // The replicas of the first pool are tiny beside those of the second.
+    let mut partitions = vec![partition(0, &[0], 1000); 8];
+    partitions.extend(vec![partition(1, &[2], 1 << 30); 8]);
+    for measure in [Measure::Replicas, Measure::Bytes] {
+        let planned = plan(&brokers, 0, &topics, &partitions, (measure, Goal::Totals)).unwrap();
+        assert_eq!(counts(&planned)[0], [2, 6, 4, 4], "{measure:?}");
+    }
+}
+
+#[test]
+fn leaders_follow_the_weights() {
+    let brokers = [UsableBroker::new(0, None), UsableBroker::new(1, None).with_weight(200)];
+    let planned = plan(&brokers, 0, &[], &vec![partition(0, &[0, 1], 0); 30], COUNTS).unwrap();
+    assert_eq!(counts(&planned), [[30, 30], [10, 20]]);
+}
+
+#[test]
+fn three_misplaced_replicas_are_repaired_one_at_a_time() {
+    let brokers = labelled("disk", &["hdd", "hdd", "hdd", "ssd", "ssd", "ssd"]);
+    let topics = [topic(LabelPlacer::POOL_CONFIG, "disk=ssd")];
+    let planned = plan(&brokers, 0, &topics, &vec![partition(0, &[0, 1, 2], 0); 6], COUNTS);
+    assert_eq!(counts(&planned.unwrap()), [[0, 0, 0, 6, 6, 6], [0, 0, 0, 2, 2, 2]]);
+}
+
+#[test]
+fn a_rule_about_leaders_only_changes_the_order() {
+    let brokers = labelled("region", &["us", "eu"]);
+    let topics = [topic(LabelPlacer::LEADERS_CONFIG, "region=eu")];
+    let planned = plan(&brokers, 0, &topics, &vec![partition(0, &[0, 1], 0); 4], COUNTS);
+    assert_eq!(counts(&planned.unwrap()), [[4, 4], [0, 4]]);
+}
+
+#[test]
+fn a_rule_about_failure_domains_replaces_that_about_racks() {
+    let mut brokers = labelled("zone", &["a", "b", "a"]);
+    for (broker, rack) in brokers.iter_mut().zip(["1", "1", "2"]) {
+        broker.rack = Some(rack.into());
+    }
+    let topics = [topic(LabelPlacer::SPREAD_CONFIG, "zone")];
+    let planned = plan(&brokers, 0, &topics, &vec![partition(0, &[0, 1], 0); 4], COUNTS);
+    assert_eq!(counts(&planned.unwrap())[0], [2, 4, 2]);
+}
+
+#[test]
+fn an_impossible_drain_names_all_its_partitions_and_the_reason() {
+    let brokers = labelled("disk", &["ssd", "ssd", "hdd"]);
+    let ssd = topic(LabelPlacer::POOL_CONFIG, "disk=ssd");
+    let topics = [ssd.clone(), TopicDescription::new("free"), ssd];
+    let partitions = [0, 1, 2].map(|number| partition(number, &[0, 1], 0));
+    for goal in [Goal::Totals, Goal::EachTopic, Goal::DrainOnly] {
+        let result = plan(&brokers, 1, &topics, &partitions, (Measure::Replicas, goal));
+        let Err(RebalanceError::Undrainable { partitions }) = result else {
+            panic!("{goal:?}: {result:?}");
+        };
+        assert_eq!(Vec::from_iter(partitions.iter().map(|it| it.partition)), [0, 2]);
+        assert!(
+            partitions[0].reason.contains("Broker 2 does not match disk=ssd"),
+            "{partitions:?}"
+        );
+    }
+}
+
+#[test]
+fn no_plan_for_a_random_cluster_raises_the_violations_and_planning_again_changes_nothing() {
+    let topics = [
+        TopicDescription::new("free"),
+        topic(LabelPlacer::POOL_CONFIG, "disk=0"),
+        topic(LabelPlacer::SPREAD_CONFIG, "zone"),
+        topic(LabelPlacer::LEADERS_CONFIG, "zone=0")
+            .with_config(LabelPlacer::POOL_CONFIG, "disk=1"),
+    ];
+    for seed in 0..300 {
+        let mut rng = Rng::new(seed);
+        let brokers = Vec::from_iter((0..4 + rng.below(5) as i32).map(|id| {
+            let broker = UsableBroker::new(id, Some(&rng.below(3).to_string()))
+                .with_weight(50 << rng.below(3));
+            broker
+                .with_label("disk", &rng.below(2).to_string())
+                .with_label("zone", &rng.below(3).to_string())
+        }));
+        let mut ids: Vec<i32> = brokers.iter().map(|broker| broker.id.0).collect();
+        let partitions = Vec::from_iter((0..rng.index(30)).map(|_| {
+            rng.shuffle(&mut ids);
+            partition(rng.index(topics.len()), &ids[..1 + rng.index(3)], rng.below(1000))
+        }));
+        let violations = |it: &AssignedPartition| {
+            let replicas = Vec::from_iter(it.replicas.iter().map(|id| &brokers[id.0 as usize]));
+            LabelPlacer.check_rules(&topics[it.topic_number], &replicas).map_or(0, |it| it.count)
+        };
+
+        let removed = rng.index(2);
+        let kind = (
+            [Measure::Replicas, Measure::Bytes][rng.index(2)],
+            [Goal::Totals, Goal::EachTopic][rng.index(2)],
+        );
+        let planned = match plan(&brokers, removed, &topics, &partitions, kind) {
+            Err(RebalanceError::Undrainable { .. }) => continue,
+            result => result.unwrap(),
+        };
+        let mut next = partitions.clone();
+        for ((before, after), replicas) in partitions.iter().zip(&mut next).zip(&planned) {
+            after.replicas.clone_from(replicas);
+            assert!(
+                violations(after) <= violations(before),
+                "seed {seed}: {before:?} to {after:?}"
+            );
+        }
+        assert_eq!(plan(&brokers, removed, &topics, &next, kind), Ok(planned), "seed {seed}");
+    }
 }

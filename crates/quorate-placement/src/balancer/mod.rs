@@ -8,6 +8,8 @@
 //! These moves cost a record each. Replicas cost their bytes, so only [`rebalance`](crate::rebalance) moves them.
 
 mod check;
+#[cfg(feature = "conformance")]
+pub mod conformance;
 mod default;
 mod shards;
 mod view;
@@ -28,7 +30,8 @@ pub use self::view::{BrokerState, BrokerView, ClusterView, PartitionView, ShardV
 pub trait Balancer: Send + Sync {
     /// Returns the next moves, the most urgent first. With the moves in flight, they must stay within `limits`.
     ///
-    /// The result must depend only on the arguments, so that a run can be reproduced.
+    /// The result must depend only on the arguments, so that a run can be reproduced. The suite in the module
+    /// `conformance` (feature `conformance`) defines and checks all requirements.
     fn next_moves(&self, view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan;
 }
 

@@ -258,8 +258,7 @@ impl<'a> Planner<'a> {
     ) -> Result<(), RebalanceError> {
         let mut replicas = ReplicaBalancer::new(self, partitions);
         replicas.limit_moves(moves_max);
-        replicas.move_where_necessary()?;
-        replicas.balance_loads();
+        replicas.repair_and_balance()?;
         let mut moves_left = moves_max.saturating_sub(replicas.moves().len());
         self.apply(partitions, replicas.into_movable_partitions());
 
@@ -288,14 +287,13 @@ impl<'a> Planner<'a> {
             for indices in topics {
                 let mut replicas = ReplicaBalancer::new(self, &select(partitions, indices));
                 replicas.break_ties_by_totals(&totals);
-                match replicas.move_where_necessary().map_err(|error| error.in_cluster(indices)) {
+                match replicas.repair_and_balance().map_err(|error| error.in_cluster(indices)) {
                     Err(RebalanceError::Undrainable { partitions }) => {
                         undrainable.extend(partitions);
                         continue;
                     }
                     result => result?,
                 }
-                replicas.balance_loads();
                 totals = replicas.broker_amounts();
                 self.apply(partitions, in_cluster(replicas.into_movable_partitions(), indices));
             }

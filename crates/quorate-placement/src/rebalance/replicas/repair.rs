@@ -28,6 +28,24 @@ impl ReplicaBalancer<'_> {
         self.report_undrainable()
     }
 
+    /// Plans the necessary moves, and then those for the balance.
+    pub(crate) fn repair_and_balance(&mut self) -> Result<(), RebalanceError> {
+        self.move_where_necessary()?;
+        loop {
+            self.balance_loads();
+            if !self.planner.rules.has_any_rules() {
+                return Ok(());
+            }
+
+            // A move for the balance can make a repair possible. It never undoes one, so this ends.
+            let before = self.moves.len();
+            self.move_where_necessary()?;
+            if self.moves.len() == before {
+                return Ok(());
+            }
+        }
+    }
+
     /// Moves replicas off removed brokers, and no others.
     pub(crate) fn drain_removed_brokers(&mut self) -> Result<(), RebalanceError> {
         (0..self.partitions.len()).rev().try_for_each(|number| self.drain_partition(number))?;
@@ -145,11 +163,14 @@ impl ReplicaBalancer<'_> {
             return None;
         }
 
-        let key = |slot: &usize| (in_rack[rack(*slot)], self.loads.get(replicas[*slot]));
-        let slot = (0..replicas.len()).max_by_key(key)?;
+        // The replica in the fullest rack on the most loaded broker, unless the rules keep it there.
+        let mut slots: Vec<usize> = (0..replicas.len()).collect();
+        slots.sort_by_key(|slot| (in_rack[rack(*slot)], self.loads.get(replicas[*slot])));
         let before = self.violations(number);
-        let (to, after) = self.best_receiver(number, slot, before)?;
-        (after <= before && in_rack[rack(slot)] > in_rack[self.broker_racks[to]] + 1)
-            .then_some((slot, to))
+        slots.into_iter().rev().find_map(|slot| {
+            let (to, after) = self.best_receiver(number, slot, before)?;
+            let is_better = in_rack[rack(slot)] > in_rack[self.broker_racks[to]] + 1;
+            (is_better && after <= before).then_some((slot, to))
+        })
     }
 }

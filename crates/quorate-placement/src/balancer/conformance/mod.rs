@@ -1,0 +1,175 @@
+//! A property suite for balancers.
+//!
+//! [`check`] runs a balancer in a loop on small random clusters. Workers join, drain and fail, loads change, moves take
+//! several rounds or never end, and the controller fails over. The result names the first violated
+//! [`BalancerProperty`], with the smallest case that was found to violate it.
+//!
+//! ```
+//! use quorate_placement::balancer::conformance::{BalancerProperty, BalancerSuite};
+//! use quorate_placement::balancer::{Balancer, BalancerPlan, ClusterView, MoveLimits};
+//!
+//! struct Idle;
+//!
+//! impl Balancer for Idle {
+//!     fn next_moves(&self, _view: &ClusterView<'_>, _limits: &MoveLimits) -> BalancerPlan {
+//!         BalancerPlan::default()
+//!     }
+//! }
+//!
+//! let suite = BalancerSuite::new().cases(20);
+//! suite.required_only().check(&Idle).unwrap(); // it does no harm
+//! let violation = suite.required_only().with(BalancerProperty::Drains).check(&Idle).unwrap_err();
+//! assert_eq!(violation.property, BalancerProperty::Drains); // and no good
+//! ```
+
+mod case;
+mod cluster;
+mod run;
+
+use quorate_types::Rng;
+pub use quorate_types::Violation;
+
+use self::case::Case;
+use super::Balancer;
+
+/// What a balancer should do. A cluster is at rest when the balancer proposes nothing and no move that can end is in
+/// flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BalancerProperty {
+    /// It does not panic. Required.
+    NoPanic,
+    /// The same arguments give the same plan. Required.
+    Deterministic,
+    /// Each move starts at the present owner or leader, of a shard that is not moving, and a new leader is in the ISR.
+    /// Required.
+    ValidMoves,
+    /// Nothing goes to a cordoned, demoted, draining or fenced broker. Required.
+    ActiveTargets,
+    /// No move raises the violations of the placer's rules. Required.
+    Rules,
+    /// The moves stay within the limits, together with those in flight. Required.
+    Limits,
+    /// The cluster comes to rest after each event. Required.
+    Converges,
+    /// At rest, a draining or demoted broker has nothing that another one could take. One move that never ends does not
+    /// prevent that.
+    Drains,
+    /// At rest, no shard violates a rule that an active worker would meet.
+    RepairsRules,
+    /// At rest, no worker has a quarter more load for its weight than another one, if a move could clearly reduce that.
+    Balance,
+    /// At rest, each partition is led by its preferred leader, if that has been in sync for the delay.
+    ReturnsLeaders,
+    /// A new worker and a broker that has just restarted get only what has to move, until their delay has passed.
+    Delays,
+    /// Loads that vary by 5 % cause no move in a cluster at rest, as long as all workers stay within 9 % of each other.
+    IgnoresNoise,
+    /// A new controller moves nothing in a cluster at rest, neither before it has the loads nor afterwards.
+    Failover,
+    /// If each worker is replaced by a new one within the fill delay, there are at most 1.5 moves for each shard.
+    RollingReplacement,
+}
+
+/// Checks all properties.
+///
+/// # Errors
+/// The first violation.
+pub fn check(balancer: &dyn Balancer) -> Result<(), Violation<BalancerProperty>> {
+    BalancerSuite::new().check(balancer)
+}
+
+/// The properties to check, and the random clusters.
+#[derive(Debug, Clone, Copy)]
+pub struct BalancerSuite {
+    seed: u64,
+    cases: usize,
+    /// A bit for each property that is not checked.
+    skipped_properties: u32,
+}
+
+impl Default for BalancerSuite {
+    fn default() -> BalancerSuite {
+        BalancerSuite::new()
+    }
+}
+
+impl BalancerSuite {
+    /// All properties, on 200 clusters.
+    pub const fn new() -> BalancerSuite {
+        BalancerSuite { seed: 1, cases: 200, skipped_properties: 0 }
+    }
+
+    /// Only the properties without which a controller drops moves, or never comes to rest.
+    #[must_use]
+    pub const fn required_only(mut self) -> BalancerSuite {
+        self.skipped_properties |= u32::MAX << (BalancerProperty::Converges as u32 + 1);
+        self
+    }
+
+    /// Switches a property off, for a balancer that violates it on purpose. Moves that are not allowed are dropped, as
+    /// by a controller.
+    #[must_use]
+    pub const fn without(mut self, property: BalancerProperty) -> BalancerSuite {
+        self.skipped_properties |= 1 << property as u32;
+        self
+    }
+
+    /// Switches a property on again.
+    #[must_use]
+    pub const fn with(mut self, property: BalancerProperty) -> BalancerSuite {
+        self.skipped_properties &= !(1 << property as u32);
+        self
+    }
+
+    /// The seed of the random clusters.
+    #[must_use]
+    pub const fn seed(mut self, seed: u64) -> BalancerSuite {
+        self.seed = seed;
+        self
+    }
+
+    /// The number of random clusters.
+    #[must_use]
+    pub const fn cases(mut self, cases: usize) -> BalancerSuite {
+        self.cases = cases;
+        self
+    }
+
+    /// Runs the balancer on the clusters.
+    ///
+    /// # Errors
+    /// The first violation, with a shrunk case.
+    pub fn check(&self, balancer: &dyn Balancer) -> Result<(), Violation<BalancerProperty>> {
+        let mut rng = Rng::new(self.seed);
+        for _ in 0..self.cases {
+            let case = Case::random(&mut rng);
+            if let Err(violation) = run::run_case(self, balancer, &case) {
+                return Err(self.shrink(balancer, case, violation));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_checked(&self, property: BalancerProperty) -> bool {
+        self.skipped_properties & (1 << property as u32) == 0
+    }
+
+    /// Takes a smaller case that violates the same property, until there is none.
+    fn shrink(
+        &self,
+        balancer: &dyn Balancer,
+        mut case: Case,
+        mut violation: Violation<BalancerProperty>,
+    ) -> Violation<BalancerProperty> {
+        let property = violation.property;
+        let violates = |smaller: Case| {
+            let found = run::run_case(self, balancer, &smaller).err()?;
+            (found.property == property).then_some((smaller, found))
+        };
+        while let Some(smaller) = case.smaller_cases().into_iter().find_map(violates) {
+            (case, violation) = smaller;
+        }
+        Violation { case: format!("seed {}, shrunk to:\n{case}", self.seed), ..violation }
+    }
+}

@@ -1,0 +1,295 @@
+//! What the default balancer achieves in large clusters, and what it says when it does nothing.
+
+use std::time::Duration;
+
+use quorate_placement::balancer::{
+    Balancer, BalancerPlan, BrokerState, BrokerView, ClusterView, DefaultBalancer, MoveChecker,
+    MoveLimits, PartitionView, ShardView, TopicView,
+};
+use quorate_placement::rebalance::{AssignedPartition, RebalanceOptions, rebalance};
+use quorate_placement::{LabelPlacer, TopicDescription, UsableBroker};
+use quorate_types::{NodeId, Rng, TopicId, Uuid};
+
+const FILL_DELAY: Duration = Duration::from_secs(5);
+
+/// Workers with ids from 0, and one topic of shards. A move takes one round.
+struct Cluster {
+    workers: Vec<BrokerView>,
+    topic: TopicDescription,
+    shards: Vec<ShardView>,
+    is_balancing: bool,
+}
+
+fn active(broker: UsableBroker, is_worker: bool) -> BrokerView {
+    BrokerView { broker, is_worker, state: BrokerState::Active, in_sync_for: FILL_DELAY }
+}
+
+fn topic_id(number: usize) -> TopicId {
+    TopicId(Uuid::from_bytes((number as u128 + 1000).to_be_bytes()))
+}
+
+impl Cluster {
+    /// The workers own the shards in turn.
+    fn new(workers: i32, loads: impl IntoIterator<Item = Option<u64>>) -> Cluster {
+        let shards = loads.into_iter().zip(0..).map(|(load, index)| ShardView {
+            index,
+            owner: NodeId(index % workers),
+            target: None,
+            load,
+            is_movable: true,
+        });
+        Cluster {
+            workers: (0..workers).map(|id| active(UsableBroker::new(id, None), true)).collect(),
+            topic: TopicDescription::new("shards"),
+            shards: shards.collect(),
+            is_balancing: false,
+        }
+    }
+
+    fn add_worker(&mut self) -> &mut BrokerView {
+        self.workers.push(active(UsableBroker::new(self.workers.len() as i32, None), true));
+        self.workers.last_mut().unwrap()
+    }
+
+    fn plan(&self) -> BalancerPlan {
+        let topic = TopicView {
+            id: topic_id(0),
+            describer: &self.topic,
+            shards: self.shards.clone(),
+            partitions: Vec::new(),
+        };
+        let mut view = ClusterView::new(self.workers.clone(), vec![topic], &LabelPlacer);
+        view.is_balancing = self.is_balancing;
+        view.fill_delay = FILL_DELAY;
+
+        let plan = DefaultBalancer.next_moves(&view, &MoveLimits::default());
+        let mut checker = MoveChecker::new(&view, &MoveLimits::default());
+        plan.moves.iter().for_each(|next| checker.admit(next).unwrap());
+        plan
+    }
+
+    /// Runs rounds until nothing moves, and returns the number of moves.
+    fn settle(&mut self) -> usize {
+        let mut moves = 0;
+        for _ in 0..1000 {
+            let plan = self.plan();
+            self.is_balancing = plan.is_balancing;
+            if plan.moves.is_empty() {
+                return moves;
+            }
+            moves += plan.moves.len();
+            plan.moves.iter().for_each(|next| self.shards[next.partition as usize].owner = next.to);
+        }
+        panic!("the balancer does not come to rest");
+    }
+
+    fn loads(&self) -> Vec<u64> {
+        let mut loads = vec![0; self.workers.len()];
+        self.shards.iter().for_each(|it| loads[it.owner.0 as usize] += it.load.unwrap_or(1));
+        loads
+    }
+
+    /// The largest deviation of an active worker from the mean, as a fraction of it.
+    fn deviation(&self) -> f64 {
+        let all = self.loads().into_iter().zip(&self.workers);
+        let loads: Vec<f64> = all
+            .filter(|(_, it)| it.state == BrokerState::Active)
+            .map(|(load, _)| load as f64)
+            .collect();
+        let mean = loads.iter().sum::<f64>() / loads.len() as f64;
+        loads.iter().map(|load| (load / mean - 1.0).abs()).fold(0.0, f64::max)
+    }
+}
+
+/// Loads by Zipf's law in a random order, of which none is above a third of a worker's share.
+fn skewed_loads(shards: u64, workers: u64, rng: &mut Rng) -> Vec<Option<u64>> {
+    let mut loads: Vec<u64> = (1..=shards).map(|rank| 100_000_000 / rank).collect();
+    for _ in 0..30 {
+        let max = loads.iter().sum::<u64>() / workers / 3;
+        loads.iter_mut().for_each(|load| *load = max.min(*load));
+    }
+    rng.shuffle(&mut loads);
+    loads.into_iter().map(Some).collect()
+}
+
+#[test]
+fn skewed_loads_become_even_and_noise_then_moves_nothing() {
+    let mut rng = Rng::new(1);
+    let mut cluster = Cluster::new(60, skewed_loads(10_000, 60, &mut rng));
+    let before = cluster.deviation();
+    let moves = cluster.settle();
+    println!("from {before:.3} to {:.3} with {moves} moves", cluster.deviation());
+    assert!(before > 0.3 && cluster.deviation() <= 0.04);
+
+    let settled = cluster.shards.clone();
+    for round in 0..20 {
+        for (shard, settled) in cluster.shards.iter_mut().zip(&settled) {
+            // In the first round, all shards of a worker vary in the same direction.
+            let percent =
+                if round == 0 { 95 + 10 * (shard.owner.0 as u64 % 2) } else { 95 + rng.below(11) };
+            shard.load = settled.load.map(|load| load * percent / 100);
+        }
+        assert_eq!(cluster.settle(), 0, "round {round}");
+    }
+}
+
+#[test]
+fn a_fifth_worker_is_filled_with_few_moves() {
+    for load in [None, Some(0), Some(7)] {
+        let mut cluster = Cluster::new(4, vec![load; 1000]);
+        cluster.add_worker();
+        let moves = cluster.settle();
+        // 180 moves bring the new worker within 10 % of the mean of 200.
+        assert!((192..=216).contains(&moves), "{moves} moves with loads of {load:?}");
+        assert_eq!(cluster.shards.iter().filter(|it| it.owner == NodeId(4)).count(), moves);
+    }
+}
+
+#[test]
+fn a_worker_with_twice_the_weight_gets_twice_the_shards() {
+    let mut cluster = Cluster::new(2, vec![None; 40]);
+    cluster.add_worker().broker.weight = 200;
+    cluster.settle();
+    assert_eq!(cluster.loads(), [10, 10, 20]);
+}
+
+#[test]
+fn adding_all_new_workers_and_then_draining_the_old_ones_moves_a_shard_less_than_one_and_a_half_times()
+ {
+    for workers in [4, 10] {
+        let mut cluster = Cluster::new(workers, vec![None; 1000]);
+        let mut moves = 0;
+        for _ in 0..workers {
+            cluster.add_worker();
+            moves += cluster.settle();
+        }
+        for old in 0..workers as usize {
+            cluster.workers[old].state = BrokerState::Draining;
+            moves += cluster.settle();
+        }
+        println!("{workers} workers: {moves} moves");
+        assert!(moves <= 1500 && cluster.deviation() <= 0.1, "{moves} moves");
+    }
+}
+
+#[test]
+fn replacing_one_worker_at_a_time_within_the_fill_delay_moves_a_shard_once() {
+    let mut cluster = Cluster::new(10, vec![None; 1000]);
+    let mut moves = 0;
+    for old in 0..10 {
+        cluster.add_worker().in_sync_for = Duration::ZERO;
+        moves += cluster.settle();
+        cluster.workers[old].state = BrokerState::Draining;
+        moves += cluster.settle();
+        cluster.workers[10 + old].in_sync_for = FILL_DELAY;
+        moves += cluster.settle();
+    }
+    assert_eq!(moves, 1000);
+}
+
+#[test]
+fn few_or_large_shards_stay_and_the_plan_says_why() {
+    for loads in [vec![None; 4], [9000, 1000, 1000].map(Some).to_vec()] {
+        let plan = Cluster::new(3, loads).plan();
+        assert_eq!(plan.moves, []);
+        assert!(plan.obstacles[0].contains("too few or too large"), "{plan:?}");
+    }
+    assert_eq!(Cluster::new(3, vec![None; 6]).plan(), BalancerPlan::default());
+}
+
+#[test]
+fn a_drain_that_the_rules_forbid_is_reported() {
+    let mut cluster = Cluster::new(1, vec![None; 3]);
+    cluster.topic = cluster.topic.with_config(LabelPlacer::POOL_CONFIG, "disk=ssd");
+    cluster.workers[0].broker = UsableBroker::new(0, None).with_label("disk", "ssd");
+    cluster.workers[0].state = BrokerState::Draining;
+    cluster.add_worker();
+
+    let plan = cluster.plan();
+    assert_eq!(plan.moves, []);
+    let expected = "3 shard(s) cannot leave their workers, such as shards-0 on worker 0. Broker 1 does not match";
+    assert!(plan.obstacles.iter().any(|it| it.starts_with(expected)), "{plan:?}");
+}
+
+/// Prints the time of the next 1,000 moves for a million partitions on 1,000 brokers in three racks, with the time to
+/// build the input: `cargo test --release -p quorate-placement --test balancer -- --ignored --nocapture`
+#[test]
+#[ignore = "measures time"]
+#[allow(clippy::disallowed_methods)]
+fn time_of_the_next_moves_for_a_million_partitions() {
+    let time = |name: &str, count_moves: &dyn Fn() -> usize| {
+        let start = std::time::Instant::now();
+        let moves = count_moves();
+        println!("{name}: {moves} moves in {:?}", start.elapsed());
+    };
+    let brokers: Vec<_> =
+        (0..1000).map(|id| UsableBroker::new(id, Some(&format!("rack-{}", id % 3)))).collect();
+    // The last 10 brokers are new.
+    let replicas = |rng: &mut Rng| {
+        let first = rng.below(3);
+        Vec::from_iter((0..3).map(|next| NodeId((3 * rng.below(330) + (first + next) % 3) as i32)))
+    };
+
+    for (name, brokers) in
+        [("replicas, 10 new brokers", &brokers[..]), ("replicas, 1 new broker", &brokers[..991])]
+    {
+        time(name, &|| {
+            let mut rng = Rng::new(1);
+            let partitions = Vec::from_iter((0..1_000_000).map(|index| AssignedPartition {
+                topic_number: index / 100,
+                replicas: replicas(&mut rng),
+                replica_bytes: rng.below(1 << 30),
+                is_movable: true,
+            }));
+            let mut options = RebalanceOptions::default();
+            options.moves_max = Some(1000);
+            let planned = rebalance(brokers, &partitions, options).unwrap();
+            partitions.iter().zip(planned).filter(|(old, new)| old.replicas != *new).count()
+        });
+    }
+
+    let described = TopicDescription::new("topic");
+    for (name, is_worker) in
+        [("leaders, 2 demoted brokers", false), ("shards, 10 new and 2 demoted workers", true)]
+    {
+        time(name, &|| {
+            let mut rng = Rng::new(1);
+            let topics = (0..10_000).map(|number| {
+                let mut topic = TopicView {
+                    id: topic_id(number),
+                    describer: &described,
+                    shards: Vec::new(),
+                    partitions: Vec::new(),
+                };
+                for index in 0..100 {
+                    let replicas = replicas(&mut rng);
+                    let (leader, load) = (replicas[0], Some(rng.below(1000)));
+                    if is_worker {
+                        topic.shards.push(ShardView {
+                            index,
+                            owner: leader,
+                            target: None,
+                            load,
+                            is_movable: true,
+                        });
+                    } else {
+                        topic.partitions.push(PartitionView {
+                            index,
+                            leader,
+                            replicas,
+                            out_of_sync: Vec::new(),
+                        });
+                    }
+                }
+                topic
+            });
+            let mut nodes: Vec<_> =
+                brokers.iter().map(|it| active(it.clone(), is_worker)).collect();
+            nodes[..2].iter_mut().for_each(|it| it.state = BrokerState::Demoted);
+            let view = ClusterView::new(nodes, topics.collect(), &LabelPlacer);
+            let limits =
+                MoveLimits { moves_max: 1000, worker_moves_max: 1000, leader_moves_max: 1000 };
+            DefaultBalancer.next_moves(&view, &limits).moves.len()
+        });
+    }
+}
