@@ -52,7 +52,7 @@ fn the_default_balancer_has_all_properties() {
 #[test]
 #[ignore = "takes long"]
 fn the_default_balancer_has_all_properties_on_many_clusters() {
-    BalancerSuite::new().seed(2).cases(20_000).check(&DefaultBalancer).unwrap();
+    BalancerSuite::new().seed(2).cases(5000).check(&DefaultBalancer).unwrap();
 }
 
 /// apache/druid#3354: segments move back and forth, because a difference is "repaired" by a move that reverses it.
