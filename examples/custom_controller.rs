@@ -121,4 +121,11 @@ fn place_partition(rng: &mut Rng, loads: &mut [Load<'_>], factor: usize) -> Vec<
 #[cfg(test)]
 mod conformance {
     quorate::placement::placer_tests!(super::FewestReplicasPlacer);
+
+    #[test]
+    #[ignore = "slow without optimization"]
+    fn it_conforms_with_100_seeds() {
+        let suite = quorate::placement::conformance::PlacerSuite::new().seeds(100);
+        suite.check(&super::FewestReplicasPlacer).unwrap();
+    }
 }

@@ -133,10 +133,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // It lacks this one, and the suite finds a small case that shows it.
     let suite = PlacerSuite::new().property("leaders are always at home", |placement| {
         let mut leaders = placement.partitions.iter().map(|replicas| replicas[0]);
-        match leaders.find(|leader| leader.rack.as_deref() != Some("rack-1")) {
-            Some(leader) => Err(format!("broker {} leads", leader.id)),
-            None => Ok(()),
-        }
+        let away = leaders.find(|leader| leader.rack.as_deref() != Some("rack-1"))?;
+        Some(format!("broker {} leads", away.id))
     });
     if let Err(violation) = suite.check(&home_rack) {
         println!("Without a broker at home, another one leads:\n{violation}");
@@ -169,4 +167,10 @@ fn print_placement(
     }
     println!();
     Ok(())
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn it_conforms_with_100_seeds() {
+    PlacerSuite::new().seeds(100).check(&HomeRackPlacer { home: "rack-1" }).unwrap();
 }

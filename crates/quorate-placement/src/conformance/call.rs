@@ -140,9 +140,14 @@ impl PlacerCall<'_> {
                 let placement =
                     Placement { topic, spec, brokers, partitions: partitions.collect() };
                 suite.custom_properties.iter().try_for_each(|custom| {
-                    catch_panic(|| (custom.check)(&placement))
-                        .unwrap_or_else(|panic| Err(format!("the check {panic}")))
-                        .map_err(|why| Violation::new(property, format!("{}: {why}", custom.name)))
+                    let problem = catch_panic(|| (custom.check)(&placement))
+                        .unwrap_or_else(|panic| Some(format!("the check {panic}")));
+                    match problem {
+                        Some(why) => {
+                            Err(Violation::new(property, format!("{}: {why}", custom.name)))
+                        }
+                        None => Ok(()),
+                    }
                 })
             }
             _ => Ok(()),

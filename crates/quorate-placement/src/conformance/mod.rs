@@ -6,8 +6,7 @@
 //! example after [`rebalance`](crate::rebalance::rebalance).
 //!
 //! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A random case that
-//! violates a property is shrunk. The environment variable `QUORATE_PLACER_SEEDS=100` repeats each check with that many
-//! seeds.
+//! violates a property is shrunk.
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
@@ -67,6 +66,7 @@ pub struct PlacerSuite {
     labels: Vec<(&'static str, &'static [&'static str])>,
     weights: &'static [u32],
     seed: u64,
+    seeds: u64,
     cases: usize,
     skipped_properties: BTreeSet<PlacerProperty>,
     custom_properties: Vec<CustomProperty>,
@@ -74,7 +74,7 @@ pub struct PlacerSuite {
     leader_weight: fn(&UsableBroker) -> u32,
 }
 
-type CustomCheck = dyn Fn(&Placement<'_>) -> Result<(), String> + Send + Sync;
+type CustomCheck = dyn Fn(&Placement<'_>) -> Option<String> + Send + Sync;
 
 #[derive(Clone)]
 struct CustomProperty {
@@ -103,6 +103,7 @@ impl PlacerSuite {
             labels: Vec::new(),
             weights: &[],
             seed: 1,
+            seeds: 1,
             cases: 300,
             skipped_properties: BTreeSet::new(),
             custom_properties: Vec::new(),
@@ -160,17 +161,15 @@ impl PlacerSuite {
     }
 
     /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name. `check` gets each
-    /// valid result for the random clusters, and returns what is wrong with it, or panics.
+    /// valid result for the random clusters, and returns what is wrong with it, if anything. It may also panic.
     ///
     /// ```
     /// use quorate_placement::StripedPlacer;
     /// use quorate_placement::conformance::PlacerSuite;
     ///
     /// let suite = PlacerSuite::new().property("no fenced replicas", |placement| {
-    ///     match placement.partitions.iter().flatten().find(|broker| broker.fenced) {
-    ///         Some(broker) => Err(format!("broker {} is fenced", broker.id)),
-    ///         None => Ok(()),
-    ///     }
+    ///     let fenced = placement.partitions.iter().flatten().find(|broker| broker.fenced)?;
+    ///     Some(format!("broker {} is fenced", fenced.id))
     /// });
     /// let violation = suite.check(&StripedPlacer).unwrap_err();
     /// assert!(violation.details.starts_with("no fenced replicas: broker"));
@@ -179,7 +178,7 @@ impl PlacerSuite {
     pub fn property(
         mut self,
         name: &'static str,
-        check: impl Fn(&Placement<'_>) -> Result<(), String> + Send + Sync + 'static,
+        check: impl Fn(&Placement<'_>) -> Option<String> + Send + Sync + 'static,
     ) -> PlacerSuite {
         self.custom_properties.push(CustomProperty { name, check: Arc::new(check) });
         self
@@ -189,6 +188,13 @@ impl PlacerSuite {
     #[must_use]
     pub fn seed(mut self, seed: u64) -> PlacerSuite {
         self.seed = seed;
+        self
+    }
+
+    /// Repeats each check with this many consecutive seeds, at least one.
+    #[must_use]
+    pub fn seeds(mut self, seeds: u64) -> PlacerSuite {
+        self.seeds = seeds.max(1);
         self
     }
 
@@ -239,8 +245,7 @@ impl PlacerSuite {
         }
 
         let clusters = self.balance_clusters(property);
-        let seeds = std::env::var("QUORATE_PLACER_SEEDS").ok().and_then(|it| it.parse().ok());
-        for offset in 0..seeds.unwrap_or(1u64).max(1) {
+        for offset in 0..self.seeds {
             let seed = self.seed.wrapping_add(offset);
             if clusters.is_empty() {
                 self.check_random_cases(property, placer, seed)?;

@@ -191,25 +191,29 @@ fn shards_that_are_placed_one_by_one_follow_the_weights() {
     }
 }
 
-#[test]
-fn it_conforms_with_weights() {
-    PlacerSuite::new().weights(&[100, 200]).check(&LabelPlacer).unwrap();
+fn suites() -> [PlacerSuite; 4] {
+    let suite = |configs| PlacerSuite::new().topic("topic-*", configs);
+    [
+        suite(&[]).weights(&[100, 200]),
+        suite(&[(POOL, "disk=ssd")]).label("disk", &["ssd", "hdd"]).weights(&[100, 200]),
+        suite(&[(SPREAD, "region:2,zone"), (LEADERS, "region=eu")])
+            .label("region", &["eu", "us"])
+            .label("zone", &["a", "b"]),
+        suite(&[(SPREAD, "rack:2")]),
+    ]
 }
 
 #[test]
-fn it_conforms_with_a_pool() {
-    let suite = PlacerSuite::new().topic("topic-*", &[(POOL, "disk=ssd")]);
-    suite.label("disk", &["ssd", "hdd"]).weights(&[100, 200]).check(&LabelPlacer).unwrap();
+fn it_conforms_with_weights_pools_spreads_and_leaders() {
+    for suite in suites() {
+        suite.check(&LabelPlacer).unwrap();
+    }
 }
 
 #[test]
-fn it_conforms_with_regions_zones_and_leaders() {
-    let configs = &[(SPREAD, "region:2,zone"), (LEADERS, "region=eu")];
-    let suite = PlacerSuite::new().topic("topic-*", configs);
-    suite.label("region", &["eu", "us"]).label("zone", &["a", "b"]).check(&LabelPlacer).unwrap();
-}
-
-#[test]
-fn it_conforms_with_a_spread_over_racks() {
-    PlacerSuite::new().topic("topic-*", &[(SPREAD, "rack:2")]).check(&LabelPlacer).unwrap();
+#[ignore = "slow without optimization"]
+fn it_conforms_with_100_seeds() {
+    for suite in suites().into_iter().chain([PlacerSuite::new()]) {
+        suite.seeds(100).check(&LabelPlacer).unwrap();
+    }
 }

@@ -81,12 +81,10 @@ impl ReplicaPlacer for RegionPlacer {
     }
 }
 
-fn survives_a_region(placement: &Placement<'_>) -> Result<(), String> {
+fn survives_a_region(placement: &Placement<'_>) -> Option<String> {
     let is_exposed = |replicas: &Vec<_>| replicas.len() > 1 && region_count(replicas) < 2;
-    match placement.partitions.iter().position(is_exposed) {
-        Some(index) => Err(format!("new partition {index} is in one region")),
-        None => Ok(()),
-    }
+    let index = placement.partitions.iter().position(is_exposed)?;
+    Some(format!("new partition {index} is in one region"))
 }
 
 fn suite() -> PlacerSuite {
@@ -123,9 +121,15 @@ fn a_case_that_violates_a_custom_property_is_shrunk() {
 fn a_custom_property_may_panic() {
     let suite = PlacerSuite::new().property("small", |placement| {
         assert!(placement.partitions.len() < 3);
-        Ok(())
+        None
     });
     let violation = suite.check(&StripedPlacer).unwrap_err();
     assert_eq!(violation.property, PlacerProperty::Custom);
     assert!(violation.case.contains("partitions: 3, replication_factor: 1"), "{violation}");
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn it_conforms_with_100_seeds() {
+    suite().seeds(100).check(&PLACER).unwrap();
 }

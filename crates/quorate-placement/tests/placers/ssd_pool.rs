@@ -114,3 +114,9 @@ fn a_case_that_violates_a_rule_is_shrunk() {
     assert_eq!(violation.case.matches("  broker ").count(), 3, "{violation}");
     assert_eq!(violation.case.matches("disk=ssd").count(), 2, "{violation}");
 }
+
+#[test]
+#[ignore = "slow without optimization"]
+fn it_conforms_with_100_seeds() {
+    suite().seeds(100).check(&DiskPlacer(None)).unwrap();
+}
