@@ -8,7 +8,7 @@ use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
-use crate::replication::{IsrRemovals, ShardLeaderState};
+use crate::replication::{IsrRemovals, ReportedLoads, ShardLeaderState};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct ManagerState {
     pub sessions: BrokerHeartbeatManager,
     /// The brokers and directories that are being taken out of service.
     pub isr_removals: IsrRemovals,
+    /// The loads of shards.
+    pub loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
 }
 
@@ -27,6 +29,7 @@ impl ManagerState {
         ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
+            loads: ReportedLoads::default(),
             shards: ShardLeaderState::new(now),
         }
     }

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use quorate_kafka::balancer::BalancerEvent;
 use quorate_metadata::MetadataImage;
 use quorate_node::events::NodeEvent;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
@@ -75,6 +76,8 @@ pub enum KafkaEvent {
         /// The number of partitions.
         partitions: usize,
     },
+    /// The balancer of this controller has started moves, or cannot.
+    Balancer(BalancerEvent),
     /// This controller has handled an administrative request, or this controller or broker has denied a request.
     Audit(Box<AuditEvent>),
     /// This broker has denied more requests than it has reported.
@@ -141,6 +144,7 @@ impl fmt::Display for KafkaEvent {
                 write!(f, "{partitions} partitions have other leaders")
             }
 
+            KafkaEvent::Balancer(event) => event.fmt(f),
             KafkaEvent::Audit(event) => event.fmt(f),
             KafkaEvent::AuditSuppressed(lines) => lines.fmt(f),
             KafkaEvent::LoginFailed { listener, from, reason } => {

@@ -1,5 +1,6 @@
 //! The engine's controller, which passes every command to its handler.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_controller::cluster::ClusterControlManager;
@@ -17,7 +18,7 @@ use crate::command::{Command, ControllerRequest, ControllerResponse, RequestCont
 use crate::config::ControllerConfig;
 use crate::configs::{self, TopicConfigResolver};
 use crate::soft_state::SoftState;
-use crate::{bootstrap, features, manager, producer_ids, security, topics};
+use crate::{balancer, bootstrap, features, manager, producer_ids, security, topics};
 
 /// A proposal of this controller.
 pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
@@ -26,12 +27,14 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
 /// its soft state the [`SoftState`].
 pub struct KafkaController {
     config: ControllerConfig,
+    /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.
+    pub(crate) running_plans: Arc<()>,
 }
 
 impl KafkaController {
     /// A controller with this configuration.
     pub fn new(config: ControllerConfig) -> KafkaController {
-        KafkaController { config }
+        KafkaController { config, running_plans: Arc::new(()) }
     }
 
     /// The configuration of this controller.
@@ -57,7 +60,7 @@ impl KafkaController {
         ClientAuthorizer::new(config, plugin, image, &context.principal, &context.host)
     }
 
-    fn cluster(&self) -> ClusterControlManager<'_, KafkaController> {
+    pub(crate) fn cluster(&self) -> ClusterControlManager<'_, KafkaController> {
         ClusterControlManager::new(self, &self.config.cluster_id)
     }
 
@@ -126,6 +129,8 @@ pub enum Task {
     ManagerTick,
     /// Gives unowned shards to workers, and completes the deletion of their topics.
     MaintainShards,
+    /// Begins a plan of the [balancer], or starts its moves.
+    Balance,
 }
 
 /// The delay before a sweep continues that stopped at its limit.
@@ -290,6 +295,7 @@ impl CommandHandler for KafkaController {
             // The first run is at once, because the previous leader may have been interrupted while
             // it fenced a broker.
             (Task::ElectMissingLeaders, Duration::ZERO),
+            (Task::Balance, balancer::IDLE_INTERVAL),
         ];
 
         if let Some(interval) = config.leader_imbalance_check_interval {
@@ -324,7 +330,10 @@ impl CommandHandler for KafkaController {
                 Some(self.config.unclean_election_interval)
             }
             Task::ElectPreferredLeaders => {
-                self.replication().run_preferred_leader_election(proposal)?;
+                // The balancer does the same gradually.
+                if !proposal.state().balancer_settings().returns_leaders {
+                    self.replication().run_preferred_leader_election(proposal)?;
+                }
                 self.config.leader_imbalance_check_interval
             }
             Task::ExpireDelegationTokens => {
@@ -338,6 +347,7 @@ impl CommandHandler for KafkaController {
             }
             Task::ManagerTick => manager::run_tick(self, proposal)?,
             Task::MaintainShards => Some(self.replication().run_shard_maintenance(proposal)?),
+            Task::Balance => Some(balancer::run_task(self, proposal)?),
         })
     }
 

@@ -17,7 +17,7 @@
 //! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the first records
 //!   of a log.
 //!
-//! [`Plugins`] are the parts that users can replace: the replica placer and the policies. They can also
+//! [`Plugins`] are the parts that users can replace: the replica placer, the balancer and the policies. They can also
 //! add a [`manager`] with requests and tables of its own.
 //!
 //! Reads do not use the engine: [`describe_configs`], [`describe_cluster()`] and
@@ -58,6 +58,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod authorizer;
+pub mod balancer;
 mod bootstrap;
 mod command;
 mod config;

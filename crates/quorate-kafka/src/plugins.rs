@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use quorate_config::ConfigKey;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
+use quorate_placement::balancer::{Balancer, DefaultBalancer};
 use quorate_placement::{LabelPlacer, ReplicaPlacer};
 
 use crate::configs::TopicConfigKeys;
 use crate::manager::{InstalledManager, RawManager};
 use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 
-/// The placer, the policies, the authorizer and the manager of a controller. By default replicas are placed and
+/// The placer, the balancer, the policies, the authorizer and the manager of a controller. By default replicas are placed and
 /// clients are authorized like in Kafka, and there are no policies and no manager.
 ///
 /// Their results are checked. If one of them panics, the request fails, and the controller continues. They run while
@@ -21,6 +22,7 @@ use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 #[derive(Clone)]
 pub struct Plugins {
     pub(crate) placer: Arc<dyn ReplicaPlacer>,
+    pub(crate) balancer: Arc<dyn Balancer>,
     pub(crate) create_topic_policy: Option<Arc<dyn CreateTopicPolicy>>,
     pub(crate) alter_config_policy: Option<Arc<dyn AlterConfigPolicy>>,
     authorizer: Option<AuthorizerPlugin>,
@@ -33,6 +35,7 @@ impl Default for Plugins {
     fn default() -> Plugins {
         Plugins {
             placer: Arc::new(LabelPlacer),
+            balancer: Arc::new(DefaultBalancer),
             create_topic_policy: None,
             alter_config_policy: None,
             authorizer: None,
@@ -48,6 +51,16 @@ impl Plugins {
     #[must_use]
     pub fn with_placer(self, placer: impl ReplicaPlacer + 'static) -> Plugins {
         Plugins { placer: Arc::new(placer), ..self }
+    }
+
+    /// Plans the moves of shards and leaders with `balancer`.
+    ///
+    /// It runs on a thread of its own, so it may take some seconds. If it panics, takes more than 30 seconds or proposes
+    /// moves that are not allowed, only that plan or those moves are lost. Its view has replicated partitions only while
+    /// a broker with a mark leads some, or if `quorate.balancer.leader.return.enable` is set.
+    #[must_use]
+    pub fn with_balancer(self, balancer: impl Balancer + 'static) -> Plugins {
+        Plugins { balancer: Arc::new(balancer), ..self }
     }
 
     /// Checks new topics with `policy`.

@@ -4,6 +4,7 @@ use quorate_controller::ManagerState;
 use quorate_metadata::MetadataImage;
 use quorate_types::MonoTime;
 
+use crate::balancer::BalancerState;
 use crate::config::ControllerConfig;
 use crate::manager::UserLeaderState;
 use crate::security::{ControllerMutationQuotaManager, TokenIdsBySecret};
@@ -17,6 +18,8 @@ pub struct SoftState {
     pub mutation_quota: ControllerMutationQuotaManager,
     /// The ids of delegation tokens by their secrets.
     pub token_secrets: TokenIdsBySecret,
+    /// The balancer.
+    pub balancer: BalancerState,
     pub(crate) user_state: UserLeaderState,
 }
 
@@ -34,6 +37,7 @@ impl SoftState {
                 image,
                 config.delegation_tokens.as_ref().map(|tokens| &tokens.secret_key),
             ),
+            balancer: BalancerState::default(),
             user_state: UserLeaderState::new(now),
         }
     }

@@ -115,6 +115,9 @@ pub struct BalancerSettings {
     /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of leader moves. By default
     /// one second.
     pub interval: Duration,
+    /// `fill.delay.ms`: how long a worker must have been active before it takes load from the others. A worker that it
+    /// replaces can stop meanwhile, and its shards then move once. By default three seconds.
+    pub fill_delay: Duration,
     /// `moves.max`: the most shards that move at a time. By default 256.
     pub moves_max: usize,
     /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 32.
@@ -133,6 +136,7 @@ impl Default for BalancerSettings {
         BalancerSettings {
             is_paused: false,
             interval: Duration::from_secs(1),
+            fill_delay: Duration::from_secs(3),
             moves_max: 256,
             worker_moves_max: 32,
             leader_moves_max: 100,
@@ -152,14 +156,15 @@ impl BalancerSettings {
         match name {
             "paused" => self.is_paused = parse_boolean(value)?,
             "interval.ms" => self.interval = duration(10)?,
+            "fill.delay.ms" => self.fill_delay = duration(0)?,
             "moves.max" => self.moves_max = count()?,
             "worker.moves.max" => self.worker_moves_max = count()?,
             "leader.moves.max" => self.leader_moves_max = count()?,
             "leader.return.enable" => self.returns_leaders = parse_boolean(value)?,
             "leader.return.delay.ms" => self.leader_return_delay = duration(0)?,
             _ => {
-                return Err("the balancer has only the settings paused, interval.ms, moves.max, worker.moves.max, \
-                            leader.moves.max, leader.return.enable and leader.return.delay.ms"
+                return Err("the balancer has only the settings paused, interval.ms, fill.delay.ms, moves.max, \
+                            worker.moves.max, leader.moves.max, leader.return.enable and leader.return.delay.ms"
                     .to_owned());
             }
         }

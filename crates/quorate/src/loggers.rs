@@ -13,7 +13,7 @@ pub const TOPICS: &str = "quorate.topics";
 pub const METADATA: &str = "quorate.metadata";
 /// Connections, authentication, certificates, and invalid requests.
 pub const CONNECTIONS: &str = "quorate.connections";
-/// Administrative requests, unless they are denied.
+/// Administrative requests, unless they are denied, and the moves of the balancer.
 pub const AUDIT: &str = "quorate.audit";
 /// The same for the requests to a user's manager, which can be frequent.
 pub const MANAGER: &str = "quorate.manager";

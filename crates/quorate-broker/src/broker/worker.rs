@@ -1,8 +1,9 @@
 //! A broker that is a worker: it owns [shards](crate::shards), and has no replicas.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_metadata::Delta;
+use quorate_metadata::{Delta, PartitionId};
 use quorate_protocol::extensions::WorkerRegistration;
 use quorate_types::{MonoTime, Offset};
 
@@ -54,6 +55,13 @@ impl Broker {
         if let Some(shards) = &mut self.shards {
             shards.on_call_done(result);
             self.has_shard_results = true;
+        }
+    }
+
+    /// Sets the [measured](crate::shards::ShardRunner::measure_loads) loads of a worker. The next heartbeats report them.
+    pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
+        if let Some(shards) = &mut self.shards {
+            shards.set_loads(loads);
         }
     }
 

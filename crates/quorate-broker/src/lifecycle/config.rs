@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_metadata::balancing::format_labels;
 use quorate_metadata::{Features, RegisteredListener};
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
 use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRange};
@@ -26,6 +27,10 @@ pub struct LifecycleConfig {
     pub features: BTreeMap<String, VersionRange>,
     /// `broker.rack`
     pub rack: Option<String>,
+    /// The labels for placers. If there are any, each registration replaces `quorate.labels` with them.
+    pub labels: BTreeMap<String, String>,
+    /// The weight for placers. If there is one, each registration replaces `quorate.weight` with it.
+    pub weight: Option<u32>,
     /// The log directories that were online at the start.
     pub directories: Vec<DirectoryId>,
     /// The epoch of the previous process after a clean shutdown. See
@@ -53,6 +58,8 @@ impl LifecycleConfig {
             listeners: Vec::new(),
             features: BTreeMap::new(),
             rack: None,
+            labels: BTreeMap::new(),
+            weight: None,
             directories: Vec::new(),
             previous_broker_epoch: None,
             heartbeat_interval: Duration::from_millis(2000),
@@ -91,6 +98,12 @@ impl LifecycleConfig {
         };
         if let Some(worker) = &self.worker {
             worker.add_to(&mut request.unknown_tags);
+        }
+
+        let labels = (!self.labels.is_empty()).then(|| format_labels(&self.labels));
+        if labels.is_some() || self.weight.is_some() {
+            let weight = self.weight.map_or(0, |weight| weight.try_into().unwrap_or(i32::MAX));
+            BrokerLabels { labels, weight, ..Default::default() }.add_to(&mut request.unknown_tags);
         }
         request
     }

@@ -13,6 +13,7 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, Response};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use super::lease::Lease;
+use super::loads::MeasuredLoads;
 use super::local_shard::{Duty, LocalShard, Outcome, Step};
 use super::{CloseReason, LeaseClock, ShardCall, ShardCallResult, ShardInfo, WorkerConfig};
 use crate::outbound_requests::RequestNumber;
@@ -51,6 +52,7 @@ pub(crate) struct LocalShards {
     deadlines: BTreeSet<(MonoTime, PartitionId)>,
     reports: VecDeque<ShardReport>,
     has_new_reports: bool,
+    loads: MeasuredLoads,
     heartbeat: Option<SentHeartbeat>,
     is_stopped: bool,
     warnings: Vec<String>,
@@ -72,6 +74,7 @@ impl LocalShards {
             deadlines: BTreeSet::new(),
             reports: VecDeque::new(),
             has_new_reports: false,
+            loads: MeasuredLoads::default(),
             heartbeat: None,
             is_stopped: false,
             warnings: Vec::new(),
@@ -133,6 +136,11 @@ impl LocalShards {
         self.has_new_reports = false;
 
         ShardReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
+        self.loads.add_to_heartbeat(request);
+    }
+
+    pub(crate) fn set_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
+        self.loads.replace(loads);
     }
 
     /// A request of the lifecycle has got a response.

@@ -13,6 +13,7 @@
 
 mod call;
 mod lease;
+mod loads;
 mod local_shard;
 mod local_shards;
 mod owner;

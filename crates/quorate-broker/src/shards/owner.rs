@@ -66,6 +66,16 @@ pub trait ShardOwner: Send + Sync + 'static {
         shard: Self::Shard,
         reason: CloseReason,
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
+
+    /// The load of an open shard, such as its requests per second or its bytes, in a unit that all workers and topics
+    /// share. The balancer evens out the sums. Without loads, which is the default, it evens out the numbers of shards.
+    ///
+    /// It is called about once a second for each shard, so only read a counter here. Average a rate over a minute or
+    /// so, because shards follow every change that lasts.
+    fn load(&self, shard: &Self::Shard) -> Option<u64> {
+        let _ = shard;
+        None
+    }
 }
 
 /// The owner of shards that have no state, for a worker that only needs to know which ones it has, or has none.

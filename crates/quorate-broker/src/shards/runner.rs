@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use parking_lot::{Mutex, RwLock};
+use quorate_metadata::PartitionId;
 use quorate_types::{TopicId, catch_panic};
 
 use super::call::{Cancellation, Method};
@@ -57,6 +58,23 @@ impl<O: ShardOwner> ShardRunner<O> {
             open.extend(indexes.map(|(index, _)| (topic.clone(), *index)));
         }
         open
+    }
+
+    /// Asks the owner for the [load](ShardOwner::load) of each open shard. Call it about once a second, and pass the
+    /// result to [`Broker::on_shard_loads`](crate::Broker::on_shard_loads). A shard for which it panics has no load.
+    pub fn measure_loads(&self) -> BTreeMap<PartitionId, u64> {
+        // The owner may use this runner, so the lock is released first.
+        let mut open = Vec::new();
+        for (index, shards) in self.shards.read().values().flatten() {
+            open.extend(shards.iter().map(|shard| (*index, shard.clone())));
+        }
+
+        let loads = open.into_iter().filter(|(_, shard)| !shard.grant().has_ended());
+        let loads = loads.filter_map(|(index, shard)| {
+            let load = catch_panic(|| self.owner.load(&shard)).ok()??;
+            Some((PartitionId::new(shard.0.topic, index), load))
+        });
+        loads.collect()
     }
 
     /// Runs a call until it returns, panics, or is cancelled by the broker.

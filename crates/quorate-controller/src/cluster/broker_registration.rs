@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, broker_resource, check_config};
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
@@ -14,7 +15,7 @@ use super::ClusterControlManager;
 use super::listeners::check_listener;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
-use crate::records::{RegistrationRecordFields, register_broker_record};
+use crate::records::{RegistrationRecordFields, config_record, register_broker_record};
 use crate::replication::IsrRemovalReason;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
@@ -28,7 +29,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 3. The broker does not migrate from ZooKeeper.
     /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it needs the feature for
     ///    tables, and an id that has no replicas.
-    /// 5. Its listeners are complete.
+    /// 5. Its listeners are complete, and its own labels and weight are valid.
     /// 6. Its range for each feature includes the finalized level, and there is one for
     ///    `metadata.version`.
     /// 7. Features without a range are not finalized.
@@ -93,6 +94,13 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let metadata_version = proposal.image().features().metadata_version();
         let broker_epoch = fields.epoch.0;
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
+
+        let resource = broker_resource(id);
+        for (key, value) in own_configs(request) {
+            if proposal.image().configs().get(&resource, key) != Some(&value) {
+                proposal.push_metadata(config_record(&resource, key, Some(&value)))?;
+            }
+        }
         Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })
     }
 
@@ -137,8 +145,22 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let protocol = listener.security_protocol;
             check_listener(&listener.name, &listener.host, listener.port, protocol)?;
         }
+        for (key, value) in own_configs(request) {
+            check_config(Some(id), key, &value).map_err(|error| {
+                ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))
+            })?;
+        }
         check_supported_features(image, request, kraft_version)
     }
+}
+
+/// The labels and the weight that a broker sets for itself, as dynamic configurations.
+fn own_configs(
+    request: &BrokerRegistrationRequest,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
+    let weight = (own.weight != 0).then(|| (WEIGHT_CONFIG, own.weight.to_string()));
+    own.labels.map(|labels| (LABELS_CONFIG, labels)).into_iter().chain(weight)
 }
 
 fn check_worker(

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::balancing::{BROKER_CONFIGS, broker_resource};
 use quorate_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
-use crate::records::{fence_broker_record, unregister_broker_record};
+use crate::error::{ApiError, ItemError};
+use crate::records::{config_record, fence_broker_record, unregister_broker_record};
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
 
 /// The progress of fencing a broker whose session has expired.
@@ -116,9 +118,50 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(proposal.pause(cursor));
         }
 
-        proposal.push_metadata(unregister_broker_record(id, epoch))?;
+        push_unregistration(proposal, id, epoch)?;
         Ok(UnregisterBrokerResponse { error_message: Some(String::new()), ..Default::default() })
     }
+
+    /// Removes the registration of a broker or worker that has no replicas or shards, so that it takes one step. Does
+    /// nothing if it is not registered.
+    ///
+    /// # Errors
+    /// If it still has some.
+    pub fn unregister_drained_broker(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: NodeId,
+    ) -> Result<(), ItemError> {
+        let Some(epoch) = proposal.image().broker(id).map(|broker| broker.epoch) else {
+            return Ok(());
+        };
+
+        let replicas = proposal.image().topics().broker_counts(id).replicas;
+        if replicas > 0 {
+            let message =
+                format!("Broker {id} still has {replicas} replica(s) or shard(s); drain it first.");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message).into());
+        }
+        Ok(push_unregistration(proposal, id, epoch)?)
+    }
+}
+
+/// Removes a registration with its labels, weight and mark. The next broker with that id may be another machine.
+pub(crate) fn push_unregistration<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<(), EarlyReturn> {
+    // The registration goes first, so that no state has a draining broker without its mark.
+    proposal.push_metadata(unregister_broker_record(id, epoch))?;
+
+    let resource = broker_resource(id);
+    for key in BROKER_CONFIGS {
+        if proposal.image().configs().get(&resource, key).is_some() {
+            proposal.push_metadata(config_record(&resource, key, None))?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the broker is a worker that may serve a shard from its memory now.

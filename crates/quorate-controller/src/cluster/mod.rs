@@ -81,6 +81,7 @@ mod fence;
 mod listeners;
 mod worker_heartbeat;
 
+pub(crate) use self::fence::push_unregistration;
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
 

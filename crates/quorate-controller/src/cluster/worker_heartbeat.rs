@@ -1,4 +1,4 @@
-//! The heartbeat of a worker. It also carries the worker's reports, and renews its lease.
+//! The heartbeat of a worker. It also carries the worker's reports and loads, and renews its lease.
 //!
 //! 1. The session is extended, if the worker follows the log.
 //! 2. The reports take their shards to the next phase.
@@ -21,8 +21,8 @@ use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
-use super::ClusterControlManager;
 use super::broker_heartbeat::has_same_registration;
+use super::{ClusterControlManager, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::heartbeat::has_applied_registration;
 use crate::records::{controlled_shutdown_record, unfence_broker_record, unregister_broker_record};
@@ -68,6 +68,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         self.replication.apply_shard_reports(proposal, id, &reports)?;
 
+        let image = proposal.image().clone();
+        proposal.managers_mut().loads.on_heartbeat(&image, request);
+        drop(image);
+
         let mut response = BrokerHeartbeatResponse { is_caught_up, ..Default::default() };
         if request.want_shut_down {
             response.should_shut_down = self.continue_leaving(proposal, id, epoch)?;
@@ -105,7 +109,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Ok(false);
         }
 
-        proposal.push_metadata(unregister_broker_record(id, epoch))?;
+        // A worker with an id of its own returns, and keeps what operators have set for it.
+        if proposal.image().worker(id).is_some_and(|worker| worker.is_ephemeral) {
+            push_unregistration(proposal, id, epoch)?;
+        } else {
+            proposal.push_metadata(unregister_broker_record(id, epoch))?;
+        }
         Ok(true)
     }
 }

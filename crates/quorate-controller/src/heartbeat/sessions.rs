@@ -174,7 +174,8 @@ impl BrokerHeartbeatManager {
     }
 
     /// Whether half of the session has passed without a heartbeat.
-    pub(crate) fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
+    #[doc(hidden)]
+    pub fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
             state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
         };

@@ -15,14 +15,19 @@ use crate::context::{ControllerContext, ManagerProposal};
 pub(super) struct ActiveBrokers<'a> {
     pub image: &'a MetadataImage,
     pub isr_removals: &'a IsrRemovals,
-    cache: Option<&'a OnlineDirectoryCache>,
+    cache: Option<&'a BrokerCache>,
 }
 
-/// Whether the directory that was checked last on each broker is online. It is valid while only partitions change.
+/// The results of the last lookups. It is valid while only partitions change.
 ///
 /// A step elects thousands of leaders among the same brokers, and to look one up is a tenth of the work for a partition.
 #[derive(Debug, Default)]
-pub(super) struct OnlineDirectoryCache([Cell<Option<(NodeId, DirectoryId, bool)>>; 32]);
+pub(super) struct BrokerCache {
+    /// Whether the directory that was checked last on each broker is online.
+    directories: [Cell<Option<(NodeId, DirectoryId, bool)>>; 32],
+    /// Whether each broker has a mark.
+    marks: [Cell<Option<(NodeId, bool)>>; 32],
+}
 
 impl<'a> ActiveBrokers<'a> {
     /// The active brokers in the state of the proposal.
@@ -35,7 +40,7 @@ impl<'a> ActiveBrokers<'a> {
     }
 
     /// The same brokers, with fewer lookups.
-    pub fn with_cache(self, cache: &'a OnlineDirectoryCache) -> ActiveBrokers<'a> {
+    pub fn with_cache(self, cache: &'a BrokerCache) -> ActiveBrokers<'a> {
         ActiveBrokers { cache: Some(cache), ..self }
     }
 
@@ -50,7 +55,7 @@ impl<'a> ActiveBrokers<'a> {
         let Some(directory) = partition.directory(broker) else {
             return false;
         };
-        let Some(OnlineDirectoryCache(entries)) = self.cache else {
+        let Some(BrokerCache { directories: entries, .. }) = self.cache else {
             return self.is_online(broker, directory);
         };
 
@@ -67,6 +72,20 @@ impl<'a> ActiveBrokers<'a> {
                 is_online
             }
         }
+    }
+
+    /// Whether the broker is draining or demoted.
+    pub fn is_marked(self, broker: NodeId) -> bool {
+        let look_up = || self.image.broker_mark(broker).is_some();
+        let Some(BrokerCache { marks, .. }) = self.cache else {
+            return look_up();
+        };
+
+        let entry = &marks[broker.0.unsigned_abs() as usize % marks.len()];
+        let known = entry.get().filter(|(known, _)| *known == broker);
+        let is_marked = known.map_or_else(look_up, |(_, is_marked)| is_marked);
+        entry.set(Some((broker, is_marked)));
+        is_marked
     }
 
     fn is_online(self, broker: NodeId, directory: DirectoryId) -> bool {

@@ -137,7 +137,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.populate_target_elr(rules);
 
         let can_lead = |node| active.can_lead(partition, node);
-        let unclean = self.elect_leader(rules, can_lead, &mut record);
+        let unclean =
+            self.elect_leader(rules, can_lead, |node| active.is_marked(node), &mut record);
         if !unclean {
             // If the ISR is now a single leader from the ELR, that may be the only target.
             self.complete_reassignment();
@@ -213,6 +214,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         &mut self,
         rules: &PartitionChangeRules,
         acceptable: impl Fn(NodeId) -> bool,
+        is_marked: impl Fn(NodeId) -> bool,
         record: &mut PartitionChangeRecord,
     ) -> bool {
         let last_known = match self.partition.last_known_elr.as_slice() {
@@ -227,7 +229,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             last_known_leader: last_known,
         };
 
-        let elected = elect_leader(rules.election, candidates, &acceptable);
+        let elected = elect_leader(rules.election, candidates, &acceptable, is_marked);
         if elected.leader == self.partition.leader {
             return false;
         }
@@ -389,7 +391,7 @@ fn replica_directories(partition: &Partition) -> impl Iterator<Item = (NodeId, D
 }
 
 /// The record of a partition without changes.
-fn unchanged_record(id: PartitionId) -> PartitionChangeRecord {
+pub(super) fn unchanged_record(id: PartitionId) -> PartitionChangeRecord {
     PartitionChangeRecord {
         topic_id: id.topic.0,
         partition_id: id.index,

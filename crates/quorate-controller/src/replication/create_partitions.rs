@@ -50,7 +50,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 let assigned = assignments.iter().zip(added.start..).map(|(assignment, index)| {
                     states.manually_assigned_partition(index, &assignment.broker_ids, factor)
                 });
-                assigned.collect::<Result<_, _>>()?
+                let listed: Vec<_> = assigned.collect::<Result<_, _>>()?;
+
+                let topic = (request.name.as_str(), &BTreeMap::new());
+                self.check_rules_of_new_partitions(proposal, placer, topic, added.start, &listed)?;
+                listed
             }
             None => {
                 let spec = PlacementSpec {

@@ -57,7 +57,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(ElectLeadersResponse { replica_election_results, ..Default::default() })
     }
 
-    /// The periodic task that moves leaders back to the preferred replicas, in steps.
+    /// The periodic task that moves leaders back to the preferred replicas, in steps. It passes over marked brokers.
     pub fn run_preferred_leader_election(
         &self,
         proposal: &mut Proposal<'_, C>,

@@ -12,6 +12,9 @@
 //!
 //! The last known leader is a candidate only if ISR and ELR are both empty. It may lack
 //! acknowledged records, so its election counts as unclean.
+//!
+//! A replica on a marked broker is never the preferred one, and is the first of the valid or acceptable ones only if all
+//! of them are marked.
 
 use quorate_types::NodeId;
 
@@ -55,18 +58,20 @@ pub(super) fn elect_leader(
     mode: Election,
     candidates: LeaderCandidates<'_>,
     acceptable: impl Fn(NodeId) -> bool,
+    is_marked: impl Fn(NodeId) -> bool,
 ) -> ElectionResult {
     let valid = |node: NodeId| candidates.has_all_acknowledged_records(node) && acceptable(node);
 
     // A valid leader is kept, because every change of the leader interrupts its clients.
     let current = candidates.current_leader.filter(|node| valid(*node));
     let preferred = match mode {
-        Election::Preferred => candidates.replicas.first().copied().filter(|node| valid(*node)),
+        Election::Preferred => {
+            candidates.replicas.first().copied().filter(|node| valid(*node) && !is_marked(*node))
+        }
         Election::Online | Election::Unclean => None,
     };
-    let clean = preferred
-        .or(current)
-        .or_else(|| candidates.replicas.iter().copied().find(|node| valid(*node)));
+    let clean =
+        preferred.or(current).or_else(|| first_unmarked(candidates.replicas, valid, &is_marked));
     if clean.is_some() {
         return ElectionResult { leader: clean, unclean: false };
     }
@@ -76,11 +81,25 @@ pub(super) fn elect_leader(
         .last_known_leader
         .filter(|node| candidates.isr.is_empty() && candidates.elr.is_empty() && acceptable(*node));
     let any = || match mode {
-        Election::Unclean => candidates.replicas.iter().copied().find(|node| acceptable(*node)),
+        Election::Unclean => first_unmarked(candidates.replicas, &acceptable, &is_marked),
         Election::Online | Election::Preferred => None,
     };
     let leader = last_known.or_else(any);
     ElectionResult { leader, unclean: leader.is_some() }
+}
+
+/// The first replica that can lead and has no mark, or else the first that can lead.
+fn first_unmarked(
+    replicas: &[NodeId],
+    can_lead: impl Fn(NodeId) -> bool,
+    is_marked: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let mut able = replicas.iter().copied().filter(|node| can_lead(*node));
+    let first = able.next()?;
+    if !is_marked(first) {
+        return Some(first);
+    }
+    Some(able.find(|node| !is_marked(*node)).unwrap_or(first))
 }
 
 impl LeaderCandidates<'_> {
@@ -115,6 +134,7 @@ mod tests {
                 last_known_leader: parse_nodes(last).first().copied(),
             },
             |node| up.contains(&node),
+            |_| false,
         );
         let leader = elected.leader.map_or("-".to_string(), |node| node.to_string());
         if elected.unclean { format!("{leader}!") } else { leader }

@@ -6,7 +6,7 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::{ActiveBrokers, OnlineDirectoryCache};
+use super::active_brokers::{ActiveBrokers, BrokerCache};
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
 use super::election::Election;
 use super::isr_removals::IsrRemovalPosition;
@@ -63,7 +63,7 @@ impl BrokerToRemove {
 pub(super) struct PartitionChangeCache {
     /// The rules of the last topic, because partitions of a topic mostly follow each other.
     rules: Option<(TopicId, PartitionChangeRules)>,
-    directories: OnlineDirectoryCache,
+    brokers: BrokerCache,
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -79,6 +79,28 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let mut change = PartitionChangeBuilder::new(id, partition);
             self.push_change(proposal, &mut cache, id.topic, &mut change)
         })
+    }
+
+    /// Elects a leader by the rules of its topic, if the partition has none. A replica that has just got a directory can
+    /// lead, and would otherwise wait for the periodic election.
+    pub(super) fn elect_if_leaderless(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        cache: &mut PartitionChangeCache,
+        id: PartitionId,
+    ) -> Result<(), EarlyReturn> {
+        let Some(partition) = proposal.image().topics().partition(id) else {
+            return Ok(());
+        };
+        if partition.leader.is_some() {
+            return Ok(());
+        }
+        self.push_change(
+            proposal,
+            cache,
+            id.topic,
+            &mut PartitionChangeBuilder::new(id, &partition),
+        )
     }
 
     /// Removes a broker from as many ISRs, and then ELRs, as this step allows. Returns the cursor for
@@ -181,7 +203,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             cache.rules = self.change_rules(proposal, topic).map(|rules| (topic, rules));
         }
 
-        let active = ActiveBrokers::from_proposal(proposal).with_cache(&cache.directories);
+        let active = ActiveBrokers::from_proposal(proposal).with_cache(&cache.brokers);
         if let Some((_, rules)) = &cache.rules
             && let Some(record) = change.build(active, rules)
         {

@@ -103,6 +103,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let mut change = PartitionChangeBuilder::new(id, &moved);
             change.remove_from_isr(broker);
             self.push_change(proposal, cache, id.topic, &mut change)?;
+        } else if before.leader.is_none() {
+            self.elect_if_leaderless(proposal, cache, id)?;
         }
         Ok(())
     }

@@ -39,6 +39,8 @@
 //!   the only ones with the records.
 //! - **The result of a placer is checked.** It is the user's code, and an invalid assignment would
 //!   stay in the log.
+//! - **The rules of a placer also hold for replicas that a request names.** Otherwise the first reassignment would undo
+//!   what the placer has decided.
 //!
 //! ```
 //! use quorate_controller::ItemError;
@@ -73,6 +75,7 @@
 
 mod active_brokers;
 mod alter_partition;
+mod balancer_moves;
 mod change_builder;
 mod create_partitions;
 mod elect_leaders;
@@ -82,6 +85,7 @@ mod isr_removals;
 mod leader_and_isr;
 mod log_directories;
 mod multi_step_requests;
+mod placement_rules;
 mod reassign;
 mod replica_assignment;
 mod shards;
@@ -95,7 +99,9 @@ pub use isr_removals::IsrRemovals;
 pub use leader_and_isr::IsrRemovalCursor;
 pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
+pub use placement_rules::describe_broker;
 pub use reassign::list_reassignments;
+pub use shards::ReportedLoads;
 pub(crate) use shards::ShardLeaderState;
 pub use topics::{METADATA_TOPIC, TopicPlan, check_new_topic_name, new_topic_configs};
 

@@ -26,7 +26,7 @@ use super::change_builder::{
     PartitionChangeBuilder, PartitionChangeRules, node_ids_from_wire, node_ids_to_wire,
 };
 use super::election::Election;
-use super::leader_and_isr::push_partition_change;
+use super::leader_and_isr::{PartitionChangeCache, push_partition_change};
 use super::multi_step_requests::{handle_each_in_steps, results_of_earlier_steps};
 use super::replica_assignment::check_replica_assignment;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -68,7 +68,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                     ApiError::new(ErrorCode::PolicyViolation, message)
                 }
                 Ok(record) => {
-                    is_changed = push_partition_change(proposal, record)?;
+                    is_changed = self.push_reassignment(proposal, record)?;
                     ErrorCode::None.into()
                 }
                 Err(error) => error,
@@ -101,7 +101,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Without replicas, its reassignment is cancelled. A shard moves to the one worker in `target`.
     ///
     /// # Errors
-    /// If the partition does not exist, the replicas are invalid, or there is nothing to cancel.
+    /// If the partition does not exist, the replicas are invalid or violate more rules of the placer than the present
+    /// ones, or there is nothing to cancel.
     pub fn reassign_partition(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -109,8 +110,25 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         target: &ReassignablePartition,
     ) -> Result<(), ItemError> {
         let record = self.reassignment_record(proposal, topic, target, true)?;
-        push_partition_change(proposal, record)?;
+        self.push_reassignment(proposal, record)?;
         Ok(())
+    }
+
+    /// Pushes the record of a reassignment, if there is one, and the election that it makes possible. Returns whether
+    /// there was one.
+    fn push_reassignment(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        record: Option<PartitionChangeRecord>,
+    ) -> Result<bool, EarlyReturn> {
+        let Some(record) = record else {
+            return Ok(false);
+        };
+
+        let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
+        push_partition_change(proposal, Some(record))?;
+        self.elect_if_leaderless(proposal, &mut PartitionChangeCache::default(), id)?;
+        Ok(true)
     }
 
     /// The record of a reassignment; `None` if it changes nothing.
@@ -142,9 +160,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Ok(cancel_reassignment(id, &before, &rules)?.build(active, &rules));
         };
 
+        let replicas = node_ids_from_wire(replicas);
+        let mut change = change_reassignment(image, id, &before, &replicas, may_resize)?;
+
+        let stays = |node: &&NodeId| !before.removing.contains(node);
+        let current: NodeList = before.replicas.iter().filter(stays).copied().collect();
+        self.check_rules_of_move(proposal, id, &current, &replicas)?;
+
         // A move must not lose records, even if the topic allows unclean elections.
-        let mut change =
-            change_reassignment(image, id, &before, &node_ids_from_wire(replicas), may_resize)?;
         Ok(change.build(active, &rules.with_election(Election::Online)))
     }
 }

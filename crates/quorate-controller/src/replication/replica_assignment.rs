@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
+use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{LeaderRecovery, MetadataImage, Topic};
 use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
@@ -10,6 +11,7 @@ use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
 use super::active_brokers::{ActiveBrokers, default_directory};
 use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
+use super::placement_rules::describe_broker;
 use super::{NEW_PARTITIONS_MAX, ReplicationControlManager};
 use crate::context::ControllerContext;
 use crate::error::ApiError;
@@ -25,7 +27,7 @@ pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
 }
 
 /// Checks the replicas that a request lists: at least one, all registered, no new one on a cordoned
-/// broker, no duplicates, and as many as `factor`. `current` are the replicas that the partition has.
+/// or draining broker, no duplicates, and as many as `factor`. `current` are the replicas that the partition has.
 pub(super) fn check_replica_assignment(
     image: &MetadataImage,
     replicas: &[NodeId],
@@ -62,6 +64,13 @@ pub(super) fn check_replica_assignment(
             return reject(format!(
                 "The manual partition assignment includes broker {node}, but all its log \
                  directories are cordoned."
+            ));
+        }
+
+        if !current.contains(node) && image.broker_mark(*node) == Some(BrokerMark::Drain) {
+            return reject(format!(
+                "The manual partition assignment includes broker {node}, but it is being drained; \
+                 restore it first."
             ));
         }
 
@@ -102,21 +111,33 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let message = format!("Unable to replicate the partition {factor} time(s): {why}");
             ApiError::new(ErrorCode::InvalidReplicationFactor, message)
         };
-        let (brokers, cordoned) = usable_brokers(ActiveBrokers::from_proposal(proposal));
+        let OfferedBrokers { mut brokers, demoted, cordoned, draining } =
+            OfferedBrokers::new(ActiveBrokers::from_proposal(proposal));
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
-        let has_workers = || C::image(state).brokers().any(|broker| broker.worker.is_some());
-        let placed =
-            placer.place(rng, &described, spec, &brokers).map_err(|error| match cordoned {
-                _ if has_workers() => reject(format!(
-                    "{error} Workers get only topics that are created with {SINGLE_OWNER_CONFIG}=true."
-                )),
-                0 => reject(error.to_string()),
-                _ => reject(format!(
-                    "{error} {cordoned} broker(s) have all their log directories cordoned."
-                )),
-            })?;
+        let mut placed = placer.place(rng, &described, spec, &brokers);
+
+        // Otherwise a cluster of three brokers could not create topics while one is demoted.
+        if placed.is_err() && !demoted.is_empty() {
+            brokers.extend(demoted);
+            placed = placer.place(rng, &described, spec, &brokers);
+        }
+
+        let placed = placed.map_err(|error| {
+            let mut why = error.to_string();
+            if C::image(state).brokers().any(|broker| broker.worker.is_some()) {
+                why += &format!(
+                    " Workers get only topics that are created with {SINGLE_OWNER_CONFIG}=true."
+                );
+            } else if cordoned > 0 {
+                why += &format!(" {cordoned} broker(s) have all their log directories cordoned.");
+            }
+            if draining > 0 {
+                why += &format!(" {draining} broker(s) are being drained.");
+            }
+            reject(why)
+        })?;
 
         // The placer may be a user's code, and its mistakes would stay in the log.
         if let Err(error) = spec.check_placement(&brokers, &placed) {
@@ -135,31 +156,39 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// The brokers that a placer may choose, and the number of those that it may not because they are
-/// cordoned.
-fn usable_brokers(active: ActiveBrokers<'_>) -> (Vec<UsableBroker>, usize) {
-    let (mut usable, mut cordoned) = (Vec::new(), 0);
-    for broker in active.image.brokers().filter(|broker| broker.worker.is_none()) {
-        // A fenced broker can get replicas, so that topics can be created while it restarts.
-        if broker.in_controlled_shutdown && !broker.fenced {
-            continue;
-        }
-        if !broker.is_placeable() {
-            cordoned += 1;
-            continue;
-        }
+/// The brokers that a placer may choose, and the numbers of those that it may not.
+#[derive(Default)]
+struct OfferedBrokers {
+    brokers: Vec<UsableBroker>,
+    /// The last resort. They are offered as fenced, so that they do not lead.
+    demoted: Vec<UsableBroker>,
+    cordoned: usize,
+    draining: usize,
+}
 
-        let counts = active.image.topics().broker_counts(broker.id);
-        usable.push(UsableBroker {
-            rack: broker.rack.clone(),
-            fenced: broker.fenced || active.isr_removals.is_leaving_isrs(broker.id),
-            directories: broker.uncordoned_directories().collect(),
-            replica_count: counts.replicas,
-            leader_count: counts.leaders,
-            ..UsableBroker::new(broker.id.0, None)
-        });
+impl OfferedBrokers {
+    fn new(active: ActiveBrokers<'_>) -> OfferedBrokers {
+        let mut offered = OfferedBrokers::default();
+        for broker in active.image.brokers().filter(|broker| broker.worker.is_none()) {
+            // A fenced broker can get replicas, so that topics can be created while it restarts.
+            if broker.in_controlled_shutdown && !broker.fenced {
+                continue;
+            }
+            if !broker.is_placeable() {
+                offered.cordoned += 1;
+                continue;
+            }
+
+            let (mut usable, mark) = describe_broker(active.image, broker.id);
+            usable.fenced |= mark.is_some() || active.isr_removals.is_leaving_isrs(broker.id);
+            match mark {
+                None => offered.brokers.push(usable),
+                Some(BrokerMark::Demote) => offered.demoted.push(usable),
+                Some(BrokerMark::Drain) => offered.draining += 1,
+            }
+        }
+        offered
     }
-    (usable, cordoned)
 }
 
 /// A topic as the placer sees it.

@@ -80,7 +80,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// # Errors
     /// If the name is taken or invalid, a configuration has no value, the numbers or the listed
-    /// replicas are invalid, there are too few brokers, or the placer returns an invalid assignment.
+    /// replicas are invalid or violate a rule of the placer, there are too few brokers, or the placer refuses or returns
+    /// an invalid assignment.
     pub fn plan_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -99,7 +100,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let spec = self.placement_spec(topic)?;
             self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
         } else {
-            manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?
+            let listed =
+                manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?;
+            self.check_rules_of_new_partitions(
+                proposal,
+                placer,
+                (&topic.name, &configs),
+                0,
+                &listed,
+            )?;
+            listed
         };
         Ok(TopicPlan { name: topic.name.clone(), configs, partitions, is_single_owner })
     }

@@ -23,6 +23,7 @@ use quorate_broker::{
     Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, RequestTarget,
     clean_shutdown,
 };
+use quorate_metadata::PartitionId;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::connection_pool::ConnIdAllocator;
@@ -195,6 +196,11 @@ impl BrokerNode {
     /// A call has ended. Call [`drive`](Node::drive) afterwards.
     pub fn on_shard_call_done(&mut self, result: ShardCallResult) {
         self.broker.on_shard_call_done(result);
+    }
+
+    /// Sets the measured loads of a worker's shards.
+    pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
+        self.broker.on_shard_loads(loads);
     }
 
     /// The error of the last registration that was reported as rejected, until one succeeds.

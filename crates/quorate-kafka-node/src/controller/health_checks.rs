@@ -24,8 +24,9 @@ use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey, Uuid};
 use super::ControllerNode;
 use crate::health::{
     EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
-    PartitionScan, Problem, ProblemData, VoterAddress, broker_problems, certificate_problems,
-    default_min_isr, format_count, quorum_problems, split_brain_problem, storage_problems,
+    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
+    broker_problems, certificate_problems, default_min_isr, format_count, quorum_problems,
+    split_brain_problem, storage_problems,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -261,6 +262,12 @@ impl ControllerNode {
         for problem in &mut problems {
             let examples = &mut problem.partitions.examples;
             examples.retain(|it| authorizer.allows_topic(AclOperation::DESCRIBE, &it.topic));
+        }
+        if request.without().is_none() {
+            let (status, shows_names) =
+                (self.balancer_status(), authorizer.allows_cluster(AclOperation::ALTER));
+            problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
+            report.notes.extend(balancer_notes(&self.published_image, status, shows_names));
         }
         report.problems.extend(problems_to_wire(problems));
 

@@ -23,6 +23,7 @@ impl ControllerNode {
                 last_applied: (end > Offset::ZERO).then(|| (end - 1, appended_at)),
                 counts: self.counts,
                 overdue_shards: self.shard_timers.overdue(now.mono),
+                balancer: self.balancer_status().cloned(),
                 engine: *self.replica.engine.stats(),
                 paused_job_count: self.replica.engine.paused_job_count(),
                 ..ControllerMetrics::from_image(&self.published_image, |id| {

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, ErrorCause};
+use quorate_kafka::balancer::BalancerStatus;
 use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController, Principal,
     command_api_error,
@@ -31,7 +32,7 @@ use quorate_metadata::{Delta, ImageSection, InvalidRecord, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::bootstrap::{Handover, NodeStatus};
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
+use quorate_node::io::{Computation, ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -301,6 +302,25 @@ impl ControllerNode {
         }
     }
 
+    /// Passes a due plan to the driver, and reports the balancer's events.
+    fn take_balancer_outputs(&mut self) {
+        let Some(balancer) = self.replica.engine.soft_state().map(|soft| &soft.balancer) else {
+            return;
+        };
+
+        if let Some(job) = balancer.take_job() {
+            self.outputs.push_back(NodeOutput::Compute(Computation(Box::new(|| job.run()))));
+        }
+        while let Some(event) = balancer.take_event() {
+            self.events.push_back(KafkaEvent::Balancer(event));
+        }
+    }
+
+    /// The state of the balancer, on the active controller.
+    fn balancer_status(&self) -> Option<&BalancerStatus> {
+        self.replica.engine.soft_state().map(|soft| soft.balancer.status())
+    }
+
     fn stop_with_fault(&mut self, reason: NodeFailure) {
         self.is_stopping = true;
         self.audit_abandoned_requests();
@@ -488,6 +508,7 @@ impl Node for ControllerNode {
         while self.replica.continue_round(now) {
             self.process_replica_events(now);
         }
+        self.take_balancer_outputs();
         self.confirm_health_checks(now);
         self.run_health_scans(now);
         self.send_due_registration(now);

@@ -16,7 +16,7 @@ use quorate_kafka::{Principal, RequestContext};
 use quorate_metadata::AclOperation;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Reader};
-use quorate_protocol::extensions::{Extension, ShardReports};
+use quorate_protocol::extensions::{Extension, ShardLoads, ShardReports};
 use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{ErrorCode, MonoTime};
 
@@ -160,14 +160,14 @@ impl ControllerNode {
                 RequestLimits { bytes: entries * WORKER_BYTES_PER_ENTRY, entries }
             }
 
-            // The reports about shards are one entry.
+            // The reports about shards are one entry, and so are their loads.
             ApiKey::BrokerHeartbeat
                 if frame_bytes > NODE_REQUEST_BYTES_MAX
                     && self.published_image.features().has_tables()
                     && !is_broker() =>
             {
                 RequestLimits {
-                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::BYTES_MAX,
+                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::BYTES_MAX + ShardLoads::BYTES_MAX,
                     entries: 1_000,
                 }
             }

@@ -7,9 +7,11 @@
 //! | [`storage_problems`] | a disk that hangs or is nearly full, lost files | none |
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
+//! | [`balancer_problem`], [`balancer_notes`] | plans that fail; the pause, moves, drains, and what is left undone | the marked brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
 //! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that do not open or are stuck | the partitions |
 
+mod balancer;
 mod controllers;
 mod messages;
 mod partitions;
@@ -29,6 +31,7 @@ pub use quorate_protocol::extensions::{
 };
 use quorate_types::{NodeId, WallTime};
 
+pub use self::balancer::{balancer_notes, balancer_problem};
 pub(crate) use self::controllers::split_brain_problem;
 pub use self::controllers::{add_controller_problems, storage_problems};
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};

@@ -72,6 +72,8 @@ problem_kinds! {
     StuckShards = "stuckShards",
     /// The deletion of a single-owner topic does not finish.
     StuckDeletion = "stuckDeletion",
+    /// The last plan of the balancer has panicked, taken too long, or had moves that are not allowed.
+    FailedBalancer = "failedBalancer",
     /// A certificate has expired.
     ExpiredCertificate = "expiredCertificate",
     /// A certificate expires soon.

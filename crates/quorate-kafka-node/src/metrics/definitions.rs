@@ -37,6 +37,17 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("–", "quorate_partitions_below_min_isr", Gauge, "Partitions with a leader and fewer in-sync replicas than min.insync.replicas, which refuse writes with acks=all.", OptionalNumber(|c| c.under_min_isr_partition_count.map(count_to_f64))),
     MetricDefinition::new("–", "quorate_shards_failing", Gauge, "Shards that have failed to open since they were last open, or are set aside.", OptionalNumber(|c| c.failing_shard_count.map(count_to_f64))),
     MetricDefinition::new("–", "quorate_shards_stuck", Gauge, "Shards that have been opening, preparing or closing for long, or hold up a deletion.", OptionalNumber(|c| c.stuck_shard_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_brokers_draining", Gauge, "Brokers and workers that are marked for a drain.", Number(|c| count_to_f64(c.draining_broker_count))),
+    MetricDefinition::new("–", "quorate_brokers_demoted", Gauge, "Brokers and workers that are demoted.", Number(|c| count_to_f64(c.demoted_broker_count))),
+    MetricDefinition::new("–", "quorate_balancer_paused", Gauge, "1 if the balancer is paused, 0 otherwise.", Number(|c| f64::from(c.is_balancer_paused))),
+    MetricDefinition::new("–", "quorate_balancer_moves_in_flight", Gauge, "Shards that the balancer is moving; only on the active controller.", OptionalNumber(|c| c.balancer.as_ref().map(|b| count_to_f64(b.moves_in_flight)))),
+    MetricDefinition::new("–", "quorate_balancer_moves_total", Counter, "Moves of shards and leaders that the balancer has started in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.started_moves.values().sum::<u64>() as f64))),
+    MetricDefinition::new("–", "quorate_balancer_failed_moves_total", Counter, "Moves whose shard has not reached its target or has not stayed there, in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.failed_move_count as f64))),
+    MetricDefinition::new("–", "quorate_balancer_dropped_moves_total", Counter, "Planned moves that were not allowed or no longer, in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.dropped_move_count as f64))),
+    MetricDefinition::new("–", "quorate_balancer_plans_total", Counter, "Plans of the balancer in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.plan_count as f64))),
+    MetricDefinition::new("–", "quorate_balancer_failed_plans_total", Counter, "Plans that have panicked or taken too long, in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.failed_plan_count as f64))),
+    MetricDefinition::new("–", "quorate_balancer_plan_time_ms", Gauge, "Milliseconds that the last plan has taken, in steps of about 10.", OptionalNumber(|c| c.balancer.as_ref().map(|b| duration_to_ms(b.last_plan_time)))),
+    MetricDefinition::new("–", "quorate_balancer_obstacles", Gauge, "Reasons why the last plan has left something undone; quorate health prints them.", OptionalNumber(|c| c.balancer.as_ref().map(|b| count_to_f64(b.obstacles.len())))),
     MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "Long operations, such as fencing a broker, that are paused between two steps.", Number(|c| count_to_f64(c.paused_job_count))),
 ];
 

@@ -21,6 +21,8 @@ mod definitions;
 use std::time::Duration;
 
 use quorate_engine::EngineStats;
+use quorate_kafka::balancer::BalancerStatus;
+use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage};
 use quorate_node::metrics::NodeMetrics;
 use quorate_types::{KRaftVersion, NodeId, Offset, WallTime};
@@ -89,6 +91,14 @@ pub struct ControllerMetrics {
     /// The number of partitions whose leader is not the preferred replica, including those without a
     /// leader.
     pub preferred_replica_imbalance_count: usize,
+    /// The number of brokers and workers that are marked for a drain.
+    pub draining_broker_count: usize,
+    /// The number of those that are demoted.
+    pub demoted_broker_count: usize,
+    /// Whether the balancer is paused.
+    pub is_balancer_paused: bool,
+    /// The state of the balancer; only on the active controller.
+    pub balancer: Option<BalancerStatus>,
     /// The last applied record, committed or not, and its append time.
     pub last_applied: Option<(Offset, WallTime)>,
     /// Counters since the start.
@@ -116,6 +126,7 @@ impl ControllerMetrics {
         let deleted = image.topics_being_deleted().filter_map(|id| topics.by_id(id));
         let deleted = deleted.flat_map(|topic| topic.partitions());
         let deleted_count = deleted.filter(|(_, shard)| shard.leader.is_none()).count();
+        let marked_count = |mark| image.marked_brokers().filter(|(_, it)| *it == mark).count();
 
         ControllerMetrics {
             brokers: brokers.collect(),
@@ -125,6 +136,9 @@ impl ControllerMetrics {
             partition_count: topics.partition_count(),
             leaderless_partition_count: topics.leaderless_count() - deleted_count,
             preferred_replica_imbalance_count: topics.not_preferred_count(),
+            draining_broker_count: marked_count(BrokerMark::Drain),
+            demoted_broker_count: marked_count(BrokerMark::Demote),
+            is_balancer_paused: image.balancer_settings().is_paused,
             ..ControllerMetrics::default()
         }
     }

@@ -6,7 +6,9 @@ use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_controller::ApiError;
 use quorate_controller::records::config_record;
 use quorate_engine::EarlyReturn;
+use quorate_metadata::balancing::is_balancing_config;
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
+use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource as LegacyResource, AlterConfigsResourceResponse,
     AlterConfigsResponse,
@@ -125,6 +127,17 @@ fn replaced_values(
         if !requested.contains_key(name) {
             values.insert(name.to_string(), None);
         }
+    }
+
+    // Kafka's brokers describe these keys without their values. A tool that writes back what it has read would end a
+    // drain, or remove the rules of a topic.
+    let is_kept = |name: &str| match target.kind {
+        ConfigKind::BROKER => is_balancing_config(name),
+        ConfigKind::TOPIC => LabelPlacer::CONFIGS.iter().any(|(key, _)| *key == name),
+        _ => false,
+    };
+    for changes in [&mut values, &mut altered] {
+        changes.retain(|name, value| value.is_some() || !is_kept(name));
     }
     (values, altered)
 }

@@ -8,6 +8,7 @@ use quorate_config::node::{
 };
 use quorate_config::{ConfigType, Scope, config_key, config_keys, java};
 use quorate_controller::ApiError;
+use quorate_metadata::balancing::is_balancing_config;
 use quorate_metadata::{ConfigKind, ConfigResource};
 use quorate_protocol::messages::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
@@ -37,7 +38,7 @@ impl NodeSetting {
         is_set: bool,
         config_type: Option<ConfigType>,
     ) -> NodeSetting {
-        let config_type = broker_config_type(name).or(config_type);
+        let config_type = known_config_type(name).or(config_type);
         let value = value.filter(|_| !is_sensitive_type(config_type));
         NodeSetting {
             name: name.to_string(),
@@ -46,6 +47,11 @@ impl NodeSetting {
             config_type,
         }
     }
+}
+
+/// The type of one of Kafka's keys, or of one for labels, marks and the balancer.
+fn known_config_type(name: &str) -> Option<ConfigType> {
+    broker_config_type(name).or_else(|| is_balancing_config(name).then_some(ConfigType::String))
 }
 
 /// Whether values of the type are hidden. Values without a known type might be secrets.
@@ -120,7 +126,7 @@ pub(super) fn config_synonyms(
         ConfigSource::Default,
     ];
     let lookup_names = broker_config_synonyms(name);
-    let is_sensitive = is_sensitive_type(broker_config_type(name));
+    let is_sensitive = is_sensitive_type(known_config_type(name));
 
     let set = sources.into_iter().flat_map(|source| {
         let named = lookup_names.iter().map(move |name| (*name, source));
@@ -149,7 +155,7 @@ pub(super) fn describe_node_configs(
         let described = set.into_iter().map(|(key, value)| {
             let mut synonyms = config_synonyms(context, key);
             synonyms.retain(|it| it.source == ConfigSource::DynamicCluster.to_wire());
-            described_node_config(key, broker_config_type(key), Some(value.to_string()), synonyms)
+            described_node_config(key, known_config_type(key), Some(value.to_string()), synonyms)
         });
         return Ok(described.collect());
     }
@@ -181,7 +187,7 @@ pub(super) fn describe_node_configs(
     let described = keys.into_iter().map(|key| {
         let synonyms = config_synonyms(context, key);
         let own_type = || own.get(key).and_then(|own| own.config_type);
-        let config_type = broker_config_type(key).or_else(own_type);
+        let config_type = known_config_type(key).or_else(own_type);
         let value = effective_node_value(context, key, &synonyms);
         described_node_config(key, config_type, value, synonyms)
     });
@@ -222,7 +228,8 @@ fn described_node_config(
     DescribeConfigsResourceResult {
         name: key.to_string(),
         value: value.filter(|_| !is_sensitive),
-        read_only: !config_key(Scope::Node, key).is_some_and(|config| config.is_dynamic()),
+        read_only: !is_balancing_config(key)
+            && !config_key(Scope::Node, key).is_some_and(|config| config.is_dynamic()),
         config_source: source.unwrap_or(ConfigSource::Default.to_wire()),
         is_sensitive,
         synonyms,

@@ -1,11 +1,24 @@
 //! The keys that the configuration of a topic can have: Kafka's and those of a user.
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
+use quorate_placement::LabelPlacer;
 
-/// Kafka's keys of topics, and any that were [added](Self::add).
-#[derive(Debug, Clone, Default)]
+/// Kafka's keys of topics, those of the [`LabelPlacer`], and any that were [added](Self::add).
+#[derive(Debug, Clone)]
 pub struct TopicConfigKeys {
     added: Vec<ConfigKey>,
+}
+
+impl Default for TopicConfigKeys {
+    fn default() -> TopicConfigKeys {
+        let placement_keys = LabelPlacer::CONFIGS.map(|(name, _)| {
+            // They are described only if they are set, so other topics have exactly Kafka's keys.
+            let mut key = ConfigKey::new(name, ConfigType::String);
+            key.is_internal = true;
+            key
+        });
+        TopicConfigKeys { added: placement_keys.into() }
+    }
 }
 
 impl TopicConfigKeys {

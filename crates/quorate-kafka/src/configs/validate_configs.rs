@@ -8,8 +8,9 @@ use quorate_config::{
 };
 use quorate_controller::ApiError;
 use quorate_metadata::{
-    ConfigKind, ConfigResource, MetadataImage, MetadataVersion, check_topic_name,
+    ConfigKind, ConfigResource, MetadataImage, MetadataVersion, balancing, check_topic_name,
 };
+use quorate_placement::LabelPlacer;
 use quorate_types::{ErrorCode, NodeId};
 
 use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes};
@@ -89,7 +90,8 @@ pub(crate) fn check_config_values(
             group_configs::check_group_configs(&all, &controller.config().static_configs)?
         }
         ConfigKind::CLIENT_METRICS => client_metrics::check_client_metrics_configs(&all)?,
-        // Only brokers can check their configurations, and do so before they forward a request.
+        // Only brokers can check their other configurations, and do so before they forward a request.
+        ConfigKind::BROKER => check_balancing_configs(resource, values)?,
         _ => {}
     }
     reject_unloadable_values(resource, values)?;
@@ -107,6 +109,20 @@ pub(crate) fn check_config_values(
         }
         None => Ok(()),
     }
+}
+
+fn check_balancing_configs(
+    resource: &ConfigResource,
+    values: &NewConfigValues,
+) -> Result<(), ApiError> {
+    let broker = resource.name.parse().ok().map(NodeId);
+    for (name, value) in values.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))) {
+        balancing::check_config(broker, name, value).map_err(|error| {
+            let message = format!("Invalid value {value} for configuration {name}: {error}.");
+            ApiError::new(ErrorCode::InvalidConfig, message)
+        })?;
+    }
+    Ok(())
 }
 
 /// With ELR on, the whole cluster must have the same `min.insync.replicas`.
@@ -202,6 +218,9 @@ fn check_topic_configs(
             return reject(format!("Unknown topic config name: {name}"));
         };
         if let Err(error) = key.parse(value) {
+            return reject(error.to_string());
+        }
+        if let Err(error) = LabelPlacer::validate_config(name, value) {
             return reject(error.to_string());
         }
     }

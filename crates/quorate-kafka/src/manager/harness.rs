@@ -1,5 +1,6 @@
 //! Runs a user's manager in a unit test, without a node.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -8,9 +9,9 @@ use quorate_controller::ApiError;
 use quorate_controller::records::feature_level_record;
 use quorate_engine::{CommandError, EngineError, SingleNode};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{Features, InvalidRecord, MetadataImage};
+use quorate_metadata::{Features, InvalidRecord, MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
-    Extension, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
+    Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
 };
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
@@ -18,6 +19,7 @@ use quorate_types::{NodeId, Offset, Rng};
 
 use super::{Manager, Plugins, decode_response, encode_request};
 use crate::authorizer::Principal;
+use crate::balancer::BalancerStatus;
 use crate::command::{
     Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
 };
@@ -29,6 +31,9 @@ const CLUSTER_ID: &str = "harness";
 /// Longer than the virtual time of any test, so that brokers need no heartbeats.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// How often the workers act while the balancer runs.
+const BALANCER_STEP: Duration = Duration::from_millis(50);
+
 /// Kafka's controller with a manager, in memory; the [module](super) has an example. Needs the feature `test-util`.
 ///
 /// Records are committed at once, time passes only on request, and brokers stay alive until they are
@@ -39,6 +44,7 @@ pub struct ManagerHarness<M> {
     principal: Principal,
     /// The features that brokers support.
     features: Vec<Feature>,
+    loads: BTreeMap<PartitionId, u64>,
     rng: Rng,
     manager: PhantomData<fn(M)>,
 }
@@ -69,6 +75,7 @@ impl<M: Manager> ManagerHarness<M> {
             node: SingleNode::new(KafkaController::new(config), 1),
             principal: Principal::anonymous(),
             features,
+            loads: BTreeMap::new(),
             rng: Rng::new(2),
             manager: PhantomData,
         };
@@ -119,6 +126,41 @@ impl<M: Manager> ManagerHarness<M> {
                 return;
             }
         }
+    }
+
+    /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at once. Returns the number of
+    /// moves that it has started. The balancer runs only here.
+    ///
+    /// It plans once a second, and fills a new worker after three, so ten seconds are enough for most tests.
+    pub fn run_balancer(&mut self, time: Duration) -> u64 {
+        let started =
+            |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
+        let (before, end) = (started(self), self.node.now() + time);
+
+        while self.node.now() < end {
+            self.run_workers();
+            if let Some(job) = self.node.soft_state().balancer.take_job() {
+                job.run();
+            }
+            self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));
+        }
+        self.run_workers();
+        started(self) - before
+    }
+
+    /// Lets the owner of a shard report this load from now on.
+    ///
+    /// # Panics
+    /// If there is no such topic.
+    pub fn set_shard_load(&mut self, topic: &str, shard: i32, load: u64) {
+        let found = self.image().topics().by_name(topic);
+        let topic = found.unwrap_or_else(|| panic!("there is no topic {topic}")).id();
+        self.loads.insert(PartitionId::new(topic, shard), load);
+    }
+
+    /// What the balancer has done in this leadership, and what it leaves undone.
+    pub fn balancer_status(&self) -> &BalancerStatus {
+        self.node.soft_state().balancer.status()
     }
 
     /// Sends a request to the manager.
@@ -231,8 +273,29 @@ impl<M: Manager> ManagerHarness<M> {
         };
         if broker.worker.is_some() {
             ShardReports { reports, ..Default::default() }.add_to(&mut heartbeat.unknown_tags);
+            self.due_loads(id).add_to(&mut heartbeat.unknown_tags);
         }
         self.execute(heartbeat).expect("no plugin can fail a heartbeat");
+    }
+
+    /// The loads of a worker that the controller lacks.
+    fn due_loads(&self, worker: NodeId) -> ShardLoads {
+        let known = &self.node.soft_state().managers.loads;
+        let due = self.image().topics().leaders_on(worker).filter_map(|(id, _)| {
+            let load = (*self.loads.get(&id)?).min(i64::MAX as u64);
+            let entry = ShardLoad {
+                topic_id: id.topic.0,
+                index: id.index,
+                load: load as i64,
+                ..Default::default()
+            };
+            (known.get(id) != Some(load)).then_some(entry)
+        });
+
+        let mut loads = Vec::from_iter(due);
+        let shard_count = i32::try_from(loads.len()).unwrap_or(i32::MAX);
+        loads.truncate(ShardLoads::LOADS_MAX);
+        ShardLoads { shard_count, loads, ..Default::default() }
     }
 
     fn execute(

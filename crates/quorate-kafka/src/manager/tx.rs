@@ -3,9 +3,13 @@
 use std::borrow::Borrow;
 use std::fmt;
 
-use quorate_controller::records::version_0_record;
+use quorate_controller::records::{config_record, version_0_record};
 use quorate_controller::replication::check_new_topic_name;
 use quorate_controller::{ApiError, ItemError};
+use quorate_metadata::balancing::{
+    BrokerMark, LABELS_CONFIG, MARK_CONFIG, PAUSED_CONFIG, WEIGHT_CONFIG, broker_resource,
+    format_labels, parse_labels,
+};
 use quorate_metadata::shards::{RESERVED_TABLE_PREFIX, SINGLE_OWNER_CONFIG};
 use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
 use quorate_placement::ReplicaPlacer;
@@ -298,7 +302,8 @@ impl Tx<'_> {
     /// Starts to move a partition to `replicas`. The others are removed when the new ones are in sync.
     ///
     /// # Errors
-    /// If the partition does not exist, or the replicas are not distinct, registered brokers.
+    /// If the partition does not exist, or the replicas are not distinct, registered brokers. Also if a new one is
+    /// draining, or they violate more rules of the controller's placer than the present ones.
     pub fn reassign(
         &mut self,
         topic: &str,
@@ -319,8 +324,12 @@ impl Tx<'_> {
     ///
     /// An unowned shard opens at once, also one that was set aside.
     ///
+    /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain workers, give the
+    /// placer a rule; to decide all moves yourself, [pause](Self::set_balancer_paused) the balancer.
+    ///
     /// # Errors
-    /// If there is no such shard, or `worker` is not an active worker. `REASSIGNMENT_IN_PROGRESS` while the shard closes
+    /// If there is no such shard, or `worker` is not an active worker, has a mark, or violates more rules of the placer
+    /// than the owner. `REASSIGNMENT_IN_PROGRESS` while the shard closes
     /// or opens for another worker.
     pub fn move_shard(&mut self, topic: &str, shard: i32, worker: NodeId) -> Result<(), ApiError> {
         if !self.topic(topic)?.is_single_owner() {
@@ -354,6 +363,120 @@ impl Tx<'_> {
             let message = format!("The topic '{name}' does not exist.");
             ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
         })
+    }
+}
+
+/// Brokers and workers. To list them, use [`brokers`](MetadataImage::brokers),
+/// [`broker_settings`](MetadataImage::broker_settings) and [`drain_progress`](MetadataImage::drain_progress) of the
+/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing.
+impl Tx<'_> {
+    /// Sets a label, or removes it if there is no value. A label from a worker's registration can only be overridden.
+    ///
+    /// # Errors
+    /// If the broker is not registered, or the name or the value is empty or contains `,` or `=`.
+    pub fn label_broker(
+        &mut self,
+        id: NodeId,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), ApiError> {
+        if name.contains(',') || value.is_some_and(|value| value.contains(',')) {
+            return Err(ApiError::new(ErrorCode::InvalidConfig, "A label cannot contain a comma."));
+        }
+
+        let current = self.image().configs().get(&broker_resource(id), LABELS_CONFIG);
+        let mut labels = parse_labels(current.unwrap_or_default()).unwrap_or_default();
+        match value {
+            Some(value) => labels.insert(name.to_owned(), value.to_owned()),
+            None => labels.remove(name),
+        };
+        let text = Some(format_labels(&labels)).filter(|text| !text.is_empty());
+        self.set_broker_config(id, LABELS_CONFIG, text.as_deref())
+    }
+
+    /// Sets the share of a broker, relative to the default of 100.
+    ///
+    /// # Errors
+    /// If the broker is not registered, or the weight is not from 1 to 1,000,000.
+    pub fn set_broker_weight(&mut self, id: NodeId, weight: u32) -> Result<(), ApiError> {
+        self.set_broker_config(id, WEIGHT_CONFIG, Some(&weight.to_string()))
+    }
+
+    /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas are moved by
+    /// [`reassign`](Self::reassign) or `quorate rebalance`.
+    ///
+    /// # Errors
+    /// If the broker is not registered.
+    pub fn drain_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
+        self.set_broker_config(id, MARK_CONFIG, Some(BrokerMark::Drain.name()))
+    }
+
+    /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps its replicas.
+    ///
+    /// # Errors
+    /// If the broker is not registered.
+    pub fn demote_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
+        self.set_broker_config(id, MARK_CONFIG, Some(BrokerMark::Demote.name()))
+    }
+
+    /// Removes the mark of a broker.
+    ///
+    /// # Errors
+    /// If the broker is not registered.
+    pub fn restore_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
+        self.set_broker_config(id, MARK_CONFIG, None)
+    }
+
+    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. It does
+    /// nothing if the broker is not registered.
+    ///
+    /// # Errors
+    /// If it still has replicas or shards.
+    pub fn unregister_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
+        self.controller
+            .cluster()
+            .unregister_drained_broker(&mut self.proposal, id)
+            .map_err(to_api_error)
+    }
+
+    /// Pauses or resumes the balancer. Moves in flight complete.
+    ///
+    /// # Errors
+    /// If a policy rejects the change.
+    pub fn set_balancer_paused(&mut self, is_paused: bool) -> Result<(), ApiError> {
+        self.set_config(&ConfigResource::cluster(), PAUSED_CONFIG, is_paused.then_some("true"))
+    }
+
+    fn set_broker_config(
+        &mut self,
+        id: NodeId,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), ApiError> {
+        if self.image().broker(id).is_none() {
+            let message = format!("Broker {id} is not registered.");
+            return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
+        }
+        self.set_config(&broker_resource(id), key, value)
+    }
+
+    fn set_config(
+        &mut self,
+        resource: &ConfigResource,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), ApiError> {
+        if self.image().configs().get(resource, key) == value {
+            return Ok(());
+        }
+
+        let change = value.map_or(ConfigChange::Delete, |it| ConfigChange::Set(it.to_owned()));
+        let (changes, existence) =
+            ([(key.to_owned(), change)].into(), ResourceExistence::NotChecked);
+        check_config_changes(self.controller, self.image(), resource, &changes, existence)?;
+        self.proposal
+            .push(config_record(resource, key, value))
+            .map_err(|halt| to_api_error(halt.into()))
     }
 }
 

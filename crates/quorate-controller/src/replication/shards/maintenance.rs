@@ -10,8 +10,9 @@ use quorate_types::TopicId;
 use super::failures::Assignment;
 use super::placement::Candidates;
 use super::{ShardEvent, is_single_owner, push_shard_event};
+use crate::cluster::push_unregistration;
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::records::{remove_topic_record, unregister_broker_record, version_0_record};
+use crate::records::{remove_topic_record, version_0_record};
 use crate::replication::ReplicationControlManager;
 use crate::replication::leader_and_isr::for_each_selected;
 
@@ -125,6 +126,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
 fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let (image, now) = (proposal.image().clone(), proposal.now());
+    proposal.managers_mut().loads.retain_existing(&image);
+
     let state = &mut proposal.managers_mut().shards;
     state.backoffs.retain(|_, backoff| !backoff.is_outdated(now));
     state.suspects.retain(|worker, _| image.broker(*worker).is_some());
@@ -165,7 +168,7 @@ fn remove_absent_workers<C: ControllerContext>(
     proposal.managers_mut().shards.absent_workers.clear();
     for (id, epoch, since) in absent {
         if now.since(since) >= ABSENT_WORKER_RETENTION {
-            proposal.push_metadata(unregister_broker_record(id, epoch))?;
+            push_unregistration(proposal, id, epoch)?;
         } else {
             proposal.managers_mut().shards.absent_workers.insert(id, since);
         }

@@ -19,6 +19,7 @@
 //! - **Every step is in the log,** so a new active controller continues all moves.
 
 mod failures;
+mod loads;
 mod maintenance;
 mod moves;
 mod phases;
@@ -33,6 +34,7 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId, TopicId};
 
 use self::failures::Backoff;
+pub use self::loads::ReportedLoads;
 use self::phases::{ShardEvent, next_phase};
 use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};

@@ -1,6 +1,7 @@
 //! What takes a shard from its owner: a request, a worker that leaves, and the end of a session.
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
@@ -43,7 +44,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 return Ok(None);
             }
             Some([target]) => {
-                move_event(ActiveBrokers::from_proposal(proposal), phase, NodeId(*target))?
+                let target = NodeId(*target);
+                let event = move_event(ActiveBrokers::from_proposal(proposal), phase, target)?;
+                self.check_rules_of_move(proposal, id, phase.owner().as_slice(), &[target])?;
+                event
             }
             Some(_) => {
                 let message = "A shard has one owner; name one worker.";
@@ -107,8 +111,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let mut candidates = Candidates::new(proposal);
         let active = ActiveBrokers::from_proposal(proposal);
-        let is_last =
-            !active.image.brokers().any(|it| it.worker.is_some() && active.get(it.id).is_some());
+        let can_take = |id| {
+            active.get(id).is_some() && active.image.broker_mark(id) != Some(BrokerMark::Drain)
+        };
+        let is_last = !active.image.brokers().any(|it| it.worker.is_some() && can_take(it.id));
 
         for (id, shard) in shards.partitions {
             if proposal.is_budget_spent() {
@@ -123,7 +129,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 }
                 // The heartbeats of the others are overdue. They arrive or their sessions end, so the shard stays open.
                 ShardPhase::Open { .. } if candidates.is_empty() && !is_last => continue,
-                ShardPhase::Open { .. } => match self.choose_worker(proposal, &candidates, id) {
+                ShardPhase::Open { .. } => match self.choose_successor(proposal, &candidates, id) {
                     Ok(target) => {
                         candidates.add_shard(target);
                         ShardEvent::MoveRequested(target)
@@ -186,6 +192,12 @@ fn move_event(
 ) -> Result<ShardEvent, ApiError> {
     if active.get(target).is_none_or(|broker| broker.worker.is_none()) {
         let message = format!("{target} is not an active worker, so it cannot own a shard.");
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
+
+    // A move to the owner is a cancellation.
+    if let Some(mark) = active.image.broker_mark(target).filter(|_| phase.owner() != Some(target)) {
+        let message = format!("Worker {target} has the mark {mark}; restore it first.");
         return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
     }
     if active.image.recovery_lease_wait().is_some() {

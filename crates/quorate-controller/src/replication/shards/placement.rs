@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
 use quorate_metadata::PartitionId;
+use quorate_metadata::balancing::BrokerMark;
 use quorate_placement::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use quorate_types::{ErrorCode, NodeId, catch_panic};
 
@@ -12,6 +13,7 @@ use crate::error::ApiError;
 use crate::records::NewPartition;
 use crate::replication::ReplicationControlManager;
 use crate::replication::active_brokers::ActiveBrokers;
+use crate::replication::placement_rules::describe_broker;
 use crate::replication::replica_assignment::TopicToPlace;
 
 /// A choice among this many workers takes about as long as a record.
@@ -28,14 +30,20 @@ impl Candidates {
         }
 
         let active = ActiveBrokers::from_proposal(proposal);
-        let mut workers = Vec::new();
+        let (mut workers, mut demoted) = (Vec::new(), Vec::new());
         for broker in
             image.brokers().filter(|it| it.worker.is_some() && active.get(it.id).is_some())
         {
-            let counts = image.topics().broker_counts(broker.id);
-            let mut worker = UsableBroker::new(broker.id.0, broker.rack.as_deref());
-            (worker.replica_count, worker.leader_count) = (counts.replicas, counts.leaders);
-            workers.push(worker);
+            match describe_broker(image, broker.id) {
+                (worker, None) => workers.push(worker),
+                (worker, Some(BrokerMark::Demote)) => demoted.push(worker),
+                (_, Some(BrokerMark::Drain)) => {}
+            }
+        }
+
+        // A demoted worker is better than none.
+        if workers.is_empty() {
+            workers = demoted;
         }
 
         // Workers often die together. The shards of one would wait for the session of the next, and be blamed for
@@ -96,6 +104,33 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(placed.iter().map(|owner| NewPartition::shard(owner.first().copied())).collect())
     }
 
+    /// The next worker of a shard whose owner leaves: the emptiest one that the rules allow, if the placer accepts it.
+    ///
+    /// In a rolling replacement that is a new worker. Any other would pass the shard on when its own turn comes.
+    pub(super) fn choose_successor(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        candidates: &Candidates,
+        id: PartitionId,
+    ) -> Result<NodeId, String> {
+        proposal.spend_budget(candidates.len() / WORKERS_PER_BUDGET_UNIT);
+
+        let topic = proposal.image().topics().by_id(id.topic).map_or("", |topic| topic.name());
+        let no_configs = BTreeMap::new();
+        let described = TopicToPlace::new(self.controller, proposal.state(), topic, &no_configs);
+        let emptiest = catch_panic(|| {
+            let placer = self.controller.placer();
+            let has_rules = placer.check_rules(&described, &[]).is_some();
+            let violations = |worker| placer.check_rules(&described, &[worker]).map(|it| it.count);
+            let key = |worker| (has_rules.then(|| violations(worker)), fill_level(worker));
+            candidates.0.iter().min_by_key(|worker| key(*worker)).cloned()
+        });
+
+        let offered = Candidates(Vec::from_iter(emptiest.ok().flatten()));
+        self.choose_worker(proposal, &offered, id)
+            .or_else(|_| self.choose_worker(proposal, candidates, id))
+    }
+
     /// The next worker of a shard, or why the placer has found none.
     ///
     /// A placer that chooses at random spreads single shards unevenly. So it is asked twice, and the worker with fewer
@@ -128,6 +163,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             chosen.ok_or_else(|| "the placer has not returned one of the active workers".to_owned())
         };
         let (first, second) = (place()?, place()?);
-        Ok(if second.replica_count < first.replica_count { second.id } else { first.id })
+        Ok(if fill_level(second) < fill_level(first) { second.id } else { first.id })
     }
+}
+
+/// The shards of a worker for its weight.
+fn fill_level(worker: &UsableBroker) -> u64 {
+    (worker.replica_count as u64 * 1_000_000) / u64::from(worker.weight.max(1))
 }

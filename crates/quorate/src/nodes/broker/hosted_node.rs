@@ -10,6 +10,7 @@ use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::broker::routing::TopicCreation;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
+use quorate_metadata::PartitionId;
 use quorate_node::connection_pool::OutboundError;
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
@@ -29,6 +30,7 @@ type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
 pub(super) enum BrokerMessage {
     JobDone(StorageJobResult),
     CallDone(ShardCallResult),
+    LoadsMeasured(BTreeMap<PartitionId, u64>),
     SendToController(Box<Request>, ResponseSender),
     CreateTopics(TopicCreation),
     /// Nobody waits for the shutdown any more, so the node ends at once.
@@ -214,6 +216,7 @@ impl MessageHandler for HostedNode {
     fn handle_message(&mut self, now: Now, message: BrokerMessage) {
         match message {
             BrokerMessage::JobDone(result) => self.node.on_storage_job_done(now, result),
+            BrokerMessage::LoadsMeasured(loads) => self.node.on_shard_loads(loads),
             BrokerMessage::CallDone(result) => self.node.on_shard_call_done(result),
             BrokerMessage::SendToController(request, caller) => {
                 self.last_request_id += 1;

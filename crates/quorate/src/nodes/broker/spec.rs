@@ -12,6 +12,7 @@ use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
+use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, check_config, format_labels};
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::ApiKey;
@@ -85,6 +86,10 @@ pub struct BrokerSpec {
     pub listeners: Vec<BrokerListener>,
     /// `broker.rack`
     pub rack: Option<String>,
+    /// The [labels](Self::with_label) for placers.
+    pub labels: BTreeMap<String, String>,
+    /// The [weight](Self::with_weight) for placers.
+    pub weight: Option<u32>,
     /// The name of the listener to use for connections to controllers.
     pub controller_listener: String,
     /// `controller.quorum.bootstrap.servers`
@@ -166,6 +171,8 @@ impl BrokerSpec {
             metadata_log_dir: directory,
             listeners: Vec::new(),
             rack: None,
+            labels: BTreeMap::new(),
+            weight: None,
             controller_listener: "CONTROLLER".to_owned(),
             bootstrap_servers: bootstrap,
             static_voters: None,
@@ -201,6 +208,37 @@ impl BrokerSpec {
     pub fn with_secure_listener(mut self, spec: ListenerSpec, socket: TcpListener) -> BrokerSpec {
         self.listeners.push(BrokerListener { spec, socket: Some(socket) });
         self
+    }
+
+    /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain `,` or `=`.
+    ///
+    /// Each start replaces the labels that operators have set for this broker. Kafka's own controllers ignore labels.
+    pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> BrokerSpec {
+        self.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to 1,000,000. Each start replaces
+    /// the weight that operators have set.
+    pub fn with_weight(mut self, weight: u32) -> BrokerSpec {
+        self.weight = Some(weight);
+        self
+    }
+
+    /// Checks the labels and the weight, because the controller's refusal would name no reason.
+    pub(super) fn check_labels(&self) -> Result<(), StartError> {
+        if self.labels.iter().any(|(name, value)| name.contains(',') || value.contains(',')) {
+            return Err(StartError::invalid_config("a label of the broker contains a comma"));
+        }
+
+        let weight = self.weight.map(|weight| (WEIGHT_CONFIG, weight.to_string()));
+        for (key, value) in weight.into_iter().chain([(LABELS_CONFIG, format_labels(&self.labels))])
+        {
+            check_config(Some(self.node), key, &value).map_err(|error| {
+                StartError::invalid_config(format!("{key} of the broker: {error}"))
+            })?;
+        }
+        Ok(())
     }
 
     /// Sets the storage. Its methods run on a thread of their own, so they may block. They may also spawn tasks on

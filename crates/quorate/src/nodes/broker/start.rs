@@ -309,6 +309,7 @@ impl BrokerSpec {
     /// Completes the listeners, and checks the directories.
     fn check_and_complete(&mut self) -> Result<CheckedDirectories, StartError> {
         self.complete_listeners()?;
+        self.check_labels()?;
 
         if self.bootstrap_servers.is_empty()
             && self.static_voters.is_none()
@@ -420,6 +421,8 @@ impl BrokerSpec {
         lifecycle.listeners = listeners.collect();
         lifecycle.features = supported_features();
         lifecycle.rack = self.rack.clone();
+        lifecycle.labels = self.labels.clone();
+        lifecycle.weight = self.weight;
         lifecycle.previous_broker_epoch = previous_broker_epoch;
         lifecycle.heartbeat_interval = self.heartbeat_interval;
         lifecycle.directory_failure_timeout = self.directory_failure_timeout;

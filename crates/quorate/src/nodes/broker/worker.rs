@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_broker::shards::{
@@ -12,7 +12,9 @@ use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
 use quorate_protocol::codec::Message;
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
-use quorate_runtime::{ClientSecurity, NodeError, StartError, message_channel, os_seeded_rng};
+use quorate_runtime::{
+    ClientSecurity, MessageSender, NodeError, StartError, message_channel, os_seeded_rng,
+};
 use quorate_types::{ErrorCode, MonoTime, NodeId};
 use tokio::runtime::Handle;
 
@@ -28,6 +30,9 @@ const FIRST_DRAWN_ID: i32 = 1 << 30;
 
 /// How long a worker that leaves waits for controllers that do not respond.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the loads of the shards are measured.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The configuration of a worker. Create it, chain its `with_` methods, and [`start`](Self::start) it. The
 /// [module](crate::shards) has an example.
@@ -61,10 +66,16 @@ impl WorkerSpec {
         self
     }
 
-    /// Adds a label, which a manager reads with [`MetadataImage::worker`](quorate_metadata::MetadataImage::worker). The
+    /// Adds a label, which placers see, and a manager in [`MetadataImage::worker`](quorate_metadata::MetadataImage::worker). The
     /// address and the labels have at most 8 KiB together.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
         self.config.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000.
+    pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
+        self.broker = self.broker.with_weight(weight);
         self
     }
 
@@ -164,7 +175,7 @@ impl WorkerSpec {
                 "the address and the labels of the worker exceed {bytes_max} bytes"
             )));
         }
-        Ok(())
+        self.broker.check_labels()
     }
 
     fn start_threads<O: ShardOwner>(
@@ -185,6 +196,8 @@ impl WorkerSpec {
                 .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
 
         let (messages, receiver) = message_channel();
+        tokio.spawn(report_loads(Arc::downgrade(&runner), messages.clone()));
+
         let results = messages.clone();
         let user_code = UserCode::Owner(Box::new(move |call| {
             let (call, results) = (runner.clone().run(call), results.clone());
@@ -202,6 +215,20 @@ impl WorkerSpec {
             controller: None,
         };
         spec.start_event_loop(parts)
+    }
+}
+
+/// Measures the loads on the user's runtime, so that a slow owner delays no heartbeat. It ends with the worker.
+async fn report_loads<O: ShardOwner>(
+    runner: Weak<ShardRunner<O>>,
+    node: MessageSender<BrokerMessage>,
+) {
+    loop {
+        tokio::time::sleep(LOAD_INTERVAL).await;
+        let Some(runner) = runner.upgrade() else {
+            return;
+        };
+        node.send(BrokerMessage::LoadsMeasured(runner.measure_loads()));
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
+use quorate_kafka::balancer::BalancerEvent;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
@@ -16,7 +17,7 @@ use quorate_types::NodeId;
 use tracing::{Level, debug, enabled, error, error_span, info, warn};
 
 use super::audit_log::AuditLog;
-use crate::loggers::{BROKERS, CONNECTIONS, EVENTS, METADATA, QUORUM, TOPICS};
+use crate::loggers::{AUDIT, BROKERS, CONNECTIONS, EVENTS, METADATA, QUORUM, TOPICS};
 use crate::nodes::running_node::OnEvent;
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
@@ -224,6 +225,14 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::LeadersChanged { partitions } => {
             info!(target: EVENTS, event = "leaders_changed", partitions = partitions, "{event}");
         }
+
+        KafkaEvent::Balancer(BalancerEvent::MovesStarted { count, .. }) => {
+            info!(target: AUDIT, event = "balancer_moves", moves = count, "{event}");
+        }
+        KafkaEvent::Balancer(BalancerEvent::PlanFailed { .. }) => {
+            warn!(target: EVENTS, event = "balancer_failed", "{event}");
+        }
+        KafkaEvent::Balancer(_) => info!(target: EVENTS, event = "balancer_blocked", "{event}"),
 
         KafkaEvent::LoginFailed { listener, from, .. } => info!(
             target: CONNECTIONS, event = "login_failed",

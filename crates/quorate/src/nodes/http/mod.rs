@@ -184,6 +184,7 @@ impl NodeReport for ControllerReport {
             certificates: self.certificates.status(),
             partitions: &page.partitions.get(&image, overdue.unwrap_or_default()),
             image: &image,
+            balancer: self.metrics.controller.as_ref().and_then(|it| it.balancer.as_ref()),
             changes,
         };
         Some(status.to_json().to_string())

@@ -1,10 +1,11 @@
 //! The data of the status page, as JSON. Its size does not depend on the number of partitions, and is limited for any
 //! number of brokers.
 
+use quorate_kafka::balancer::BalancerStatus;
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
-    ProblemKind, UNAUTHORIZED_HINT, broker_problems, certificate_problems, quorum_problems,
-    storage_problems,
+    ProblemKind, UNAUTHORIZED_HINT, balancer_notes, balancer_problem, broker_problems,
+    certificate_problems, quorum_problems, storage_problems,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
@@ -19,7 +20,7 @@ use super::leader_view::LeaderView;
 /// The number of brokers that are listed. Those that are not active come first.
 const BROKERS_MAX: usize = 1_000;
 
-/// The number of labels of a worker that are listed.
+/// The number of labels of a broker that are listed.
 const LABELS_MAX: usize = 16;
 
 /// The length of a name in characters. Names of topics fit, but a rack can have 32 KB.
@@ -40,6 +41,8 @@ pub(super) struct Status<'a> {
     pub(super) certificates: CertificateStatus,
     pub(super) image: &'a MetadataImage,
     pub(super) partitions: &'a PartitionHealth,
+    /// `None` on a standby.
+    pub(super) balancer: Option<&'a BalancerStatus>,
     pub(super) changes: Vec<LoggedChange>,
 }
 
@@ -66,6 +69,7 @@ impl Status<'_> {
                 "underReplicated": self.partitions_json(&self.partitions.under_replicated),
             },
             "shards": self.shards_json(),
+            "balancer": Value::from_iter(balancer_notes(self.image, self.balancer, self.shows_names)),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
     }
@@ -99,6 +103,8 @@ impl Status<'_> {
 
         problems.extend(broker_problems(self.image));
         problems.extend(self.partitions.problems());
+        problems
+            .extend(self.balancer.and_then(|status| balancer_problem(status, self.shows_names)));
 
         let period = CERTIFICATE_WARNING_PERIOD;
         problems.extend(certificate_problems(self.node, &self.certificates, self.now, period));
@@ -168,8 +174,9 @@ impl Status<'_> {
         let address = worker.map(|it| it.address.clone()).filter(|address| !address.is_empty());
         let address = address.or(listener.map(|it| it.to_string()));
 
-        let labels = worker.filter(|it| !it.labels.is_empty()).map(|worker| {
-            let labels = worker.labels.iter().take(LABELS_MAX);
+        let labels = self.image.broker_settings(broker.id).labels;
+        let labels = (!labels.is_empty()).then(|| {
+            let labels = labels.iter().take(LABELS_MAX);
             Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(" ")
         });
         let counts = self.image.topics().broker_counts(broker.id);

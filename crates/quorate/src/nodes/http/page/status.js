@@ -139,7 +139,7 @@ function shareCell(kind, value, { total, max }) {
 // A long name does not push the other brokers off the screen. Its tooltip has all of it.
 const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.clipped.${kind}`, name), { title: name ?? "" });
 
-function showBrokers({ brokers, hasNames, quorum }) {
+function showBrokers({ balancer, brokers, hasNames, quorum }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
   const hasLabels = brokers.listed.some((broker) => broker.labels !== null);
@@ -165,7 +165,8 @@ function showBrokers({ brokers, hasNames, quorum }) {
     title(hasOnlyWorkers ? "Workers" : "Brokers", `${number(brokers.activeCount)} of ${number(brokers.count)} active`),
     rows.length > 0 ? element("table", head, rows.map(row)) : element("p.quiet", noBrokers),
     button,
-    unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`));
+    unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`),
+    ...balancer.map((note) => element("p.note", note)));
 }
 
 function partitionRow({ kind, topic, index, leader, replicas, isr, minIsr }) {

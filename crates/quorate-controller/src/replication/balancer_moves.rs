@@ -1,0 +1,63 @@
+//! Starts the moves that a balancer has planned on an earlier state.
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::{LeaderRecovery, Partition, PartitionId};
+use quorate_placement::balancer::Move;
+use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::{NodeId, catch_panic};
+
+use super::ReplicationControlManager;
+use super::active_brokers::ActiveBrokers;
+use super::change_builder::unchanged_record;
+use super::leader_and_isr::push_partition_change;
+use super::shards::is_single_owner;
+use crate::context::{ControllerContext, ManagerProposal};
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether it did.
+    ///
+    /// The move is dropped unless its source still has the open shard or leads, and its target is active and has no
+    /// mark. A shard must not violate more rules of the placer afterwards, and a leader must be in the ISR.
+    pub fn start_move(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        planned: &Move,
+    ) -> Result<bool, EarlyReturn> {
+        let id = PartitionId::new(planned.topic, planned.partition);
+        let partition = proposal.image().topics().partition(id);
+        let Some(partition) = partition.filter(|it| it.leader == Some(planned.from)) else {
+            return Ok(false);
+        };
+
+        // Somebody else may have begun a move meanwhile, and a leader that recovers must finish that.
+        if partition.is_reassigning()
+            || partition.leader_recovery != LeaderRecovery::Recovered
+            || planned.to == planned.from
+        {
+            return Ok(false);
+        }
+
+        let record = if is_single_owner(proposal.image(), id.topic) {
+            let (phase, target) = (ShardPhase::of(&partition), [planned.to.0]);
+            let checked =
+                catch_panic(|| self.shard_move_record(proposal, id, phase, Some(&target)));
+            checked.ok().and_then(Result::ok).flatten()
+        } else {
+            election_record(ActiveBrokers::from_proposal(proposal), id, &partition, planned.to)
+        };
+        push_partition_change(proposal, record)
+    }
+}
+
+fn election_record(
+    active: ActiveBrokers<'_>,
+    id: PartitionId,
+    partition: &Partition,
+    leader: NodeId,
+) -> Option<PartitionChangeRecord> {
+    // Only a member of the ISR has all committed records.
+    let is_valid = partition.is_in_isr(leader) && active.can_lead(partition, leader);
+    (is_valid && !active.is_marked(leader))
+        .then(|| PartitionChangeRecord { leader: leader.0, ..unchanged_record(id) })
+}

@@ -1,0 +1,119 @@
+//! Brokers as a placer sees them, and the placer's rules in requests that name replicas.
+//!
+//! A new partition must obey all rules. A move must not violate more than the partition does already, so that it can be
+//! repaired one replica at a time. A cancellation is never checked: it only restores what was there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_engine::Proposal;
+use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_placement::{ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker};
+use quorate_types::{ErrorCode, NodeId};
+
+use super::ReplicationControlManager;
+use super::change_builder::node_ids_from_wire;
+use super::replica_assignment::TopicToPlace;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::ApiError;
+use crate::records::NewPartition;
+
+/// A broker or worker as a placer sees it, and its mark. One that is not registered is fenced.
+#[doc(hidden)]
+pub fn describe_broker(image: &MetadataImage, id: NodeId) -> (UsableBroker, Option<BrokerMark>) {
+    let (registered, settings) = (image.broker(id), image.broker_settings(id));
+    let counts = image.topics().broker_counts(id);
+
+    let broker = UsableBroker {
+        id,
+        rack: registered.and_then(|broker| broker.rack.clone()),
+        fenced: registered.is_none_or(|broker| broker.fenced),
+        directories: registered.iter().flat_map(|it| it.uncordoned_directories()).collect(),
+        replica_count: counts.replicas,
+        leader_count: counts.leaders,
+        labels: Arc::new(settings.labels),
+        weight: settings.weight,
+    };
+    (broker, settings.mark)
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Checks the replicas that a request lists for the new partitions from `start` on.
+    pub(super) fn check_rules_of_new_partitions(
+        &self,
+        proposal: &Proposal<'_, C>,
+        placer: &dyn ReplicaPlacer,
+        (topic, new_configs): (&str, &BTreeMap<String, String>),
+        start: i32,
+        partitions: &[NewPartition],
+    ) -> Result<(), ApiError> {
+        let described = TopicToPlace::new(self.controller, proposal.state(), topic, new_configs);
+        let Some(mut rules) = Rules::new(proposal.image(), placer, &described) else {
+            return Ok(());
+        };
+
+        for (index, partition) in (start..).zip(partitions) {
+            let violations = rules.check(&node_ids_from_wire(&partition.replicas));
+            if violations.count > 0 {
+                let message = format!(
+                    "The manual partition assignment for partition {index} violates a placement rule: {}",
+                    violations.reason
+                );
+                return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a move of a partition or a shard from `current` to `target`.
+    pub(super) fn check_rules_of_move(
+        &self,
+        proposal: &Proposal<'_, C>,
+        id: PartitionId,
+        current: &[NodeId],
+        target: &[NodeId],
+    ) -> Result<(), ApiError> {
+        let (image, no_configs) = (proposal.image(), BTreeMap::new());
+        let topic = image.topics().by_id(id.topic).map_or("", |topic| topic.name());
+        let described = TopicToPlace::new(self.controller, proposal.state(), topic, &no_configs);
+        let Some(mut rules) = Rules::new(image, self.controller.placer(), &described) else {
+            return Ok(());
+        };
+
+        let after = rules.check(target);
+        if after.count > 0 && after.count > rules.check(current).count {
+            let message = format!("The move violates a placement rule: {}", after.reason);
+            return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+        }
+        Ok(())
+    }
+}
+
+/// The rules of a placer for one topic. Each broker is looked up only once.
+struct Rules<'a> {
+    image: &'a MetadataImage,
+    placer: &'a dyn ReplicaPlacer,
+    topic: &'a dyn TopicDescriber,
+    brokers: BTreeMap<NodeId, UsableBroker>,
+}
+
+impl<'a> Rules<'a> {
+    /// `None` if the placer has no rules for the topic.
+    fn new(
+        image: &'a MetadataImage,
+        placer: &'a dyn ReplicaPlacer,
+        topic: &'a dyn TopicDescriber,
+    ) -> Option<Rules<'a>> {
+        placer.check_rules(topic, &[])?;
+        Some(Rules { image, placer, topic, brokers: BTreeMap::new() })
+    }
+
+    fn check(&mut self, replicas: &[NodeId]) -> RuleViolations {
+        for id in replicas {
+            self.brokers.entry(*id).or_insert_with(|| describe_broker(self.image, *id).0);
+        }
+        let brokers: Vec<_> = replicas.iter().filter_map(|id| self.brokers.get(id)).collect();
+        self.placer.check_rules(self.topic, &brokers).unwrap_or_default()
+    }
+}

@@ -1,0 +1,82 @@
+//! What the balancer does, and why it does not.
+
+use quorate_kafka::balancer::BalancerStatus;
+use quorate_metadata::MetadataImage;
+use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
+use quorate_types::NodeId;
+
+use super::{EXAMPLES_MAX, Problem, ProblemKind, format_count};
+
+/// The problem of a balancer whose last plan has failed. The reason can name topics, so it is there only with
+/// `shows_names`.
+pub fn balancer_problem(status: &BalancerStatus, shows_names: bool) -> Option<Problem> {
+    let reason = status.failure.as_ref()?;
+    let summary = "The last plan of the balancer has failed";
+    Some(Problem {
+        detail: shows_names.then(|| reason.clone()),
+        ..Problem::new(ProblemKind::FailedBalancer, None, summary)
+    })
+}
+
+/// Sentences about the balancer and the marked brokers; none if there is nothing to say. Only the active controller has
+/// a `status`. Without `shows_names` they name no topics.
+pub fn balancer_notes(
+    image: &MetadataImage,
+    status: Option<&BalancerStatus>,
+    shows_names: bool,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if image.balancer_settings().is_paused {
+        notes.push(format!("The balancer is paused by {PAUSED_CONFIG}, so it starts no moves."));
+    }
+
+    let mut marked = Vec::from_iter(image.marked_brokers());
+    marked.sort_unstable();
+    notes.extend(marked.iter().take(EXAMPLES_MAX).map(|(id, mark)| mark_note(image, *id, *mark)));
+    if marked.len() > EXAMPLES_MAX {
+        let others =
+            format_count(marked.len() - EXAMPLES_MAX, "more broker has", "more brokers have");
+        notes.push(format!("{others} a mark."));
+    }
+
+    let Some(status) = status else {
+        return notes;
+    };
+    if status.moves_in_flight > 0 {
+        let shards = format_count(status.moves_in_flight, "shard", "shards");
+        notes.push(format!("The balancer is moving {shards}."));
+    }
+    if shows_names {
+        notes.extend(status.obstacles.iter().map(|obstacle| format!("Balancer: {obstacle}")));
+    } else if !status.obstacles.is_empty() {
+        notes.push(
+            "The balancer leaves something undone; the active controller logs why.".to_owned(),
+        );
+    }
+    notes
+}
+
+fn mark_note(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> String {
+    let counts = image.topics().broker_counts(id);
+    let is_worker = image.worker(id).is_some();
+    let node = if is_worker { "Worker" } else { "Broker" };
+    let shards = format_count(counts.replicas, "shard", "shards");
+
+    match mark {
+        BrokerMark::Drain if counts.replicas == 0 => {
+            format!("{node} {id} is drained, and may stop.")
+        }
+        BrokerMark::Drain if is_worker => {
+            format!("Worker {id} is draining, and has {shards} left.")
+        }
+        BrokerMark::Drain => format!(
+            "Broker {id} is draining, and has {} left; `quorate rebalance` moves replicas.",
+            format_count(counts.replicas, "replica", "replicas")
+        ),
+        BrokerMark::Demote if is_worker => format!("Worker {id} is demoted, and has {shards}."),
+        BrokerMark::Demote => format!(
+            "Broker {id} is demoted, and leads {}.",
+            format_count(counts.leaders, "partition", "partitions")
+        ),
+    }
+}
