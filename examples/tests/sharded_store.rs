@@ -176,7 +176,7 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     send(&mut writer, "PUT users 0 k old");
     assert_eq!(receive(&writer), "OK");
     second.signal("STOP");
-    let _third = site.start(&["worker", &c, "shared"]);
+    let third = site.start(&["worker", &c, "shared"]);
     site.wait_until_all_are_on(&c);
 
     let mut owner = TcpStream::connect(&c).unwrap();
@@ -187,14 +187,20 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     second.signal("CONT");
     assert_eq!([receive(&reader), receive(&writer)], ["NOT_OWNER"; 2]);
 
-    // It can get shards again, and a deletion removes the files.
-    wait_until("it is active again", || {
+    // It gets shards again.
+    let count_on_b = || site.run(&["routes"]).lines().filter(|line| line.ends_with(&b)).count();
+    wait_until("the balancer has filled it", || count_on_b() == SHARDS / 2);
+
+    // The balancer would undo a move that leaves the workers uneven, unless the other one leaves.
+    wait_until("the move is accepted", || {
         site.command(&["move", "users", "0", &b]).output().unwrap().status.success()
     });
-    wait_until("the shard has moved", || site.run(&["routes"]).contains(&format!("users 0 {b}")));
+    third.signal("TERM");
+    site.wait_until_all_are_on(&b);
     send(&mut reader, "GET users 0 k");
     assert_eq!(receive(&reader), "VALUE new");
 
+    // A deletion removes the files.
     site.run(&["delete", "users"]);
     let shared = site.directory.path().join("shared");
     wait_until("the files are gone", || fs::read_dir(&shared).unwrap().next().is_none());

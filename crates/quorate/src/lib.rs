@@ -169,6 +169,8 @@ pub mod kafka {
     #[doc(no_inline)]
     pub use crate::metadata::authorizer;
     #[doc(inline)]
+    pub use quorate_kafka::balancer::{BalancerEvent, BalancerStatus};
+    #[doc(inline)]
     pub use quorate_kafka::{
         AlterConfigPolicy, ApiError, AuthorizerConfig, ControllerConfig, CreateTopicPolicy,
         DelegationTokenConfig, NewTopic, NewTopicReplicas, Plugins, Principal, ProtectedTopics,

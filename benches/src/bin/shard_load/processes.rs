@@ -12,6 +12,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use quorate::client::Client;
 use quorate::manager::ManagerClient;
+use quorate::metadata::ConfigKind;
+use quorate::metadata::balancing::PAUSED_CONFIG;
+use quorate::protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate::protocol::messages::{
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
 use quorate::shards::Routes;
 use tempfile::TempDir;
 
@@ -146,6 +154,27 @@ impl Cluster {
             client: Client::connect_lazily(CONTROLLERS, Default::default())?,
             launcher,
         })
+    }
+
+    pub async fn set_balancer_paused(&self, is_paused: bool) -> anyhow::Result<()> {
+        let config = AlterableConfig {
+            name: PAUSED_CONFIG.to_owned(),
+            value: Some(is_paused.to_string()),
+            ..Default::default()
+        };
+        let resource = AlterConfigsResource {
+            resource_type: ConfigKind::BROKER.0,
+            configs: vec![config],
+            ..Default::default()
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        let is_refused = |response: &IncrementalAlterConfigsResponse| {
+            response.responses.iter().any(|it| !it.error_code.is_none())
+        };
+        let response = self.client.send_with_retries(&request, is_refused).await?;
+        anyhow::ensure!(!is_refused(&response), "the setting is refused: {response:?}");
+        Ok(())
     }
 
     /// A directory on the disk of the controllers.

@@ -66,6 +66,7 @@ pub async fn run(filter: &str, is_isolated: bool) -> anyhow::Result<bool> {
         };
 
     check("rolling replacements", Box::pin(replace_all_workers(usual))).await?;
+    check("a fifth worker joins", Box::pin(join_worker(usual))).await?;
     check("pause of a move", Box::pin(measure_pause(in_memory))).await?;
     check("worker frozen", Box::pin(isolate_worker(usual, Fault::Signal))).await?;
     check("worker cut off", Box::pin(isolate_worker(usual, Fault::Partition))).await?;
@@ -111,10 +112,11 @@ fn is_correct(counts: &Counts) -> bool {
     counts.stale_reads.load(SeqCst) == 0 && counts.failed_requests.load(SeqCst) == 0
 }
 
-/// Goal: nothing is lost, no read is stale, and no request fails.
+/// Goal: nothing is lost, no read is stale, and no request fails. A replacement of all workers moves each shard at most
+/// 1.5 times.
 async fn replace_all_workers(setup: Setup) -> Outcome {
     let (mut cluster, load) = start_under_load(setup).await?;
-    let mut times = Vec::new();
+    let (mut times, grants_before) = (Vec::new(), grant_count(&cluster));
     for _ in 0..3 * WORKERS {
         cluster.add_workers(1).await?;
         let start = Instant::now();
@@ -123,13 +125,49 @@ async fn replace_all_workers(setup: Setup) -> Outcome {
     }
 
     let (counts, median) = (load.finish().await, Millis(DurationStats::of(times).median()));
-    Ok((is_correct(&counts), format!("{counts}; a worker leaves in {median}")))
+    let moves = (grant_count(&cluster) - grants_before) as f64 / f64::from(3 * SHARDS);
+    Ok((
+        is_correct(&counts) && moves <= 1.5,
+        format!("{counts}; a worker leaves in {median}; {moves:.2} moves for each shard"),
+    ))
+}
+
+/// The sum of the shards' epochs. Each move raises it by one.
+fn grant_count(cluster: &Cluster) -> i64 {
+    let image = cluster.routes.image();
+    let shards = image.topics().iter().flat_map(|topic| topic.partitions());
+    shards.map(|(_, shard)| i64::from(shard.leader_epoch.0)).sum()
+}
+
+/// Goal: every worker is within 10 % of the mean after 10 s, with at most 1.2 times the fewest moves.
+async fn join_worker(setup: Setup) -> Outcome {
+    let mut cluster = Cluster::start(setup).await?;
+    cluster.add_workers(WORKERS - 1).await?;
+    cluster.create_store(STORE, SHARDS).await?;
+    let load = Load::start(&cluster.routes);
+
+    let (start, grants_before, share) =
+        (Instant::now(), grant_count(&cluster), SHARDS as usize / WORKERS);
+    cluster.add_workers(1).await?;
+    wait_until("the workers are even", || {
+        let routes = cluster.routes.all();
+        let count = |address: &str| routes.iter().filter(|route| route.address == address).count();
+        cluster.workers.iter().all(|worker| count(&worker.address).abs_diff(share) <= share / 10)
+    })
+    .await?;
+    let time = start.elapsed();
+
+    sleep(3 * SECOND).await;
+    let (counts, moves) = (load.finish().await, grant_count(&cluster) - grants_before);
+    let is_met = is_correct(&counts) && time <= 10 * SECOND && moves as usize <= share * 12 / 10;
+    Ok((is_met, format!("{counts}; even after {:.1} s; {moves} moves", time.as_secs_f64())))
 }
 
 /// Goal: a median of at most 10 ms or 15 syncs. The pause is the longest time between two responses to a client that reads
 /// without a break.
 async fn measure_pause(setup: Setup) -> Outcome {
     let (cluster, _load) = start_under_load(setup).await?;
+    cluster.set_balancer_paused(true).await?;
     let mut router = Router::new(&cluster.routes);
 
     let mut pauses = Vec::new();
@@ -174,6 +212,7 @@ fn measure_sync(cluster: &Cluster) -> anyhow::Result<Duration> {
 /// Goal: no stale read with a lease. Without one there must be some, or the check proves nothing.
 async fn isolate_worker(setup: Setup, fault: Fault) -> Outcome {
     let (cluster, mut load) = start_under_load(setup).await?;
+    cluster.set_balancer_paused(true).await?;
     let worker = &cluster.workers[0];
 
     let partition = match fault {
@@ -194,6 +233,7 @@ async fn isolate_worker(setup: Setup, fault: Fault) -> Outcome {
 /// Goal: all shards are open within the session and half a second.
 async fn kill_workers(setup: Setup) -> Outcome {
     let (mut cluster, load) = start_under_load(setup).await?;
+    cluster.set_balancer_paused(true).await?;
     let mut times = Vec::new();
     for round in 0..4 {
         // The kills fall on different moments between two heartbeats.
@@ -253,6 +293,7 @@ async fn lose_controller(setup: Setup, fault: Fault) -> Outcome {
 /// Goal: at most 10 s, and no other worker's heartbeat takes over 25 ms.
 async fn drain_large_worker(setup: Setup) -> Outcome {
     let mut cluster = Cluster::start(setup).await?;
+    cluster.set_balancer_paused(true).await?;
     cluster.add_workers(1).await?;
     for store in 0..10 {
         cluster.create_store(&format!("store-{store}"), 5000).await?;

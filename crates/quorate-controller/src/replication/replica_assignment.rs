@@ -120,7 +120,13 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // Otherwise a cluster of three brokers could not create topics while one is demoted.
         if placed.is_err() && !demoted.is_empty() {
-            brokers.extend(demoted);
+            // As fenced brokers they do not lead, unless no other can.
+            let has_leader = brokers.iter().any(|broker| !broker.fenced);
+            brokers.extend(
+                demoted
+                    .into_iter()
+                    .map(|it| UsableBroker { fenced: it.fenced || has_leader, ..it }),
+            );
             placed = placer.place(rng, &described, spec, &brokers);
         }
 
@@ -160,7 +166,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 #[derive(Default)]
 struct OfferedBrokers {
     brokers: Vec<UsableBroker>,
-    /// The last resort. They are offered as fenced, so that they do not lead.
+    /// The last resort.
     demoted: Vec<UsableBroker>,
     cordoned: usize,
     draining: usize,
@@ -180,7 +186,7 @@ impl OfferedBrokers {
             }
 
             let (mut usable, mark) = describe_broker(active.image, broker.id);
-            usable.fenced |= mark.is_some() || active.isr_removals.is_leaving_isrs(broker.id);
+            usable.fenced |= active.isr_removals.is_leaving_isrs(broker.id);
             match mark {
                 None => offered.brokers.push(usable),
                 Some(BrokerMark::Demote) => offered.demoted.push(usable),

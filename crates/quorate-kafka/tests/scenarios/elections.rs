@@ -88,6 +88,43 @@ fn the_last_known_leader_is_elected_if_isr_and_elr_are_empty() {
 }
 
 #[test]
+fn a_broker_that_returns_with_a_new_directory_is_elected_when_it_reports_the_replica() {
+    for (is_unclean, expected) in [("true", "2! [2]"), ("false", "- [] elr [1] last [1]")] {
+        let mut cluster = Cluster::with_brokers(2);
+        let configs = [("unclean.leader.election.enable", is_unclean)];
+        let topic = cluster.create_topic_with_configs("t", &[&[1, 2]], &configs);
+        fence_brokers_in_turn(&mut cluster, &[2, 1]);
+        cluster.advance_time(9100);
+
+        let (mut registration, directory) =
+            (cluster.registration_request(2), crate::cluster::fixed_uuid(0x77, 2));
+        registration.log_dirs = vec![directory];
+        cluster.send_registration(&registration);
+        cluster.unfence_broker(2);
+        assert_eq!(cluster.partition("t", 0).leader, None);
+
+        crate::alter_partition::assign_directory(&mut cluster, 2, directory, topic, 0);
+        assert_eq!(cluster.partition_state("t"), expected);
+    }
+}
+
+#[test]
+fn a_partition_without_a_leader_gets_its_election_with_its_reassignment() {
+    for (is_unclean, expected) in [("true", Some(2)), ("false", None)] {
+        let mut cluster = Cluster::with_brokers(2);
+        cluster.create_topic_with_configs(
+            "t",
+            &[&[1]],
+            &[("unclean.leader.election.enable", is_unclean)],
+        );
+        cluster.fence_broker(1);
+
+        crate::reassignment::reassign_partition(&mut cluster, "t", Some(&[2]));
+        assert_eq!(cluster.partition("t", 0).leader.map(|leader| leader.0), expected);
+    }
+}
+
+#[test]
 fn a_clean_shutdown_keeps_a_broker_eligible() {
     let mut cluster = Cluster::with_brokers(2);
     cluster.create_topic_with_configs("t", &[&[1, 2]], &[("min.insync.replicas", "2")]);

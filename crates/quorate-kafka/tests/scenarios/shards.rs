@@ -458,3 +458,68 @@ fn the_placer_chooses_each_next_owner_and_its_panic_costs_one_shard() {
     assert!(cluster.failure(0).unwrap().reason.contains("the placer panicked"));
     assert!(cluster.0.node.errors().is_empty());
 }
+
+#[test]
+fn the_balancer_tries_a_worker_that_cannot_prepare_or_open_ever_more_rarely() {
+    for fails_to_prepare in [true, false] {
+        let mut cluster = Shards::new(8, 2);
+        let mut attempts_by_minute = [0; 3];
+        for attempts in &mut attempts_by_minute {
+            for _ in 0..600 {
+                cluster.run(STEP, &[1, 2]);
+                if let Some(job) = cluster.0.node.soft_state().balancer.take_job() {
+                    job.run();
+                }
+
+                for index in cluster.indexes() {
+                    let phase = cluster.phase(index);
+                    *attempts += usize::from(matches!(phase, ShardPhase::Preparing { .. }));
+                    let (worker, kind) = match phase {
+                        ShardPhase::Preparing { .. } if fails_to_prepare => {
+                            (2, ShardReport::PREPARE_FAILED)
+                        }
+                        ShardPhase::Preparing { .. } => (2, ShardReport::PREPARED),
+                        ShardPhase::Closing { .. } => (1, ShardReport::CLOSED),
+                        _ if phase == opening(1) => (1, ShardReport::OPENED),
+                        _ if phase == opening(2) => (2, ShardReport::FAILED),
+                        _ => continue,
+                    };
+                    cluster.report(worker, index, kind);
+                }
+            }
+        }
+
+        // In the end it is one plan a minute, for half of the shards.
+        let [first, _, last] = attempts_by_minute;
+        assert!((1..=32).contains(&first) && last <= 4, "{attempts_by_minute:?}");
+    }
+}
+
+#[test]
+fn plans_that_hang_are_given_up_and_their_number_is_limited() {
+    let (mut cluster, mut hanging) = (Shards::new(8, 2), Vec::new());
+    for _ in 0..200 {
+        cluster.run(Duration::from_secs(1), &[1, 2]);
+        hanging.extend(cluster.0.node.soft_state().balancer.take_job());
+    }
+    assert_eq!(hanging.len(), 4);
+    assert!(cluster.0.node.soft_state().balancer.status().failure.is_some());
+
+    // Their results come too late.
+    let end = cluster.0.node.state().topics().broker_counts(NodeId(2));
+    hanging.into_iter().for_each(|job| job.run());
+    cluster.run(Duration::from_secs(2), &[1, 2]);
+    assert_eq!(cluster.0.node.state().topics().broker_counts(NodeId(2)), end);
+    assert!(cluster.0.node.soft_state().balancer.take_job().is_some());
+}
+
+#[test]
+fn the_shards_of_a_worker_that_leaves_go_to_the_new_one() {
+    let mut cluster = Shards::new(8, 1);
+    cluster.add_worker(2);
+    assert_eq!(cluster.create("u", 20, 1), ErrorCode::None);
+    cluster.add_worker(3);
+
+    cluster.heartbeat(1, Vec::new(), |request| request.want_shut_down = true);
+    assert!(cluster.indexes().all(|index| cluster.phase(index).target() == Some(NodeId(3))));
+}

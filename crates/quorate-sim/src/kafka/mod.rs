@@ -11,6 +11,7 @@ pub mod data;
 mod faults;
 mod forged_requests;
 mod invariants;
+mod marks;
 mod node_configs;
 mod operator_errors;
 mod process;

@@ -100,8 +100,9 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
     simulation.interruption = options.interruption;
 
     let mut recovered_after = None;
-    let result =
-        catch_panic(|| inject_faults_and_recover(&mut simulation, options, &mut recovered_after));
+    let result = catch_panic(|| {
+        inject_faults_and_recover(&mut simulation, seed, options, &mut recovered_after)
+    });
     let violation = match result {
         Ok(verdict) => verdict.err(),
         Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
@@ -127,6 +128,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
 /// Starts the cluster, injects the faults, and then waits for the recovery.
 fn inject_faults_and_recover(
     simulation: &mut Simulation<KafkaCluster>,
+    seed: u64,
     options: RunOptions,
     recovered_after: &mut Option<Duration>,
 ) -> CheckResult {
@@ -139,6 +141,9 @@ fn inject_faults_and_recover(
     simulation.cluster.operator_errors.can_exceed_raft =
         options.has_operator_errors && simulation.rng.one_in(2);
     for _ in 0..options.steps {
+        if super::marks::has_marks(seed) {
+            simulation.change_random_mark()?;
+        }
         inject_fault_or_operator_error(simulation)?;
         let pause = fault_interval(&mut simulation.rng);
         simulation.run_with_forged_requests(pause)?;

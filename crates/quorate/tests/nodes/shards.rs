@@ -6,8 +6,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate::client::Client;
+use quorate::metadata::ConfigKind;
+use quorate::metadata::balancing::PAUSED_CONFIG;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
-use quorate::protocol::messages::{DeleteTopicsRequest, UnregisterBrokerRequest};
+use quorate::protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate::protocol::messages::{
+    DeleteTopicsRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    UnregisterBrokerRequest,
+};
 use quorate::shards::{
     CloseReason, Grant, NotOwner, RouteError, Routes, ShardError, ShardInfo, ShardOwner, Worker,
     WorkerSpec, create_topic,
@@ -47,6 +55,11 @@ impl Recorder {
 impl ShardOwner for Recorder {
     type Shard = i32;
 
+    /// The first shard has as much as nine others.
+    fn load(&self, index: &i32) -> Option<u64> {
+        Some(if *index == 0 { 900 } else { 100 })
+    }
+
     async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
         sleep(Duration::from_millis(20)).await;
         self.record("prepare", shard.index());
@@ -84,6 +97,7 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// The balancer is paused, so shards stay where they are.
     async fn start() -> Cluster {
         let directory = TempDir::new().unwrap();
         let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
@@ -93,14 +107,35 @@ impl Cluster {
         let address = controller.address().to_string();
         let client = Client::connect_lazily(&address, Default::default()).unwrap();
         let routes = Routes::follow(&address).await.unwrap();
-        Cluster {
+        let cluster = Cluster {
             controller,
             address,
             client,
             routes,
             calls: Calls::default(),
             _directory: directory,
-        }
+        };
+        cluster.set_balancer_paused(true).await;
+        cluster
+    }
+
+    async fn set_balancer_paused(&self, is_paused: bool) {
+        let config = AlterableConfig {
+            name: PAUSED_CONFIG.to_owned(),
+            value: Some(is_paused.to_string()),
+            ..Default::default()
+        };
+        let resource = AlterConfigsResource {
+            resource_type: ConfigKind::BROKER.0,
+            configs: vec![config],
+            ..Default::default()
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        let is_refused = |response: &IncrementalAlterConfigsResponse| {
+            response.responses.iter().any(|it| !it.error_code.is_none())
+        };
+        assert!(!is_refused(&self.client.send_with_retries(&request, is_refused).await.unwrap()));
     }
 
     async fn start_worker(&self, name: &'static str, fault: Fault) -> Worker<Recorder> {
@@ -152,6 +187,30 @@ async fn a_worker_that_leaves_closes_each_shard_between_its_prepare_and_its_open
         let expected = ["a open", "b prepare", "a close Moved", "b open", "b close WorkerStops"];
         assert_eq!(cluster.calls_for(shard), expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_balancer_evens_out_the_loads_that_workers_report() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_worker("a", Fault::None).await;
+    cluster.open_topic(10).await;
+    let b = cluster.start_worker("b", Fault::None).await;
+    cluster.set_balancer_paused(false).await;
+
+    let counts = || BTreeSet::from([a.open_shards().len(), b.open_shards().len()]);
+    wait_until("the first shard is alone", || counts() == BTreeSet::from([1, 9])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_registers_with_its_labels_and_its_weight() {
+    let cluster = Cluster::start().await;
+    let spec = || WorkerSpec::new(&cluster.address).unwrap().with_label("zone", "a");
+    assert!(spec().with_weight(0).start(()).await.is_err());
+
+    let spec = spec().with_weight(300).with_broker(|broker| broker.with_label("disk", "ssd"));
+    let worker = spec.start(()).await.unwrap();
+    let settings = worker.metadata().image.broker_settings(worker.id());
+    assert_eq!((settings.labels.len(), settings.weight), (2, 300));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,7 @@ use super::simulation::{DataEvent, DataSimulation};
 use super::{Disaster, Replication};
 use crate::event_counts::EventCounts;
 use crate::history::RunHistory;
+use crate::kafka::marks::has_marks;
 use crate::kafka::spec::ClusterSpec;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
@@ -105,10 +106,11 @@ fn run_seed<R: Replication>(
     let mut simulation = DataSimulation::<R>::new(nodes);
     simulation.workload = workload;
 
-    let violation = match catch_panic(|| simulation.run_history(options.steps, disaster)) {
-        Ok(result) => result.err(),
-        Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
-    };
+    let violation =
+        match catch_panic(|| simulation.run_history(options.steps, has_marks(seed), disaster)) {
+            Ok(result) => result.err(),
+            Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
+        };
 
     let DataSimulation { nodes, invariants, .. } = simulation;
     DataRunReport {
@@ -160,17 +162,22 @@ pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTop
 }
 
 impl<R: Replication> DataSimulation<R> {
-    fn run_history(&mut self, steps: u32, disaster: Option<Disaster>) -> CheckResult {
+    fn run_history(
+        &mut self,
+        steps: u32,
+        has_marks: bool,
+        disaster: Option<Disaster>,
+    ) -> CheckResult {
         self.nodes.start_cluster()?;
         self.create_topic()?;
         self.start_clients();
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
         self.call_manager()?;
 
-        self.run_faults(steps)?;
+        self.run_faults(steps, has_marks)?;
         if let Some(disaster) = disaster {
             self.run_disaster(disaster)?;
-            self.run_faults(steps)?;
+            self.run_faults(steps, has_marks)?;
         }
 
         self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
@@ -179,7 +186,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     /// Injects faults, ends them, and waits until the producers can write again.
-    fn run_faults(&mut self, steps: u32) -> CheckResult {
+    fn run_faults(&mut self, steps: u32, has_marks: bool) -> CheckResult {
         // Some faults overlap, and others last until sessions have expired. Faults that pile up leave no
         // partition writable, so most runs end them now and then.
         let repair_one_in = [2, 3, 0][self.nodes.rng.index(3)];
@@ -195,6 +202,9 @@ impl<R: Replication> DataSimulation<R> {
                 self.start_all()?;
                 let pause = self.nodes.rng.duration(Duration::from_millis(1), session_timeout);
                 self.run_for(pause)?;
+            }
+            if has_marks {
+                self.nodes.change_random_mark()?;
             }
             self.inject_manager_fault();
             self.inject_random_fault()?;

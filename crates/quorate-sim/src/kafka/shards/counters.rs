@@ -51,6 +51,10 @@ async fn use_storage(mut rng: Rng) -> Result<(), ShardError> {
 impl ShardOwner for CounterOwner {
     type Shard = Counter;
 
+    fn load(&self, counter: &Counter) -> Option<u64> {
+        Some(1 + u64::from(counter.id.index.unsigned_abs() % 3))
+    }
+
     async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
         use_storage(self.context.rng()).await
     }

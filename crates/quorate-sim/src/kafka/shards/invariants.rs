@@ -260,6 +260,10 @@ impl<O: ShardOwner> ShardOwner for CheckedOwner<O> {
         let _close = RunningClose { owner: self, shard };
         self.owner.close(value, reason).await
     }
+
+    fn load(&self, value: &O::Shard) -> Option<u64> {
+        self.owner.load(value)
+    }
 }
 
 /// Records the end of a `close`, also if its future is dropped.

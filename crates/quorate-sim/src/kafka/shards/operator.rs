@@ -2,6 +2,7 @@
 
 use quorate_metadata::MetadataImage;
 use quorate_metadata::PartitionId;
+use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
@@ -14,6 +15,8 @@ use quorate_protocol::messages::{
     ElectLeadersRequest, Request, UnregisterBrokerRequest,
 };
 use quorate_types::{LeaderEpoch, NodeId, Rng};
+
+use crate::kafka::marks;
 
 /// The topic that is never deleted.
 pub(super) const TOPIC: &str = "shards";
@@ -67,7 +70,7 @@ impl Operator {
         let (shard, worker) = (choose(rng, &shards)?, *choose(rng, &workers)?);
         let name = |shard: &Shard<'_>| format!("{}-{}", shard.topic, shard.id.index);
 
-        Some(match rng.below(16) {
+        Some(match rng.below(17) {
             0 => self.create_or_delete_topic(rng, image),
             1 | 2 => {
                 let request = UnregisterBrokerRequest { broker_id: worker.0, ..Default::default() };
@@ -79,6 +82,10 @@ impl Operator {
                 let moving = Vec::from_iter(shards.iter().filter(|it| it.phase.target().is_some()));
                 let shard = choose(rng, &moving)?;
                 (move_request(shard, None), format!("cancels the move of {}", name(shard)))
+            }
+            8 => {
+                let mark = [BrokerMark::Drain, BrokerMark::Demote][rng.index(2)];
+                marks::random_request(rng, worker, mark)
             }
             _ if shard.is_set_aside => return None,
             _ => (move_request(shard, Some(worker)), format!("moves {} to {worker}", name(shard))),

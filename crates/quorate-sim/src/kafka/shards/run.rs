@@ -18,6 +18,7 @@ use super::{ShardWorkload, WorkerProcess};
 use crate::event_counts::EventCounts;
 use crate::history::{RunHistory, hash_bytes};
 use crate::kafka::KafkaCluster;
+use crate::kafka::marks::restore_request;
 use crate::kafka::process::KafkaProcess;
 use crate::kafka::spec::ClusterSpec;
 use crate::machine::{ClockRate, Machine, MachineRole};
@@ -33,6 +34,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A shard that is set aside gets a worker again if its last owner returns. The operator waits for that.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// How long marks stay after the faults while a shard is not open.
+const RESTORE_DELAY: Duration = Duration::from_secs(1);
 
 /// The options of a run with shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -288,6 +292,12 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             if image.topics().by_name(TOPIC).is_none() {
                 let shard_count = 1 + self.nodes.rng.index(8) as i32;
                 self.nodes.send_to_controller(create_request(TOPIC, shard_count))?;
+            }
+            // The operator may have drained all workers.
+            if waited > RESTORE_DELAY {
+                for (worker, _) in image.marked_brokers() {
+                    self.nodes.send_to_controller(restore_request(worker))?;
+                }
             }
             for shard in all_shards(&image) {
                 if shard.is_set_aside && waited > RETRY_DELAY {

@@ -155,6 +155,9 @@ impl WorkerProcess {
             self.node.on_shard_call_done(result);
             self.has_inputs = true;
         }
+        if let Some(loads) = self.context.shared.lock().loads.take() {
+            self.node.on_shard_loads(loads);
+        }
         let requests = std::mem::take(&mut self.context.shared.lock().requests);
         for (request, caller) in requests {
             self.last_request_id += 1;

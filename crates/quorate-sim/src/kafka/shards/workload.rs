@@ -1,5 +1,6 @@
 //! The user's side of a run: the trait, and what its code can reach on a worker.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_broker::shards::{NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRunner};
 use quorate_kafka::manager::{Manager, decode_response, encode_request, is_transient};
 use quorate_kafka::{ApiError, Plugins};
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId, Rng};
 use tokio::sync::oneshot;
@@ -20,6 +21,9 @@ use super::worker::CallSpawner;
 /// How long a call of the manager is retried, as by a real client.
 const MANAGER_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MANAGER_CALL_BACKOFF: Duration = Duration::from_millis(50);
+
+/// How often the loads are measured, as on a real worker.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The requests that a worker handles at a time.
 const CLIENTS_PER_WORKER: usize = 2;
@@ -103,11 +107,18 @@ pub(super) struct ContextState {
     pub(super) image: MetadataImage,
     /// The requests that the node has yet to send to the controller.
     pub(super) requests: Vec<(Request, oneshot::Sender<Response>)>,
+    /// The loads that the node has yet to get.
+    pub(super) loads: Option<BTreeMap<PartitionId, u64>>,
 }
 
 impl WorkerContext {
     pub(super) fn new(id: NodeId, rng: Rng) -> WorkerContext {
-        let state = ContextState { rng, image: MetadataImage::default(), requests: Vec::new() };
+        let state = ContextState {
+            rng,
+            image: MetadataImage::default(),
+            requests: Vec::new(),
+            loads: None,
+        };
         WorkerContext { id, shared: Arc::new(Mutex::new(state)) }
     }
 
@@ -181,6 +192,15 @@ pub(super) fn start_workload<W: ShardWorkload>(
             invariants.lock().fail("requests succeed", format!("on {machine}: {error}"));
         });
     }
+
+    let measured = runner.clone();
+    tokio::spawn(async move {
+        loop {
+            sleep(LOAD_INTERVAL).await;
+            let loads = measured.measure_loads();
+            context.shared.lock().loads = Some(loads);
+        }
+    });
     Box::new(move |call: ShardCall| Box::pin(run_checked(runner.clone(), call)))
 }
 

@@ -1,0 +1,81 @@
+//! The operator marks brokers and changes the balancer's settings, so that leaders and shards move during the faults.
+
+use quorate_metadata::ConfigKind;
+use quorate_metadata::balancing::{BALANCER_CONFIG_PREFIX, BrokerMark, MARK_CONFIG};
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate_protocol::messages::{IncrementalAlterConfigsRequest, Request};
+use quorate_types::{NodeId, Rng};
+
+use super::KafkaCluster;
+use crate::simulation::Simulation;
+use crate::violation::CheckResult;
+
+/// Whether the brokers of a run are demoted and restored. In the other runs the balancer has nothing to do, as in most
+/// clusters of brokers.
+pub(super) fn has_marks(seed: u64) -> bool {
+    seed % 4 == 3
+}
+
+impl Simulation<KafkaCluster> {
+    /// Demotes or restores a random broker. None is drained, because the clients need all of them for new topics.
+    pub(super) fn change_random_mark(&mut self) -> CheckResult {
+        let brokers = &self.cluster.spec.brokers;
+        let Some((broker, _)) = brokers.get(self.rng.index(brokers.len().max(1))) else {
+            return Ok(());
+        };
+
+        let (request, line) = random_request(&mut self.rng, *broker, BrokerMark::Demote);
+        self.note(None, || format!("the operator {line}"));
+        self.send_to_controller(request)
+    }
+}
+
+/// A request that sets or removes a mark, and its line for the trace. It also makes the balancer quick enough for short
+/// faults, and sometimes pauses it.
+pub(super) fn random_request(rng: &mut Rng, broker: NodeId, mark: BrokerMark) -> (Request, String) {
+    let (mark, is_paused) = (rng.one_in(2).then_some(mark.name()), rng.one_in(8));
+    let settings = [
+        ("paused", if is_paused { "true" } else { "false" }),
+        ("interval.ms", "50"),
+        ("fill.delay.ms", "200"),
+        ("leader.return.enable", "true"),
+        ("leader.return.delay.ms", "200"),
+    ];
+    let settings =
+        settings.map(|(name, value)| (format!("{BALANCER_CONFIG_PREFIX}{name}"), Some(value)));
+
+    let resources = vec![resource(String::new(), settings), mark_resource(broker, mark)];
+    let line = format!("marks {broker} with {mark:?}; the balancer is paused: {is_paused}");
+    (IncrementalAlterConfigsRequest { resources, ..Default::default() }.into(), line)
+}
+
+/// The request that removes a mark.
+#[cfg(feature = "shards")]
+pub(super) fn restore_request(broker: NodeId) -> Request {
+    let resources = vec![mark_resource(broker, None)];
+    IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
+}
+
+fn mark_resource(broker: NodeId, mark: Option<&str>) -> AlterConfigsResource {
+    resource(broker.to_string(), [(MARK_CONFIG.to_owned(), mark)])
+}
+
+/// Sets the values. To set none deletes the key.
+fn resource<'a>(
+    resource_name: String,
+    values: impl IntoIterator<Item = (String, Option<&'a str>)>,
+) -> AlterConfigsResource {
+    let configs = values.into_iter().map(|(name, value)| AlterableConfig {
+        name,
+        value: value.map(str::to_owned),
+        ..Default::default()
+    });
+    AlterConfigsResource {
+        resource_type: ConfigKind::BROKER.0,
+        resource_name,
+        configs: configs.collect(),
+        ..Default::default()
+    }
+}
