@@ -80,6 +80,7 @@ mod controller_registration;
 mod fence;
 mod listeners;
 mod worker_heartbeat;
+mod worker_maintenance;
 
 pub(crate) use self::fence::push_unregistration;
 use crate::context::ControllerContext;

@@ -9,7 +9,7 @@ use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::failures::{keeps_failing, record_death};
 use super::placement::Candidates;
-use super::{ShardEvent, next_phase, push_shard_event};
+use super::{ShardEvent, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::replication::ReplicationControlManager;
@@ -54,8 +54,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
             }
         };
-        let version = image.features().metadata_version();
-        Ok(next_phase(phase, event).map(|next| next.to_record(id, version)))
+        Ok(shard_event_record(image, id, phase, event))
     }
 
     /// Gives an unowned shard to a worker now, also if it is set aside or waits after a failure.

@@ -237,7 +237,9 @@ impl Node for WorkerProcess {
 
     fn drive(&mut self, now: Now) {
         self.set_lease_time(now.mono);
-        while let Some((_, input)) = self.delayed_inputs.pop_front_if(|(at, _)| *at <= now.mono) {
+        while self.delayed_inputs.front().is_some_and(|(at, _)| *at <= now.mono)
+            && let Some((_, input)) = self.delayed_inputs.pop_front()
+        {
             self.node.handle(now, input);
             self.has_inputs = true;
         }
