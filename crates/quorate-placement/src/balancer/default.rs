@@ -1,4 +1,4 @@
-//! The default balancer, and its moves of leaders. Its moves of shards are in `shards.rs`.
+//! The default balancer, and its moves of leaders.
 
 use std::collections::BTreeMap;
 

@@ -187,7 +187,7 @@ pub fn rebalance(
         Goal::DrainOnly => {
             let mut replicas = ReplicaBalancer::new(&planner, &partitions);
             replicas.drain_removed_brokers()?;
-            planner.apply(&mut partitions, replicas.into_movable_partitions());
+            planner.apply(&mut partitions, replicas.into_changed_partitions());
         }
     }
     Ok(partitions.into_iter().map(|partition| partition.replicas).collect())
@@ -260,7 +260,7 @@ impl<'a> Planner<'a> {
         replicas.limit_moves(moves_max);
         replicas.repair_and_balance()?;
         let mut moves_left = moves_max.saturating_sub(replicas.moves().len());
-        self.apply(partitions, replicas.into_movable_partitions());
+        self.apply(partitions, replicas.into_changed_partitions());
 
         for step in self.leader_steps(partitions) {
             if moves_left == 0 {
@@ -295,7 +295,7 @@ impl<'a> Planner<'a> {
                     result => result?,
                 }
                 totals = replicas.broker_amounts();
-                self.apply(partitions, in_cluster(replicas.into_movable_partitions(), indices));
+                self.apply(partitions, in_cluster(replicas.into_changed_partitions(), indices));
             }
             if !undrainable.is_empty() {
                 return Err(RebalanceError::Undrainable { partitions: undrainable });
@@ -307,7 +307,7 @@ impl<'a> Planner<'a> {
             if replicas.moves().is_empty() {
                 return Ok(());
             }
-            self.apply(partitions, replicas.into_movable_partitions());
+            self.apply(partitions, replicas.into_changed_partitions());
         }
     }
 

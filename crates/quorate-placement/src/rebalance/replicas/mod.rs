@@ -137,13 +137,16 @@ impl<'a> ReplicaBalancer<'a> {
         let mut total = BrokerTotals::default();
         let mut topic_sizes: BTreeMap<usize, usize> = BTreeMap::new();
         let mut sorted = Vec::new();
+        let mut all_replicas = Vec::new();
         for (index, partition) in partitions.iter().enumerate() {
             let AssignedPartition { topic_number, replica_bytes, .. } = *partition;
-            let mut replicas = Vec::with_capacity(partition.replicas.len());
+            let start = all_replicas.len();
             for id in &partition.replicas {
-                let broker = ids.binary_search(id).ok().filter(|broker| !replicas.contains(broker));
-                replicas.push(broker.unwrap_or(REMOVED_BROKER));
+                let broker =
+                    ids.binary_search(id).ok().filter(|at| !all_replicas[start..].contains(at));
+                all_replicas.push(broker.unwrap_or(REMOVED_BROKER));
             }
+            let replicas = &all_replicas[start..];
 
             let known = replicas.iter().filter(|broker| **broker != REMOVED_BROKER);
             for broker in known.clone() {
@@ -163,15 +166,18 @@ impl<'a> ReplicaBalancer<'a> {
             }
             let in_topic = topic_sizes.entry(topic_number).or_default();
             *in_topic += 1;
-            sorted.push((
-                *in_topic,
-                PlannedPartition { index, topic_number, replicas, replica_bytes },
-            ));
+            sorted.push((replica_bytes, *in_topic, index, start));
         }
 
         // Of partitions with the same size, neighbours are from different topics.
-        sorted.sort_unstable_by_key(|(in_topic, it)| (it.replica_bytes, *in_topic, it.index));
-        self.partitions = sorted.into_iter().map(|(_, planned)| planned).collect();
+        sorted.sort_unstable();
+        // Lists that are allocated in this order are read without cache misses later.
+        let planned = sorted.into_iter().map(|(replica_bytes, _, index, start)| {
+            let AssignedPartition { topic_number, ref replicas, .. } = partitions[index];
+            let replicas = all_replicas[start..start + replicas.len()].to_vec();
+            PlannedPartition { index, topic_number, replicas, replica_bytes }
+        });
+        self.partitions = planned.collect();
         total
     }
 
@@ -509,8 +515,12 @@ impl<'a> ReplicaBalancer<'a> {
         self.partitions.partition_point(|partition| partition.replica_bytes < bytes)
     }
 
-    pub(super) fn into_movable_partitions(self) -> Vec<PlannedPartition> {
-        self.partitions
+    /// The partitions that may have changed: a replica has moved, or a rule may have chosen another leader.
+    pub(super) fn into_changed_partitions(self) -> Vec<PlannedPartition> {
+        let all = self.partitions.into_iter().zip(self.has_moved);
+        let changed = all
+            .filter(|(it, has_moved)| *has_moved || self.planner.rules.has_rules(it.topic_number));
+        changed.map(|(partition, _)| partition).collect()
     }
 }
 
