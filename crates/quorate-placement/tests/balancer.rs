@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_placement::balancer::{
-    Balancer, BalancerPlan, BrokerState, BrokerView, ClusterView, DefaultBalancer, MoveChecker,
-    MoveLimits, PartitionView, ShardView, TopicView,
+    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, DefaultBalancer,
+    MoveChecker, MoveLimits, PartitionView, ShardView, TopicView,
 };
 use quorate_placement::rebalance::{AssignedPartition, RebalanceOptions, rebalance};
 use quorate_placement::{LabelPlacer, TopicDescription, UsableBroker};
@@ -21,7 +21,7 @@ struct Cluster {
 }
 
 fn active(broker: UsableBroker, is_worker: bool) -> BrokerView {
-    BrokerView { broker, is_worker, state: BrokerState::Active, in_sync_for: FILL_DELAY }
+    BrokerView { broker, is_worker, state: BrokerAvailability::Active, in_sync_for: FILL_DELAY }
 }
 
 fn topic_id(number: usize) -> TopicId {
@@ -93,7 +93,7 @@ impl Cluster {
     fn deviation(&self) -> f64 {
         let all = self.loads().into_iter().zip(&self.workers);
         let loads: Vec<f64> = all
-            .filter(|(_, it)| it.state == BrokerState::Active)
+            .filter(|(_, it)| it.state == BrokerAvailability::Active)
             .map(|(load, _)| load as f64)
             .collect();
         let mean = loads.iter().sum::<f64>() / loads.len() as f64;
@@ -164,7 +164,7 @@ fn adding_all_new_workers_and_then_draining_the_old_ones_moves_a_shard_less_than
             moves += cluster.settle();
         }
         for old in 0..workers as usize {
-            cluster.workers[old].state = BrokerState::Draining;
+            cluster.workers[old].state = BrokerAvailability::Draining;
             moves += cluster.settle();
         }
         println!("{workers} workers: {moves} moves");
@@ -179,7 +179,7 @@ fn replacing_one_worker_at_a_time_within_the_fill_delay_moves_a_shard_once() {
     for old in 0..10 {
         cluster.add_worker().in_sync_for = Duration::ZERO;
         moves += cluster.settle();
-        cluster.workers[old].state = BrokerState::Draining;
+        cluster.workers[old].state = BrokerAvailability::Draining;
         moves += cluster.settle();
         cluster.workers[10 + old].in_sync_for = FILL_DELAY;
         moves += cluster.settle();
@@ -202,7 +202,7 @@ fn a_drain_that_the_rules_forbid_is_reported() {
     let mut cluster = Cluster::new(1, vec![None; 3]);
     cluster.topic = cluster.topic.with_config(LabelPlacer::POOL_CONFIG, "disk=ssd");
     cluster.workers[0].broker = UsableBroker::new(0, None).with_label("disk", "ssd");
-    cluster.workers[0].state = BrokerState::Draining;
+    cluster.workers[0].state = BrokerAvailability::Draining;
     cluster.add_worker();
 
     let plan = cluster.plan();
@@ -285,7 +285,7 @@ fn time_of_the_next_moves_for_a_million_partitions() {
             });
             let mut nodes: Vec<_> =
                 brokers.iter().map(|it| active(it.clone(), is_worker)).collect();
-            nodes[..2].iter_mut().for_each(|it| it.state = BrokerState::Demoted);
+            nodes[..2].iter_mut().for_each(|it| it.state = BrokerAvailability::Demoted);
             let view = ClusterView::new(nodes, topics.collect(), &LabelPlacer);
             let limits =
                 MoveLimits { moves_max: 1000, worker_moves_max: 1000, leader_moves_max: 1000 };

@@ -7,7 +7,8 @@ use std::time::Duration;
 use quorate_placement::StripedPlacer;
 use quorate_placement::balancer::conformance::{self, BalancerProperty as Property, BalancerSuite};
 use quorate_placement::balancer::{
-    Balancer, BalancerPlan, BrokerState, ClusterView, DefaultBalancer, Move, MoveLimits, MoveReason,
+    Balancer, BalancerPlan, BrokerAvailability, ClusterView, DefaultBalancer, Move, MoveLimits,
+    MoveReason,
 };
 
 struct Wrong<F>(F);
@@ -40,7 +41,7 @@ fn misreading(
     }
 }
 
-fn replace_state(view: &mut ClusterView<'_>, old: BrokerState, new: BrokerState) {
+fn replace_state(view: &mut ClusterView<'_>, old: BrokerAvailability, new: BrokerAvailability) {
     view.brokers.iter_mut().filter(|it| it.state == old).for_each(|it| it.state = new);
 }
 
@@ -61,7 +62,7 @@ fn moving_for_a_difference_of_one_never_ends() {
     let case = assert_caught(Property::Converges, |view, _| {
         let count = |id: &_| view.shards().filter(|(_, it)| it.owner == *id).count();
         let workers =
-            view.brokers.iter().filter(|it| it.is_worker && it.state == BrokerState::Active);
+            view.brokers.iter().filter(|it| it.is_worker && it.state == BrokerAvailability::Active);
         let Some(to) = workers.map(|it| it.broker.id).min_by_key(count) else {
             return BalancerPlan::default();
         };
@@ -90,7 +91,9 @@ fn one_threshold_for_start_and_stop_follows_the_noise() {
 /// redpanda-data/redpanda#5894: the balancer schedules moves to nodes that are being decommissioned.
 #[test]
 fn a_draining_worker_looks_like_free_capacity() {
-    let wrong = misreading(|view| replace_state(view, BrokerState::Draining, BrokerState::Active));
+    let wrong = misreading(|view| {
+        replace_state(view, BrokerAvailability::Draining, BrokerAvailability::Active)
+    });
     assert_caught(Property::ActiveTargets, wrong);
 }
 
@@ -105,7 +108,7 @@ fn a_new_controller_acts_before_it_has_the_loads() {
 fn leaders_go_to_a_broker_that_is_down() {
     let wrong = misreading(|view| {
         for broker in view.brokers.iter_mut().filter(|it| !it.is_worker && it.broker.fenced) {
-            broker.state = BrokerState::Active;
+            broker.state = BrokerAvailability::Active;
             let partitions = view.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             partitions.for_each(|it| it.out_of_sync.retain(|id| *id != broker.broker.id));
         }
@@ -116,8 +119,9 @@ fn leaders_go_to_a_broker_that_is_down() {
 /// redpanda-data/redpanda#7355: a node stays in `draining`, and the planned reallocations are empty.
 #[test]
 fn a_drain_only_stops_new_shards() {
-    let wrong =
-        misreading(|view| replace_state(view, BrokerState::Draining, BrokerState::Cordoned));
+    let wrong = misreading(|view| {
+        replace_state(view, BrokerAvailability::Draining, BrokerAvailability::Cordoned)
+    });
     assert_caught(Property::Drains, wrong);
 }
 

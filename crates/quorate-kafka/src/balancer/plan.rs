@@ -14,7 +14,7 @@ use quorate_metadata::{
 };
 use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::{
-    BrokerState, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
+    BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
     PartitionView, ShardView, TopicView,
 };
 use quorate_types::{NodeId, catch_panic};
@@ -176,13 +176,13 @@ impl PlanInput {
         let id = registered.id;
         let (broker, mark) = describe_broker(&self.image, id);
         let state = match mark {
-            _ if registered.fenced => BrokerState::Fenced,
-            _ if registered.in_controlled_shutdown => BrokerState::Draining,
-            Some(BrokerMark::Drain) => BrokerState::Draining,
-            Some(BrokerMark::Demote) => BrokerState::Demoted,
-            None if !registered.is_placeable() => BrokerState::Cordoned,
-            None if self.conditions.excluded_workers.contains(&id) => BrokerState::Cordoned,
-            None => BrokerState::Active,
+            _ if registered.fenced => BrokerAvailability::Fenced,
+            _ if registered.in_controlled_shutdown => BrokerAvailability::Draining,
+            Some(BrokerMark::Drain) => BrokerAvailability::Draining,
+            Some(BrokerMark::Demote) => BrokerAvailability::Demoted,
+            None if !registered.is_placeable() => BrokerAvailability::Cordoned,
+            None if self.conditions.excluded_workers.contains(&id) => BrokerAvailability::Cordoned,
+            None => BrokerAvailability::Active,
         };
 
         let in_sync_for = self.in_sync_for.get(&id).copied().unwrap_or_default();

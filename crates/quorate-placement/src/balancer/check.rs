@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{NodeId, TopicId};
 
-use super::{BrokerState, BrokerView, ClusterView, Move, MoveLimits, ShardView, TopicView};
+use super::{BrokerAvailability, BrokerView, ClusterView, Move, MoveLimits, ShardView, TopicView};
 
 /// Why a move is not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +75,7 @@ impl<'a> MoveChecker<'a> {
         if self.admitted.contains(&(next.topic, next.partition)) {
             return Err(InvalidMove::NotMovable);
         }
-        let target = self.brokers.get(&next.to).filter(|it| it.state == BrokerState::Active);
+        let target = self.brokers.get(&next.to).filter(|it| it.state == BrokerAvailability::Active);
         let target = *target.ok_or(InvalidMove::WrongTarget)?;
 
         match topic.shards.binary_search_by_key(&next.partition, |shard| shard.index) {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_types::NodeId;
 
 use super::{
-    Balancer, BalancerPlan, BrokerState, BrokerView, ClusterView, Move, MoveLimits, MoveReason,
-    PartitionView, TopicView, shards,
+    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, Move, MoveLimits,
+    MoveReason, PartitionView, TopicView, shards,
 };
 use crate::placer::UsableBroker;
 use crate::rebalance::Weighted;
@@ -63,7 +63,7 @@ impl<'a> LeaderMoves<'a> {
 
     fn candidate(&self, partition: &PartitionView, id: NodeId) -> Option<&'a BrokerView> {
         let broker = *self.brokers.get(&id)?;
-        (broker.state == BrokerState::Active && partition.is_in_sync(id)).then_some(broker)
+        (broker.state == BrokerAvailability::Active && partition.is_in_sync(id)).then_some(broker)
     }
 
     fn add(

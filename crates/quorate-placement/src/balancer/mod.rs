@@ -18,7 +18,9 @@ use quorate_types::{NodeId, TopicId};
 
 pub use self::check::{InvalidMove, MoveChecker};
 pub use self::default::DefaultBalancer;
-pub use self::view::{BrokerState, BrokerView, ClusterView, PartitionView, ShardView, TopicView};
+pub use self::view::{
+    BrokerAvailability, BrokerView, ClusterView, PartitionView, ShardView, TopicView,
+};
 
 /// A policy that chooses the next moves of shards and leaders.
 ///
@@ -26,7 +28,7 @@ pub use self::view::{BrokerState, BrokerView, ClusterView, PartitionView, ShardV
 ///
 /// A rolling replacement that adds one worker and then stops one moves each shard once only if two things hold. The
 /// worker stops within the [`fill_delay`](ClusterView::fill_delay), and its shards go to the least loaded worker. So
-/// show a stopping worker as [`BrokerState::Draining`], and leave its shards to the balancer.
+/// show a stopping worker as [`BrokerAvailability::Draining`], and leave its shards to the balancer.
 pub trait Balancer: Send + Sync {
     /// Returns the next moves, the most urgent first. With the moves in flight, they must stay within `limits`.
     ///

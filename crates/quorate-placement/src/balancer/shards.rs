@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::NodeId;
 
 use super::{
-    BalancerPlan, BrokerState, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
-    MoveReason,
+    BalancerPlan, BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker,
+    MoveLimits, MoveReason,
 };
 use crate::placer::UsableBroker;
 use crate::rebalance::{
@@ -95,7 +95,7 @@ impl<'a> Shards<'a> {
     fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
         let workers = view.brokers.iter().filter(|it| it.is_worker);
         let mut active: Vec<_> =
-            workers.clone().filter(|it| it.state == BrokerState::Active).collect();
+            workers.clone().filter(|it| it.state == BrokerAvailability::Active).collect();
         active.sort_by_key(|it| it.broker.id);
         let mut this = Shards {
             view,

@@ -67,7 +67,7 @@ pub struct BrokerView {
     /// Whether it owns shards instead of replicas.
     pub is_worker: bool,
     /// Whether it may receive and keep work.
-    pub state: BrokerState,
+    pub state: BrokerAvailability,
     /// How long a worker has been active, or a broker has been in sync, as far as the controller knows.
     pub in_sync_for: Duration,
 }
@@ -75,7 +75,7 @@ pub struct BrokerView {
 /// Whether a broker may receive and keep work. If several states apply, it has the last of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum BrokerState {
+pub enum BrokerAvailability {
     /// It may receive shards and leaderships. No other state permits that.
     Active,
     /// It keeps what it has.
@@ -88,10 +88,10 @@ pub enum BrokerState {
     Fenced,
 }
 
-impl BrokerState {
+impl BrokerAvailability {
     /// Whether a balancer should move all shards and leaderships away.
     pub fn is_leaving(self) -> bool {
-        matches!(self, BrokerState::Demoted | BrokerState::Draining)
+        matches!(self, BrokerAvailability::Demoted | BrokerAvailability::Draining)
     }
 }
 

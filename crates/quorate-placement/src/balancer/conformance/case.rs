@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_types::Rng;
 
-use crate::balancer::{BrokerState, MoveLimits};
+use crate::balancer::{BrokerAvailability, MoveLimits};
 
 /// The number of brokers with replicas. Their ids begin at [`FIRST_BROKER`], and those of workers at 0.
 pub(super) const BROKERS: usize = 4;
@@ -47,10 +47,10 @@ pub(super) struct Partition {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Event {
     AddWorker(Worker),
-    SetWorker(usize, BrokerState),
+    SetWorker(usize, BrokerAvailability),
     /// A worker is drained while the moves for a new one are in flight.
     AddAndDrainWorker(Worker, usize),
-    SetBroker(usize, BrokerState),
+    SetBroker(usize, BrokerAvailability),
     RestartBroker(usize),
     TripleLoadOfWorker(usize),
     /// The next move of a shard never ends, unless there is such a move already.
@@ -91,7 +91,7 @@ impl Case {
             .collect();
 
         let events = (0..rng.index(8)).map(|_| {
-            use BrokerState::{Active, Cordoned, Demoted, Draining, Fenced};
+            use BrokerAvailability::{Active, Cordoned, Demoted, Draining, Fenced};
             let state = [Active, Cordoned, Demoted, Draining, Draining, Fenced][rng.index(6)];
             match rng.below(13) {
                 0 | 1 => Event::AddWorker(worker(rng)),

@@ -6,7 +6,7 @@ use quorate_types::{NodeId, Rng, TopicId, Uuid};
 
 use super::case::{BROKERS, Case, FIRST_BROKER, Worker};
 use crate::balancer::{
-    BrokerState, BrokerView, ClusterView, Move, PartitionView, ShardView, TopicView,
+    BrokerAvailability, BrokerView, ClusterView, Move, PartitionView, ShardView, TopicView,
 };
 use crate::{LabelPlacer, TopicDescription, UsableBroker};
 
@@ -58,7 +58,7 @@ fn topic_id(position: usize) -> TopicId {
 }
 
 fn active(broker: UsableBroker, is_worker: bool) -> BrokerView {
-    BrokerView { broker, is_worker, state: BrokerState::Active, in_sync_for: Duration::ZERO }
+    BrokerView { broker, is_worker, state: BrokerAvailability::Active, in_sync_for: Duration::ZERO }
 }
 
 impl Cluster {
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     pub(super) fn active_workers(&self) -> impl Iterator<Item = &BrokerView> + Clone {
-        self.workers.iter().filter(|worker| worker.state == BrokerState::Active)
+        self.workers.iter().filter(|worker| worker.state == BrokerAvailability::Active)
     }
 
     /// The shard of an allowed move, or `None` if it moves a leader.
@@ -166,15 +166,16 @@ impl Cluster {
         self.workers.push(active(broker, true));
     }
 
-    pub(super) fn set_worker(&mut self, number: usize, state: BrokerState) {
+    pub(super) fn set_worker(&mut self, number: usize, state: BrokerAvailability) {
         let at = number % self.workers.len();
         self.workers[at].state = state;
-        self.workers[at].broker.fenced = state == BrokerState::Fenced;
+        self.workers[at].broker.fenced = state == BrokerAvailability::Fenced;
 
         // A fenced worker loses its shards as with a controller, but all to the same worker.
-        let fenced = (state == BrokerState::Fenced).then_some(self.workers[at].broker.id);
+        let fenced = (state == BrokerAvailability::Fenced).then_some(self.workers[at].broker.id);
         for shard in &mut self.shards {
-            let mut others = self.workers.iter().filter(|it| it.state == BrokerState::Active);
+            let mut others =
+                self.workers.iter().filter(|it| it.state == BrokerAvailability::Active);
             if fenced.is_some_and(|id| shard.view.owner == id || shard.view.target == Some(id)) {
                 shard.view.target = None;
             }
@@ -184,17 +185,17 @@ impl Cluster {
                 shard.view.owner = next.broker.id;
             }
             shard.view.is_movable =
-                self.workers[shard.view.owner.0 as usize].state != BrokerState::Fenced;
+                self.workers[shard.view.owner.0 as usize].state != BrokerAvailability::Fenced;
         }
     }
 
-    pub(super) fn set_broker(&mut self, number: usize, state: BrokerState) {
+    pub(super) fn set_broker(&mut self, number: usize, state: BrokerAvailability) {
         let broker = &mut self.brokers[number];
-        if broker.state == BrokerState::Fenced {
+        if broker.state == BrokerAvailability::Fenced {
             broker.in_sync_for = Duration::ZERO;
         }
         broker.state = state;
-        broker.broker.fenced = state == BrokerState::Fenced;
+        broker.broker.fenced = state == BrokerAvailability::Fenced;
         self.update_isrs();
     }
 

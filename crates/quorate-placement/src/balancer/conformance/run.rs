@@ -6,7 +6,7 @@ use super::case::{Case, Event, Worker};
 use super::cluster::{Cluster, DELAY, ModelShard};
 use super::{BalancerProperty as Property, BalancerSuite, Violation};
 use crate::balancer::{
-    Balancer, BrokerState, BrokerView, InvalidMove, Move, MoveChecker, MoveLimits,
+    Balancer, BrokerAvailability, BrokerView, InvalidMove, Move, MoveChecker, MoveLimits,
 };
 
 type Outcome<T = ()> = Result<T, Violation<Property>>;
@@ -48,12 +48,12 @@ impl Run<'_> {
                 cluster.add_worker(worker);
                 cluster.let_delays_pass();
                 self.run_round()?;
-                self.cluster.set_worker(number, BrokerState::Draining);
+                self.cluster.set_worker(number, BrokerAvailability::Draining);
             }
             Event::SetBroker(number, state) => cluster.set_broker(number, state),
             Event::RestartBroker(number) => {
-                cluster.set_broker(number, BrokerState::Fenced);
-                cluster.set_broker(number, BrokerState::Active);
+                cluster.set_broker(number, BrokerAvailability::Fenced);
+                cluster.set_broker(number, BrokerAvailability::Active);
             }
             Event::TripleLoadOfWorker(number) => {
                 let id = cluster.workers[number % cluster.workers.len()].broker.id;
@@ -104,7 +104,7 @@ impl Run<'_> {
             let has_ssd = broker.label("disk") == Some("ssd");
             self.cluster.add_worker(Worker { weight: broker.weight, has_ssd });
             self.settle()?;
-            self.cluster.set_worker(broker.id.0 as usize, BrokerState::Draining);
+            self.cluster.set_worker(broker.id.0 as usize, BrokerAvailability::Draining);
             self.settle_and_check()?;
         }
 
@@ -212,7 +212,7 @@ impl Run<'_> {
             };
             let property = match owner.state {
                 state if state.is_leaving() => Property::Drains,
-                BrokerState::Active if !shard.is_allowed_on(owner) => Property::RepairsRules,
+                BrokerAvailability::Active if !shard.is_allowed_on(owner) => Property::RepairsRules,
                 _ => continue,
             };
             let (index, owner, other) = (shard.view.index, owner.broker.id, other.broker.id);
@@ -226,8 +226,10 @@ impl Run<'_> {
 
     fn check_leaders(&self) -> Outcome {
         for partition in &self.cluster.partitions {
-            let can_lead =
-                |id| partition.is_in_sync(id) && self.cluster.node(id).state == BrokerState::Active;
+            let can_lead = |id| {
+                partition.is_in_sync(id)
+                    && self.cluster.node(id).state == BrokerAvailability::Active
+            };
             let (index, leader, preferred) =
                 (partition.index, partition.leader, partition.replicas[0]);
             if self.cluster.node(leader).state.is_leaving()
@@ -256,7 +258,8 @@ impl Run<'_> {
         let total = cluster.shards.iter().map(ModelShard::load).sum::<u64>() as f64;
         let mean_level = total / cluster.active_workers().map(weight).sum::<f64>();
 
-        for (shard, from) in self.resting_shards().filter(|(_, it)| it.state == BrokerState::Active)
+        for (shard, from) in
+            self.resting_shards().filter(|(_, it)| it.state == BrokerAvailability::Active)
         {
             // The shard is not negligible, and the receiver does not end above the giver.
             let load = shard.load() as f64;
