@@ -498,7 +498,7 @@ fn the_balancer_tries_a_worker_that_cannot_prepare_or_open_ever_more_rarely() {
 #[test]
 fn plans_that_hang_are_given_up_and_their_number_is_limited() {
     let (mut cluster, mut hanging) = (Shards::new(8, 2), Vec::new());
-    for _ in 0..200 {
+    for _ in 0..300 {
         cluster.run(Duration::from_secs(1), &[1, 2]);
         hanging.extend(cluster.0.node.soft_state().balancer.take_job());
     }
