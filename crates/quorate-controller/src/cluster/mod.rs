@@ -82,6 +82,7 @@ mod listeners;
 mod worker_heartbeat;
 mod worker_maintenance;
 
+pub(crate) use self::fence::push_unregistration;
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
 

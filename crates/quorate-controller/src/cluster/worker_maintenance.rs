@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::recovery_lease_wait_record;
 
-use super::ClusterControlManager;
+use super::{ClusterControlManager, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::records::{unregister_broker_record, version_0_record};
+use crate::records::version_0_record;
 
 /// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
 const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ fn remove_absent_workers<C: ControllerContext>(
     proposal.managers_mut().shards.absent_workers.clear();
     for (id, epoch, since) in absent {
         if now.since(since) >= ABSENT_WORKER_RETENTION {
-            proposal.push_metadata(unregister_broker_record(id, epoch))?;
+            push_unregistration(proposal, id, epoch)?;
         } else {
             proposal.managers_mut().shards.absent_workers.insert(id, since);
         }

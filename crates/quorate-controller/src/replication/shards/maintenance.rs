@@ -117,6 +117,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
 fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let (image, now) = (proposal.image().clone(), proposal.now());
+    proposal.managers_mut().loads.retain_existing(&image);
+
     let state = &mut proposal.managers_mut().shards;
     state.backoffs.retain(|_, backoff| !backoff.is_outdated(now));
     state.suspects.retain(|worker, _| image.broker(*worker).is_some());
