@@ -101,8 +101,8 @@ pub enum CloseReason {
     WorkerStops,
     /// Its topic is deleted. Delete its data; only this reason allows that.
     Deleted,
-    /// The grant has ended without a handover, and another worker may own the shard already. Free its memory. The
-    /// fence of its storage may reject writes.
+    /// The grant has ended without a handover, and another worker may own the shard already. Free its memory. A
+    /// flush is safe behind the fence of its storage, which rejects it if another owner has opened the shard.
     Lost,
 }
 

@@ -153,7 +153,8 @@ pub fn next_steps_text(
             "\nRecovered. The cluster has a manager or workers, so all controllers must run in your program. If it has no\n\
              manager, `quorate start` with quorate.shards.enable=true is enough. Next:\n\
              1. Start this controller.\n\
-             2. {brokers}\n\
+             2. {brokers}\n   \
+                Workers need no restart. They close their shards as lost, and open them again after one session.\n\
              3. Start each other controller with an empty directory. With ControllerSpec::new it becomes a voter by itself.\n   \
                 Otherwise format it with --cluster-id {cluster_id} --no-initial-controllers, and run `quorate quorum add`.\n\
              Do not run `quorate recover` for them: each would be a quorum of its own."

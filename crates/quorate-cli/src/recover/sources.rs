@@ -21,7 +21,7 @@ pub struct SurvivingLog {
     pub voters: VoterSet,
     /// The endpoints of the voters and of the registered controllers.
     controller_endpoints: Vec<Endpoint>,
-    /// The registered brokers.
+    /// The registered brokers, without workers, which keep no log on a disk.
     pub brokers: Vec<NodeId>,
     /// Whether a voter is also a broker.
     pub has_combined_nodes: bool,
@@ -57,7 +57,7 @@ impl SurvivingLog {
             summary,
             voters,
             controller_endpoints,
-            brokers: image.brokers().map(|broker| broker.id).collect(),
+            brokers: image.brokers().filter(|it| it.worker.is_none()).map(|it| it.id).collect(),
             has_combined_nodes,
             topic_count: image.topics().len(),
             partition_count: image.topics().partition_count(),

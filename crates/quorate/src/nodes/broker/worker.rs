@@ -28,8 +28,9 @@ use crate::nodes::{MetadataWatch, run_blocking};
 /// Drawn ids begin here, far from those that people choose.
 const FIRST_DRAWN_ID: i32 = 1 << 30;
 
-/// How long a worker that leaves waits for controllers that do not respond.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover, and leaves time to
+/// close the shards before Docker kills the process after ten seconds.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How often the loads of the shards are measured.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -373,7 +374,7 @@ impl<O: ShardOwner> Worker<O> {
     /// Dropping the future is a crash, so you can use `tokio::time::timeout`.
     ///
     /// # Errors
-    /// If the worker had stopped by itself. Also if no controller has responded for ten seconds; the worker has closed its
+    /// If the worker had stopped by itself. Also if no controller has responded for six seconds; the worker has closed its
     /// shards anyway, and the controller waits for its session.
     pub async fn leave(self) -> Result<(), NodeError> {
         self.broker.shutdown().await
