@@ -8,8 +8,9 @@ from harness.clusters import StockBroker
 from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.procs import Server, run, wait_for_value, wait_until
-from harness.steps import check, step
+from harness.steps import Skipped, check, step
 from harness.stock import write_properties
+from harness.topic_admin import TopicAdmin
 
 PARTITIONS = 90
 NEW_BROKER = 7
@@ -96,6 +97,33 @@ class RebalanceSuite(FullClusterSuite):
         leaders = {n: sum(on[0] == n for _, on, _ in partitions) for n in self.cluster.brokers}
         return replicas, leaders
 
+    def brokers_command(self, *args):
+        """Runs `quorate brokers`; returns its output."""
+        code, output = run([str(word) for word in [self.context.quorate, "brokers", *args, *self.cluster.controller_args()]])
+        check(code == 0, output)
+        return output
+
+    def create_quickly(self, topic, partitions, factor, setting):
+        """Creates a topic through a broker, without the time that Kafka's tool takes to start."""
+        words = ["create", topic, "-p", partitions, "-r", factor, "-c", setting, "--bootstrap-server", self.cluster.bootstrap]
+        code, output = run([str(word) for word in [self.context.quorate, "topics", *words]])
+        check(code == 0, output)
+
+    def wait_for_topic(self, topic, fits, what):
+        """Waits until all replicas are in sync, and the lists of leaders and of replicas fit; returns the latter."""
+        admin = TopicAdmin(self.kafka, self.cluster.brokers)
+
+        def read():
+            found = admin.call("Metadata", 9, {"topics": [{"name": topic}], "allowAutoTopicCreation": False})["topics"][0]
+            partitions = sorted(found["partitions"], key=lambda partition: partition["partitionIndex"])
+            return [[partition[key] for partition in partitions] for key in ("leaderId", "replicaNodes", "isrNodes")]
+
+        def is_complete(seen):
+            leaders, replicas, isrs = seen
+            return replicas and list(map(sorted, replicas)) == list(map(sorted, isrs)) and fits(leaders, replicas)
+
+        return wait_for_value(read, is_complete, 90, what)[1]
+
     @step("three brokers hold 90 partitions of factor 3; a fourth broker joins", setup=True)
     def start(self):
         self.cluster = FullCluster(self.context, self.kafka.metadata_release, AUTHORIZER, BROKERS, sasl=True)
@@ -175,6 +203,26 @@ class RebalanceSuite(FullClusterSuite):
             configs = self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--entity-name", name, "--describe")
             check("throttled" not in configs, configs)
         return " | ".join([f"{read['count']} records", *output.splitlines()[-4:]])
+
+    @step("a demoted broker leads nothing; a topic stays in its pool of labelled brokers, and follows the labels", needs=["start"])
+    def labels(self):
+        if self.cluster.kind != "quorate":
+            raise Skipped("Kafka's controllers have no labels and marks")
+        for broker in (4, 5):
+            self.brokers_command("label", broker, "disk=ssd")
+        self.create_quickly("pool", 4, 2, "quorate.placement.pool=disk=ssd")
+        self.wait_for_topic("pool", lambda _, replicas: all(set(on) == {4, 5} for on in replicas), "replicas on 4 and 5")
+
+        self.brokers_command("label", 4, "--remove", "disk")
+        self.brokers_command("label", 6, "disk=ssd")
+        self.rebalance("--controllers", self.cluster.reachable_controllers, "--topics", "pool", "--execute")
+        self.wait_for_topic("pool", lambda _, replicas: all(set(on) == {5, 6} for on in replicas), "replicas on 5 and 6")
+
+        output = self.brokers_command("demote", 6)
+        for topic in ("pool", "orders"):
+            self.wait_for_topic(topic, lambda leaders, _: 6 not in leaders, f"other leaders of {topic} than 6")
+        self.brokers_command("restore", 6)
+        return output
 
     @step("a broker with a topic that an ACL hides is not reported as drained", needs=["start"])
     def hidden_topic(self):
@@ -283,3 +331,38 @@ class RebalanceSuite(FullClusterSuite):
         self.rebalance(*words)
         wait_for_value(lambda: self.throttles() ^ before, lambda changed: not changed, 30, "return to the earlier limits")
         return sorted(setting for _, setting in before)
+
+    @step(
+        "under load, --continuous fills a broker, moves no replica while it restarts, and replaces it when it is killed for "
+        "good; three replicas are in sync again, and no record is lost",
+        needs=["other_limits"],
+    )
+    def continuous(self):
+        self.create_quickly("ledger", 4, 3, "min.insync.replicas=2")
+        broker = self.cluster.brokers[NEW_BROKER]
+        words = ["--continuous", "--topics", "ledger", "--interval", 1, "--timeout", 5, "--throttle", "50MB", "--replace-after"]
+        count = lambda replicas: sum(NEW_BROKER in on for on in replicas)
+
+        def work():
+            first = self.start_rebalance(*words, 600, "--controllers", self.cluster.reachable_controllers)
+            broker.start()
+            first.wait_for("done: ", 90)
+            filled = self.wait_for_topic("ledger", lambda _, replicas: count(replicas) == 3, "3 replicas on the new broker")
+
+            broker.server.terminate(60)
+            first.wait_for("for a restart of broker 7", 60)
+            broker.start()
+            restarted = self.wait_for_topic("ledger", lambda *_: True, "full ISRs after the restart")
+            wait_until(lambda: first.text().endswith(("balance.\n", "balanced.\n")), 60, "plan without moves")
+            check(first.terminate(30) == 0 and restarted == filled and first.text().count("replicas move to") == 1, first.text())
+
+            second = self.start_rebalance(*words, 1)
+            broker.server.kill()
+            replicas = self.wait_for_topic("ledger", lambda _, replicas: count(replicas) == 0, "replacement of the dead broker")
+            check(second.terminate(30) == 0 and all(len(on) == 3 for on in replicas), f"{replicas} {second.text()}")
+            return replicas
+
+        produced, replicas = self.cluster.during("produces", "ledger", work)
+        read = self.cluster.stream("reads", "ledger", "ledger")
+        check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
+        return f"{read['count']} records, replicas {replicas}"

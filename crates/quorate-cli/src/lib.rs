@@ -96,7 +96,8 @@ fn disable_huge_pages() {
     let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
-/// Runs the binary with the arguments of this process. Only the subcommand `start` uses the plugins.
+/// Runs the binary with the arguments of this process. The subcommand `start` uses the plugins, and `rebalance` and
+/// `brokers drain` plan with the rules of their placer.
 ///
 /// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
 ///
@@ -115,9 +116,9 @@ pub fn run(plugins: Plugins) -> ExitCode {
         Command::Quorum(quorum) => quorum.run(),
         Command::Topics(topics) => topics.run(),
         Command::Shards(shards) => shards.run(),
-        Command::Brokers(brokers) => brokers.run(),
+        Command::Brokers(brokers) => brokers.run(&plugins),
         Command::Table(table) => table.run(),
-        Command::Rebalance(rebalance) => rebalance.run(),
+        Command::Rebalance(rebalance) => rebalance.run(&plugins),
         Command::Backup(backup) => backup.run(),
         Command::Recover(recover) => recover.run(),
         Command::Dump(dump) => dump.run(),

@@ -115,6 +115,11 @@ impl Plugins {
         self
     }
 
+    /// The [placer](Self::with_placer).
+    pub fn placer(&self) -> &dyn ReplicaPlacer {
+        &*self.placer
+    }
+
     /// The [authorizer](Self::with_authorizer) that replaces the standard one.
     pub fn authorizer(&self) -> Option<&AuthorizerPlugin> {
         self.authorizer.as_ref()

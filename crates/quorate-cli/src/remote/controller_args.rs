@@ -1,5 +1,6 @@
 //! The arguments of commands that ask all controllers.
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +11,10 @@ use quorate::metadata::MetadataImage;
 use quorate::{ObserverSpec, settings};
 use tokio::time::{Instant, timeout_at};
 
-use super::{block_on, connection_config, parse_server};
+use super::{ClientArgs, block_on, connection_config, parse_server};
+
+/// The time between two looks at the metadata that a command follows.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The controllers to connect to, and how.
 #[derive(Debug, Args)]
@@ -50,6 +54,26 @@ impl ControllerArgs {
         read_metadata(&servers, self.command_config.as_deref(), self.timeout())
     }
 
+    /// Calls `is_done` with the newest metadata, at once and then twice a second, until it returns true or fails.
+    pub fn follow_metadata(
+        &self,
+        is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let servers = self.bootstrap_controller.join(",");
+        follow_metadata(&servers, self.command_config.as_deref(), self.timeout(), is_done).map(drop)
+    }
+
+    /// The same servers, for requests to the active controller.
+    pub fn to_client(&self) -> ClientArgs {
+        ClientArgs {
+            bootstrap_server: Vec::new(),
+            bootstrap_controller: self.bootstrap_controller.clone(),
+            command_config: self.command_config.clone(),
+            timeout: self.timeout.into(),
+            connected: OnceCell::new(),
+        }
+    }
+
     /// The named controllers.
     pub fn servers(&self) -> &[String] {
         &self.bootstrap_controller
@@ -62,6 +86,16 @@ pub fn read_metadata(
     command_config: Option<&Path>,
     timeout: Duration,
 ) -> anyhow::Result<MetadataImage> {
+    follow_metadata(servers, command_config, timeout, |_| Ok(true))
+}
+
+/// Returns the first metadata for which `is_done` returns true. The timeout limits only the wait for the first one.
+fn follow_metadata(
+    servers: &str,
+    command_config: Option<&Path>,
+    timeout: Duration,
+    mut is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
+) -> anyhow::Result<MetadataImage> {
     let security = command_config.map(settings::load_client_security).transpose()?;
     let spec = ObserverSpec::new(servers)?.with_client_security(security.unwrap_or_default());
 
@@ -72,10 +106,19 @@ pub fn read_metadata(
     block_on(async {
         let deadline = Instant::now() + timeout;
         let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
-        let first = timeout_at(deadline, observer.recv()).await;
+        let result = async {
+            let first = timeout_at(deadline, observer.recv()).await.map_err(timed_out)?;
+            let mut image = first.context("the observer has stopped")??.image().clone();
+            while !is_done(&image)? {
+                let next = Instant::now() + FOLLOW_INTERVAL;
+                while let Ok(update) = timeout_at(next, observer.recv()).await {
+                    image = update.context("the observer has stopped")??.image().clone();
+                }
+            }
+            anyhow::Ok(image)
+        };
+        let result = result.await;
         observer.shutdown().await?;
-
-        let update = first.map_err(timed_out)?.context("the observer has stopped")??;
-        Ok(update.image().clone())
+        result
     })?
 }

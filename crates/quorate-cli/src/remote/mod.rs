@@ -178,9 +178,18 @@ impl ClientArgs {
 
     /// Reads the metadata from the controllers as an observer.
     pub fn read_metadata(&self) -> anyhow::Result<MetadataImage> {
+        self.read_metadata_of(&self.servers(), None)
+    }
+
+    /// Reads the metadata of other servers, which are controllers. `config` replaces the file of `--command-config`.
+    pub fn read_metadata_of(
+        &self,
+        servers: &str,
+        config: Option<&Path>,
+    ) -> anyhow::Result<MetadataImage> {
         // The option takes any number, and a deadline must not overflow.
         let timeout = self.timeout().min(Duration::from_secs(u32::MAX.into()));
-        controller_args::read_metadata(&self.servers(), self.command_config.as_deref(), timeout)
+        controller_args::read_metadata(servers, config.or(self.command_config.as_deref()), timeout)
     }
 
     fn servers(&self) -> String {

@@ -13,7 +13,7 @@ mod log_queue;
 mod loggers;
 mod logging;
 mod process_metrics;
-mod signals;
+pub(crate) mod signals;
 mod systemd;
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The signals that stop a controller.
+//! The signals that stop a controller, or another command that runs until it is stopped.
 
 use std::io;
 

@@ -13,6 +13,7 @@ mod health;
 mod metrics;
 mod process;
 mod process_cluster;
+mod rebalance;
 mod recover;
 mod recover_embedded;
 mod shards;
@@ -56,6 +57,17 @@ fn the_exit_code_of_wrong_usage_is_2() {
         &["format", "--config", "x"],
         &["health", "--bootstrap-controller", "localhost:1", "--ignore-non-redundant"],
         &["topics", "list", "--bootstrap-server", "localhost"],
+        &["rebalance", "--bootstrap-server", "localhost:1", "--throttle", "1MB"],
+        &["rebalance", "--bootstrap-server", "localhost:1", "--replace-after", "1"],
+        &[
+            "rebalance",
+            "--bootstrap-server",
+            "localhost:1",
+            "--continuous",
+            "--remove-brokers",
+            "1",
+        ],
+        &["brokers", "label", "1", "--bootstrap-controller", "localhost:1"],
     ] {
         let output = run_quorate(&crate_directory(), arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");

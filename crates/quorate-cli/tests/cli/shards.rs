@@ -152,7 +152,8 @@ fn a_shard_is_created_listed_and_moved_without_a_problem() {
     let (code, text) = cluster.run("health --without 4");
     assert!(code == 0 && !text.contains("replicas"), "{text}");
     let (_, text) = cluster.run("brokers list");
-    assert!(text.contains("\n4   worker  active  1      host-4:7000  zone=a\n"), "{text}");
+    let row = "\n4   worker  active  –     100     1         1      host-4:7000  zone=a\n";
+    assert!(text.contains(row), "{text}");
     assert_eq!(cluster.json("brokers list")[1]["labels"], json!({"zone": "a"}));
 
     let gate = cluster.store.gate.blocking_write();
@@ -273,6 +274,25 @@ fn the_commands_for_replicas_and_for_shards_refuse_each_others_topics() {
     cluster.wait_for_shard("open", 4);
     let (code, text) = cluster.run_locally(&format!("rebalance --bootstrap-server {address}"));
     assert!(code == 1 && text.contains("users is a single-owner topic"), "{text}");
+
+    // With the controllers, the worker is no broker that could take the replica.
+    let servers = format!("--bootstrap-server {address} --controllers {}", cluster.address);
+    let (code, text) = cluster.run_locally(&format!("rebalance {servers} --remove-brokers 7"));
+    assert!(code == 1 && text.contains("only 0 brokers"), "{text}");
+}
+
+#[test]
+fn a_worker_is_drained_once_another_one_can_take_its_shards() {
+    let cluster = Cluster::start();
+    let _first = cluster.start_worker(4);
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    cluster.wait_for_shard("open", 4);
+    let (code, text) = cluster.run("brokers drain 4");
+    assert!(code == 1 && text.contains("It keeps users-0: no other worker"), "{text}");
+
+    let _second = cluster.start_worker(5);
+    cluster.wait_for("brokers drain 4 --no-wait", "worker 4 has no shards, and may stop");
+    cluster.wait_for_shard("open", 5);
 }
 
 #[test]

@@ -5,20 +5,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use quorate::metadata::Features;
+use quorate::client::ClientError;
+use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult;
 use quorate::protocol::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsResult,
 };
 use quorate::protocol::messages::{
-    ApiRequest, ApiVersionsRequest, DescribeClusterRequest, DescribeConfigsRequest,
-    DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse, MetadataRequest, MetadataResponse,
+    ApiRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
+    DescribeLogDirsResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    MetadataRequest, MetadataResponse,
 };
 use quorate::types::ErrorCode;
 
-use super::super::shards::describe_owners;
 use super::super::{ClientArgs, RemoteError, error_text, reject_retriable_error};
+use super::source::ClusterSource;
 use super::throttle::{
     BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
 };
@@ -33,7 +34,7 @@ const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 pub const METADATA_PROPAGATION_TIME: Duration = Duration::from_millis(500);
 
 /// The cluster at one point in time.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ClusterLayout {
     /// The running brokers by id.
     pub brokers: BTreeMap<i32, Broker>,
@@ -43,21 +44,26 @@ pub struct ClusterLayout {
     pub topics: Vec<String>,
     /// The partitions, sorted by topic and index.
     pub partitions: Vec<Partition>,
+    /// The metadata of the controllers, if the command may read it.
+    pub image: Option<MetadataImage>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Broker {
     pub host: String,
     pub rack: Option<String>,
     /// The log directories that work.
     pub directories: Vec<LogDirectory>,
     pub has_failed_directory: bool,
+    /// Whether it does not support DescribeLogDirs. Then it counts as one directory with empty replicas.
+    pub is_without_sizes: bool,
     /// The names of its replicas that Metadata does not list, usually because an ACL hides their topic.
     pub hidden_replicas: Vec<String>,
     /// The limits of its replication; `None` if the caller may not read the broker's configuration.
     pub throttle_rates: Option<ThrottleRates>,
 }
 
+#[derive(Clone)]
 pub struct LogDirectory {
     pub path: String,
     /// The space of its volume, from Kafka 3.3 on.
@@ -88,7 +94,7 @@ impl Broker {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Partition {
     /// The index of the topic's name.
     pub topic: usize,
@@ -110,6 +116,7 @@ pub struct Partition {
 }
 
 /// A replica in a log directory.
+#[derive(Clone)]
 pub struct ReplicaLocation {
     pub broker: i32,
     /// The index of the log directory.
@@ -151,23 +158,56 @@ impl Partition {
 }
 
 impl ClusterLayout {
-    pub fn read_cluster(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
-        let mut cluster = ClusterLayout::read_replicas(client)?;
-        reject_shards(client, &cluster.topics)?;
-
-        let ids: Vec<i32> = cluster.brokers.keys().copied().collect();
-        for id in ids {
-            let configs = read_broker_configs(client, id)?;
-            let directories = describe_log_dirs(client, id, None)?.results;
-            cluster.add_directories(id, configs.as_deref(), directories);
-        }
+    pub fn read_cluster(source: &ClusterSource) -> anyhow::Result<ClusterLayout> {
+        let mut cluster = ClusterLayout::read_replicas(source)?;
+        cluster.read_directories(&source.client)?;
         Ok(cluster)
     }
 
+    /// Asks each running broker for its directories and sizes.
+    pub fn read_directories(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
+        let ids: Vec<i32> = self.brokers.keys().copied().collect();
+        for id in ids {
+            let configs = read_broker_configs(client, id)?;
+            match describe_log_dirs(client, id, None) {
+                Ok(described) => self.add_directories(id, configs.as_deref(), described.results),
+                Err(error)
+                    if matches!(error.downcast_ref(), Some(ClientError::Unsupported { .. })) =>
+                {
+                    self.add_broker_without_sizes(id, configs.as_deref());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a broker one directory, with the replicas that Metadata lists.
+    pub fn add_broker_without_sizes(
+        &mut self,
+        id: i32,
+        configs: Option<&[DescribeConfigsResourceResult]>,
+    ) {
+        self.add_directories(id, configs, vec![DescribeLogDirsResult::default()]);
+        self.brokers.entry(id).and_modify(|broker| {
+            broker.is_without_sizes = true;
+            broker.directories.iter_mut().for_each(|directory| directory.space = None);
+        });
+        for partition in &mut self.partitions {
+            if partition.current_replicas().any(|holder| holder == id) {
+                let location =
+                    ReplicaLocation { broker: id, directory: 0, bytes: 0, is_future: false };
+                partition.locations.push(location);
+            }
+        }
+    }
+
     /// Reads the cluster without the directories and sizes.
-    fn read_replicas(client: &ClientArgs) -> anyhow::Result<ClusterLayout> {
+    pub fn read_replicas(source: &ClusterSource) -> anyhow::Result<ClusterLayout> {
+        let client = &source.client;
         let moving_before = list_reassignments(client)?.topics;
-        let metadata = read_metadata(client)?;
+        let mut metadata = read_metadata(client)?;
+        let image = source.read_image_and_omit_shards(&mut metadata)?;
         if metadata.brokers.len() > BROKERS_MAX {
             bail!("the cluster has more than {BROKERS_MAX} brokers");
         }
@@ -181,7 +221,7 @@ impl ClusterLayout {
             sorted.insert(name, topic.partitions);
         }
 
-        let mut cluster = ClusterLayout::default();
+        let mut cluster = ClusterLayout { image, ..Default::default() };
         for broker in metadata.brokers {
             let described = Broker { host: broker.host, rack: broker.rack, ..Default::default() };
             cluster.brokers.insert(broker.node_id, described);
@@ -320,29 +360,6 @@ impl ClusterLayout {
         let replicas = self.partitions.iter().flat_map(|partition| &partition.replicas);
         replicas.copied().filter(|id| !self.brokers.contains_key(id)).collect()
     }
-}
-
-/// Fails if a topic has a single owner. Metadata shows its shards as replicas and their workers as brokers, so a plan
-/// would mix them with the real ones.
-fn reject_shards(client: &ClientArgs, topics: &[String]) -> anyhow::Result<()> {
-    let versions =
-        client.send_with_retries(&ApiVersionsRequest::from_quorate(), |_| ErrorCode::None)?;
-    if !versions.finalized_features.iter().any(|feature| feature.name == Features::TABLES) {
-        return Ok(());
-    }
-
-    let owners = describe_owners(client, &Vec::from_iter(topics))?;
-    for (name, is_single_owner) in topics.iter().zip(owners) {
-        match is_single_owner {
-            Ok(false) => {}
-            Ok(true) => bail!(
-                "{name} is a single-owner topic, and this command balances only clusters without shards; \
-                 `quorate shards move` moves a shard"
-            ),
-            Err(error) => bail!("cannot tell whether the topic {name} has shards: {error}"),
-        }
-    }
-    Ok(())
 }
 
 /// Whether the value of `cordoned.log.dirs` names a directory. It has the spelling of `log.dirs`, which may be relative

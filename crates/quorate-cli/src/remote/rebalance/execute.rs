@@ -9,6 +9,9 @@
 //! 5. Elect the preferred leaders of the other partitions, for example those of an interrupted run.
 //! 6. Remove the limits.
 //!
+//! If the controller refuses a reassignment, for example because of a placer's rule, the rest of that batch is completed
+//! and no other batch begins.
+//!
 //! The state is in the cluster only. A new run plans the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +49,9 @@ const ELECTIONS_PER_REQUEST: usize = 1000;
 
 const LIMITS_ARE_SET: &str = "replication limits may still be set; run this command again to continue, which removes them in the end";
 
+/// The controller's reason for each partition that it has not reassigned.
+type Refusals = BTreeMap<usize, String>;
+
 pub struct PlanExecution<'a> {
     pub client: &'a ClientArgs,
     pub cluster: &'a ClusterLayout,
@@ -53,6 +59,8 @@ pub struct PlanExecution<'a> {
     pub volumes: &'a Volumes<'a>,
     /// How many partitions move at a time; at least 1.
     pub batch_size: usize,
+    /// It is called before each batch and during each wait. An error ends the run; the moves in progress continue.
+    pub check_interrupt: &'a dyn Fn() -> anyhow::Result<()>,
 }
 
 impl PlanExecution<'_> {
@@ -95,8 +103,23 @@ impl PlanExecution<'_> {
             let text = cancellation_text(self.cluster, self.plan, at);
             output::print_progress(format_args!("cancelled {text}"));
         };
-        let mut batches = cancelled.chunks(self.batch_size);
-        batches.try_for_each(|batch| self.alter_reassignments(batch, |_| None, print))
+        for batch in cancelled.chunks(self.batch_size) {
+            let refusals = self.alter_reassignments(batch, |_| None, print)?;
+            self.check_refusals(&refusals)?;
+        }
+        Ok(())
+    }
+
+    /// Fails with the first refusal, if there is one.
+    fn check_refusals(&self, refusals: &Refusals) -> anyhow::Result<()> {
+        let Some(reason) = refusals.values().next() else { return Ok(()) };
+        let names = Vec::from_iter(refusals.keys().map(|at| self.cluster.partition_name(*at)));
+        bail!(output::ErrorLines(vec![
+            format!("the controller refuses to reassign {}: {reason}", name_partitions(&names)),
+            "No further move begins. If the reason is a placement rule, run this command with --controllers, and \
+             from a binary that has the controller's placer."
+                .to_owned(),
+        ]))
     }
 
     /// The replicas of partitions that are copied, and their sources.
@@ -165,7 +188,8 @@ impl PlanExecution<'_> {
         progress: &mut CopyProgress,
         problems: &mut PartitionProblems,
     ) -> anyhow::Result<()> {
-        self.volumes.wait_for_space(self.client, batch)?;
+        (self.check_interrupt)()?;
+        self.volumes.wait_for_space(self.client, batch, self.check_interrupt)?;
 
         // For a partition that has changed, the plan could remove replicas that were added since.
         let is_unchanged = |at: usize, replicas: &[i32]| {
@@ -174,7 +198,7 @@ impl PlanExecution<'_> {
                 && BTreeSet::from_iter(expected) == BTreeSet::from_iter(replicas);
             expected == replicas || is_reordered
         };
-        let [batch, skipped] = self.check_replicas(batch, is_unchanged)?;
+        let [mut batch, skipped] = self.check_replicas(batch, is_unchanged)?;
         for at in skipped {
             let name = self.cluster.partition_name(at);
             problems.add_problem("changed since it was planned, so it is skipped", name);
@@ -184,17 +208,21 @@ impl PlanExecution<'_> {
             throttle.set_throttled_replicas(&self.replicas_to_throttle(&batch))?;
         }
         self.alter_replica_log_dirs(&batch, problems)?;
-        self.reassign_partitions(&batch)?;
+        let refusals = self.reassign_partitions(&batch)?;
+        batch.retain(|at| !refusals.contains_key(at));
         self.wait_for_reassignments(&batch, progress)?;
 
         // A reassignment also ends if another tool cancels or replaces it.
         let is_planned = |at: usize, replicas: &[i32]| self.plan.replicas[at] == replicas;
-        let [moved, others] = self.check_replicas(&batch, is_planned)?;
+        let [mut moved, others] = self.check_replicas(&batch, is_planned)?;
         for at in others {
             let name = self.cluster.partition_name(at);
             problems.add_problem("another tool has cancelled or changed the reassignment", name);
         }
-        self.elect_leaders(&moved)
+        let is_marked = |id: &i32| self.cluster.mark(*id).is_some();
+        moved.retain(|at| !self.plan.replicas[*at].first().is_some_and(is_marked));
+        self.elect_leaders(&moved)?;
+        self.check_refusals(&refusals)
     }
 
     /// The number of bytes to copy to other brokers.
@@ -347,7 +375,7 @@ impl PlanExecution<'_> {
         Ok(())
     }
 
-    fn reassign_partitions(&self, batch: &[usize]) -> anyhow::Result<()> {
+    fn reassign_partitions(&self, batch: &[usize]) -> anyhow::Result<Refusals> {
         let is_changed = |at: &usize| {
             self.cluster.partitions[*at].replicas != self.plan.replicas[*at]
                 || self.plan.cancelled_reassignments.contains_key(at)
@@ -357,15 +385,15 @@ impl PlanExecution<'_> {
     }
 
     /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls `on_success` for each
-    /// partition that has changed, also if another one has an error.
+    /// partition that has changed, also if another one is refused.
     fn alter_reassignments(
         &self,
         partitions: &[usize],
         replicas: impl Fn(usize) -> Option<Vec<i32>>,
         on_success: impl Fn(usize),
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Refusals> {
         if partitions.is_empty() {
-            return Ok(());
+            return Ok(Refusals::new());
         }
         let partition = |at: usize| ReassignablePartition {
             partition_index: self.cluster.partitions[at].index,
@@ -392,7 +420,7 @@ impl PlanExecution<'_> {
             );
         }
 
-        let mut result = Ok(());
+        let mut refusals = Refusals::new();
         for topic in response.responses {
             for partition in topic.partitions {
                 let index = partition.partition_index;
@@ -404,15 +432,12 @@ impl PlanExecution<'_> {
                     // The next check of the replicas shows what has happened.
                     ErrorCode::UnknownTopicOrPartition | ErrorCode::NoReassignmentInProgress => {}
                     code => {
-                        let (name, error) =
-                            (&topic.name, error_text(code, &partition.error_message));
-                        result =
-                            result.and(Err(anyhow!("cannot reassign {name}-{index}: {error}")));
+                        refusals.insert(at, error_text(code, &partition.error_message));
                     }
                 }
             }
         }
-        result
+        Ok(refusals)
     }
 
     /// Waits until no partition of a batch moves any more.
@@ -441,6 +466,7 @@ impl PlanExecution<'_> {
                     PROGRESS_INTERVAL
                 }
             };
+            (self.check_interrupt)()?;
             std::thread::sleep(pause);
         }
     }
@@ -488,7 +514,7 @@ impl PlanExecution<'_> {
             broker_with_failed_disk: None,
         };
         for id in receivers {
-            if !self.cluster.brokers.contains_key(id) {
+            if self.cluster.brokers.get(id).is_none_or(|broker| broker.is_without_sizes) {
                 continue;
             }
 

@@ -1,20 +1,26 @@
 //! `quorate rebalance`: plans and runs the moves of replicas that balance a cluster.
 //!
-//! 1. [`cluster`] reads brokers, replicas and sizes.
+//! 1. [`cluster`] reads brokers, replicas and sizes, and [`source`] adds what only the controllers know.
 //! 2. [`plan`] computes the new replicas and writes them in the format of `kafka-reassign-partitions`.
 //! 3. [`report`] shows the brokers before and after.
 //! 4. [`volumes`] checks the free space.
 //! 5. [`execute`] runs the plan in batches.
 //! 6. [`removal`] checks that removed brokers are empty.
 //!
-//! Everything that can refuse the command comes before the first change.
+//! Everything that can refuse the command comes before the first change. Only the controller's refusal of a move comes
+//! later: Kafka's protocol has no way to try a reassignment.
+//!
+//! [`continuous`] repeats these steps, and [`decision`] says when.
 
 mod cluster;
+mod continuous;
+mod decision;
 mod execute;
 mod plan;
 mod progress;
 mod removal;
 mod report;
+mod source;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -25,28 +31,35 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
+use quorate::kafka::Plugins;
 use quorate::placement::rebalance::Measure;
 use regex::Regex;
 
 use self::cluster::ClusterLayout;
+use self::continuous::{ContinuousArgs, ContinuousRun};
 use self::execute::PlanExecution;
 use self::plan::{PlanOptions, RebalancePlan};
+pub use self::removal::drain_obstacles;
+pub use self::report::name_partitions;
+use self::source::{ClusterSource, NO_CONTROLLERS};
+pub use self::source::{ImageTopic, usable_broker};
+pub use self::throttle::alter_configs_resource;
 use self::volumes::Volumes;
-use super::ClientArgs;
 use crate::json::to_indented_json;
 use crate::output;
 
 /// Balance a cluster with the fewest moves of replicas.
 ///
-/// Without --execute, nothing is changed. All brokers get the same number of replicas and of preferred leaders, and so
+/// Without --execute or --continuous, nothing is changed. All brokers get the same number of replicas and of preferred leaders, and so
 /// do the log directories of each broker. The replicas of a partition stay in different racks. Brokers that have joined
-/// without replicas are included.
+/// without replicas are included. With --controllers, the plan also follows labels, weights, marks and the rules of the
+/// placer.
 ///
 /// With --execute, press Ctrl-C to stop. Run the command again to continue.
 #[derive(Debug, Args)]
 pub struct Rebalance {
     #[command(flatten)]
-    client: ClientArgs,
+    source: ClusterSource,
     /// Move replicas only to these brokers, such as new ones.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     add_brokers: Vec<i32>,
@@ -66,10 +79,10 @@ pub struct Rebalance {
     #[arg(long, conflicts_with = "execute")]
     json: bool,
     /// Run the plan, and wait until it is complete.
-    #[arg(long)]
+    #[arg(long, group = "changes")]
     execute: bool,
     /// Limit the replication of moved replicas for each broker, in bytes per second, such as 50MB or 50MiB.
-    #[arg(long, value_name = "RATE", value_parser = report::parse_bytes, requires = "execute")]
+    #[arg(long, value_name = "RATE", value_parser = report::parse_bytes, requires = "changes")]
     throttle: Option<u64>,
     /// How many partitions are moved at the same time.
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
@@ -77,6 +90,8 @@ pub struct Rebalance {
     /// Each log directory has a disk of its own, also if several report the same free space.
     #[arg(long)]
     separate_disks: bool,
+    #[command(flatten)]
+    continuous: ContinuousArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -87,35 +102,33 @@ enum BalanceBy {
 
 impl Rebalance {
     /// Runs the command.
-    pub fn run(&self) -> anyhow::Result<bool> {
-        if self.client.uses_controllers() {
+    pub fn run(&self, plugins: &Plugins) -> anyhow::Result<bool> {
+        let client = &self.source.client;
+        if client.uses_controllers() {
             bail!("controllers do not know the sizes of replicas; use --bootstrap-server");
         }
-        let measure = match self.by {
-            BalanceBy::Replicas => Measure::Replicas,
-            BalanceBy::Bytes => Measure::Bytes,
-        };
-        let options = PlanOptions {
-            measure,
-            added: &self.add_brokers,
-            removed: &self.remove_brokers,
-            topics: self.topics.as_ref(),
-        };
-        let batch_size = self.batch_size.max(1);
+        if self.continuous.continuous {
+            ContinuousRun::new(self, plugins)?.run();
+            return Ok(true);
+        }
 
-        let mut cluster = ClusterLayout::read_cluster(&self.client)?;
+        let options = self.plan_options(plugins);
+        let mut cluster = ClusterLayout::read_cluster(&self.source)?;
         // An earlier run may have drained a stopped broker already.
         if options.removed.iter().any(|id| !cluster.has_broker(*id)) {
-            cluster.read_fenced_brokers(&self.client);
+            cluster.read_fenced_brokers(client);
         }
         let plan = RebalancePlan::new(&mut cluster, &options)?;
+        if !self.source.has_controllers() && !self.json {
+            output::print_error(NO_CONTROLLERS);
+        }
         if !cluster.topics.iter().any(|topic| options.is_selected(topic)) {
             output::print_error("no topic is selected, so no replica moves");
         }
 
         // A plan that does not fit is shown, but not written for another tool to run.
         let volumes = Volumes::new(&cluster, &plan, self.separate_disks);
-        let fits = volumes.check_plan(batch_size);
+        let fits = volumes.check_plan(self.batch_size());
         if let (Some(path), Ok(())) = (&self.output, &fits) {
             let text = serde_json::to_string(&plan.reassignment_file(&cluster))?;
             fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
@@ -136,16 +149,45 @@ impl Rebalance {
             return Ok(true);
         }
 
-        let (client, cluster, plan, volumes) = (&self.client, &cluster, &plan, &volumes);
-        let is_complete =
-            PlanExecution { client, cluster, plan, volumes, batch_size }.run(self.throttle)?;
-        removal::check_removed_brokers(client, &options)?;
+        let is_complete = self.execute_plan(&cluster, &plan, &volumes, &|| Ok(()))?;
+        removal::check_removed_brokers(&self.source, &options)?;
         if !is_complete {
             bail!(
                 "some partitions are not moved as planned. Run the command again to plan the rest"
             );
         }
         Ok(true)
+    }
+
+    fn plan_options<'a>(&'a self, plugins: &'a Plugins) -> PlanOptions<'a> {
+        let measure = match self.by {
+            BalanceBy::Replicas => Measure::Replicas,
+            BalanceBy::Bytes => Measure::Bytes,
+        };
+        PlanOptions {
+            measure,
+            added: &self.add_brokers,
+            removed: &self.remove_brokers,
+            topics: self.topics.as_ref(),
+            plugins: Some(plugins),
+        }
+    }
+
+    fn batch_size(&self) -> usize {
+        self.batch_size.max(1)
+    }
+
+    /// See [`PlanExecution::run`].
+    fn execute_plan(
+        &self,
+        cluster: &ClusterLayout,
+        plan: &RebalancePlan,
+        volumes: &Volumes<'_>,
+        check_interrupt: &dyn Fn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let (client, batch_size) = (&self.source.client, self.batch_size());
+        PlanExecution { client, cluster, plan, volumes, batch_size, check_interrupt }
+            .run(self.throttle)
     }
 }
 

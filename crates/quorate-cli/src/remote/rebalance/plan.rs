@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, anyhow, bail};
+use quorate::kafka::Plugins;
 use quorate::placement::UsableBroker;
 use quorate::placement::rebalance::{
     AssignedPartition, Goal, Measure, RebalanceError, RebalanceOptions, rebalance,
@@ -26,6 +27,8 @@ pub struct PlanOptions<'a> {
     pub removed: &'a [i32],
     /// The topics that may change; `None` for all.
     pub topics: Option<&'a Regex>,
+    /// Their placer has the rules, which apply if the cluster was read with the controllers.
+    pub plugins: Option<&'a Plugins>,
 }
 
 impl PlanOptions<'_> {
@@ -62,11 +65,20 @@ impl PlanOptions<'_> {
                 Some(broker) if broker.is_cordoned() => bail!(
                     "broker {id} is cordoned, so it cannot be added. Change its cordoned.log.dirs first"
                 ),
+                Some(_) if cluster.mark(*id).is_some() => bail!(
+                    "broker {id} is marked, so it cannot be added. Run `quorate brokers restore {id}` first"
+                ),
                 Some(_) => {}
             }
         }
         if let Some(id) = self.removed.iter().find(|id| !cluster.has_broker(**id)) {
             bail!("there is no broker {id}: it does not run, and no partition has a replica on it");
+        }
+
+        if self.measure == Measure::Bytes
+            && let Some((id, _)) = cluster.brokers.iter().find(|(_, it)| it.is_without_sizes)
+        {
+            bail!("broker {id} does not report the sizes of its replicas. Use --by replicas");
         }
 
         let stopped = cluster.stopped_brokers();
@@ -91,6 +103,8 @@ impl PlanOptions<'_> {
     fn advice_for(&self, cluster: &ClusterLayout, id: i32) -> String {
         if cluster.brokers[&id].is_cordoned() {
             format!("Broker {id} could take it, but is cordoned: change its cordoned.log.dirs")
+        } else if cluster.mark(id).is_some() {
+            format!("Broker {id} could take it, but is marked: run `quorate brokers restore {id}`")
         } else {
             format!(
                 "Broker {id} could take it: use --add-brokers {}",
@@ -157,7 +171,7 @@ impl RebalancePlan {
             }
             if partition.replicas != plan.replicas[at] || plan.directories_of(at).next().is_some() {
                 plan.changed_partitions.push(at);
-            } else if needs_election(partition, options) {
+            } else if needs_election(cluster, partition, options) {
                 plan.without_preferred_leader.push(at);
             }
         }
@@ -364,9 +378,11 @@ fn balance_brokers(
 ) -> anyhow::Result<Vec<Vec<i32>>> {
     let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
     let brokers: Vec<UsableBroker> =
-        used.clone().map(|(id, broker)| UsableBroker::new(*id, broker.rack.as_deref())).collect();
+        used.clone().map(|(id, _)| cluster.usable_broker(*id)).collect();
     let receivers: Vec<NodeId> = used
-        .filter(|(id, broker)| options.is_target(**id) && !broker.is_cordoned())
+        .filter(|(id, broker)| {
+            options.is_target(**id) && !broker.is_cordoned() && cluster.mark(**id).is_none()
+        })
         .map(|(id, _)| NodeId(*id))
         .collect();
     let assigned: Vec<AssignedPartition> = cluster
@@ -406,7 +422,11 @@ fn balance_brokers(
 }
 
 /// Whether a partition that keeps its replicas should get its preferred leader.
-fn needs_election(partition: &Partition, options: &PlanOptions<'_>) -> bool {
+fn needs_election(
+    cluster: &ClusterLayout,
+    partition: &Partition,
+    options: &PlanOptions<'_>,
+) -> bool {
     let Some(&preferred) = partition.replicas.first() else { return false };
     // A replacement only completes the elections of an interrupted run.
     let is_asked = !options.is_replacement() || options.added.contains(&preferred);
@@ -414,4 +434,5 @@ fn needs_election(partition: &Partition, options: &PlanOptions<'_>) -> bool {
         && partition.leader >= 0
         && preferred != partition.leader
         && !partition.is_offline(preferred)
+        && cluster.mark(preferred).is_none()
 }

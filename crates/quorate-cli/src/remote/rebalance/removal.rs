@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::bail;
+use quorate::kafka::Plugins;
+use quorate::metadata::MetadataImage;
 
-use super::super::ClientArgs;
 use super::cluster::{ClusterLayout, METADATA_PROPAGATION_TIME, Partition};
-use super::plan::PlanOptions;
-use crate::output::ErrorLines;
+use super::plan::{PlanOptions, RebalancePlan};
+use super::source::ClusterSource;
+use crate::output::{ErrorLines, error_with_causes};
 
 /// Why a replica is on a removed broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +75,7 @@ impl RemainingReplicas {
             for name in broker.iter().flat_map(|broker| &broker.hidden_replicas) {
                 remaining.add(*id, Obstacle::Hidden, name.clone());
             }
-            if broker.is_none_or(|broker| broker.has_failed_directory) {
+            if broker.is_none_or(|broker| broker.has_failed_directory || broker.is_without_sizes) {
                 for name in cluster.hidden_partitions() {
                     remaining.add(*id, Obstacle::PossiblyHidden, name.to_owned());
                 }
@@ -137,14 +139,28 @@ fn obstacle(cluster: &ClusterLayout, options: &PlanOptions<'_>, partition: &Part
     }
 }
 
+/// Why the replicas of a broker cannot all be moved now, in sentences. Empty if a plan exists. Free space is not checked.
+pub fn drain_obstacles(image: &MetadataImage, plugins: &Plugins, id: i32) -> Vec<String> {
+    let mut cluster = ClusterLayout::from_image(image);
+    let removed = [id];
+    let options = PlanOptions { removed: &removed, plugins: Some(plugins), ..Default::default() };
+    match RebalancePlan::new(&mut cluster, &options) {
+        Ok(plan) => RemainingReplicas::after_plan(&cluster, &options, &plan.replicas).lines(),
+        Err(error) => error_with_causes(&error).lines().map(str::to_owned).collect(),
+    }
+}
+
 /// Checks that the removed brokers have no replicas.
-pub fn check_removed_brokers(client: &ClientArgs, options: &PlanOptions<'_>) -> anyhow::Result<()> {
+pub fn check_removed_brokers(
+    source: &ClusterSource,
+    options: &PlanOptions<'_>,
+) -> anyhow::Result<()> {
     if options.removed.is_empty() {
         return Ok(());
     }
-    let until = Instant::now() + client.timeout();
+    let until = Instant::now() + source.client.timeout();
     loop {
-        let remaining = RemainingReplicas::now(&ClusterLayout::read_cluster(client)?, options);
+        let remaining = RemainingReplicas::now(&ClusterLayout::read_cluster(source)?, options);
         if remaining.0.is_empty() {
             return Ok(());
         }

@@ -24,6 +24,15 @@ struct BrokerLoad {
     replicas: u64,
 }
 
+impl BrokerLoad {
+    fn amount(&self, measure: Measure) -> u64 {
+        match measure {
+            Measure::Replicas => self.replicas,
+            Measure::Bytes => self.bytes,
+        }
+    }
+}
+
 /// What all brokers have before and after.
 type BrokerLoads = BTreeMap<i32, [BrokerLoad; 2]>;
 
@@ -85,10 +94,7 @@ pub fn plan_text(
 ) -> String {
     let measure = options.measure;
     let loads = broker_loads(cluster, plan);
-    let amount = |load: &BrokerLoad| match measure {
-        Measure::Replicas => load.replicas,
-        Measure::Bytes => load.bytes,
-    };
+    let amount = |load: &BrokerLoad| load.amount(measure);
     let longest = loads.values().flatten().map(amount).max().unwrap_or(0).max(1);
     let bar = |load: &BrokerLoad| {
         let width = u128::from(amount(load)) * u128::from(BAR_WIDTH) / u128::from(longest);
@@ -123,23 +129,11 @@ pub fn plan_text(
 
     let summary = PlanSummary::new(cluster, plan);
     let mut text = format_table(&rows) + "\n";
-    for note in notes(cluster, plan, options) {
-        text += &format!("{}\n", escape_invisible(&note));
-    }
-
     if plan.changed_partitions.is_empty() {
-        let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
-        let amounts: Vec<u64> = remaining.map(|(_, [_, after])| amount(after)).collect();
-        let is_drained =
-            RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
-        let verdict = if is_drained && is_balanced(&amounts, measure) {
-            "The cluster is balanced.\n"
-        } else {
-            "No replica moves. With these options, racks and sizes, no move improves the balance.\n"
-        };
-        return text + verdict;
+        return text + &verdict_text(cluster, plan, options);
     }
 
+    text += &notes_text(cluster, plan, options);
     text += &format!(
         "{} of {} replicas move to other brokers ({}), {} to other directories; {} preferred leaders change.\n",
         summary.moved_replicas,
@@ -149,6 +143,29 @@ pub fn plan_text(
         summary.moved_leaders
     );
     text
+}
+
+/// The notes about a plan that changes no partition, and whether the cluster is balanced.
+pub fn verdict_text(
+    cluster: &ClusterLayout,
+    plan: &RebalancePlan,
+    options: &PlanOptions<'_>,
+) -> String {
+    let loads = broker_loads(cluster, plan);
+    let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
+    let amounts = Vec::from_iter(remaining.map(|(_, [_, after])| after.amount(options.measure)));
+    let is_drained = RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
+    let verdict = if is_drained && is_balanced(&amounts, options.measure) {
+        "The cluster is balanced.\n"
+    } else {
+        "No replica moves. With these options, racks and sizes, no move improves the balance.\n"
+    };
+    notes_text(cluster, plan, options) + verdict
+}
+
+fn notes_text(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> String {
+    let notes = notes(cluster, plan, options);
+    notes.iter().map(|note| escape_invisible(note).into_owned() + "\n").collect()
 }
 
 /// Whether the amounts of the brokers are as equal as the measure demands.
@@ -195,6 +212,10 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
         |broker| broker.throttle_rates.is_none(),
         "this user may not read the configuration, so cordoned log directories are not known",
     );
+    note_brokers(
+        |broker| broker.is_without_sizes,
+        "DescribeLogDirs is not supported, so the sizes and the free space are not known",
+    );
 
     for id in cluster.brokers.keys().filter(|id| !options.removed.contains(id)) {
         let partitions = cluster.partitions.iter().filter(|partition| !partition.is_moving);
@@ -206,6 +227,11 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
                 join_ids(options.removed.iter().chain([id]))
             ));
         }
+    }
+    for id in cluster.draining_brokers().iter().filter(|id| !options.removed.contains(id)) {
+        notes.push(format!(
+            "Broker {id} is marked for a drain, so it gets no replicas. --remove-brokers {id} moves those that it has."
+        ));
     }
     let hidden = Vec::from_iter(cluster.hidden_partitions());
     if !hidden.is_empty() {

@@ -378,7 +378,7 @@ pub fn describe_configs_resource(kind: i8, name: String, keys: &[&str]) -> Descr
 }
 
 /// Sets configurations to their values, and removes those without one.
-fn alter_configs_resource(
+pub fn alter_configs_resource(
     kind: i8,
     name: String,
     values: impl Iterator<Item = (&'static str, Option<String>)>,

@@ -101,7 +101,12 @@ impl<'a> Volumes<'a> {
 
     /// Measures the free space again, and waits until a batch fits. Producers have written since the plan was made,
     /// and the replicas that earlier batches have removed may not be deleted yet.
-    pub fn wait_for_space(&self, client: &ClientArgs, batch: &[usize]) -> anyhow::Result<()> {
+    pub fn wait_for_space(
+        &self,
+        client: &ClientArgs,
+        batch: &[usize],
+        check_interrupt: &dyn Fn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let until = Instant::now() + DELETION_TIME;
         for volume in &self.volumes {
             let [_, added] = self.removed_and_added_bytes(volume, batch);
@@ -116,6 +121,7 @@ impl<'a> Volumes<'a> {
                 if !std::mem::replace(&mut is_reported, true) {
                     output::print_progress(format_args!("waiting for {added} of space in {disk}"));
                 }
+                check_interrupt()?;
                 std::thread::sleep(POLL_INTERVAL);
             }
         }

@@ -1,18 +1,28 @@
-//! `quorate brokers`: manages the registrations of brokers and workers.
+//! `quorate brokers`: manages the registrations, labels and marks of brokers and workers, and pauses the balancer.
+
+mod mark;
+mod settings;
 
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use quorate::kafka::Plugins;
+use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::{BrokerRegistration, MetadataImage};
 use quorate::protocol::messages::UnregisterBrokerRequest;
 use quorate_node::io::Address;
 use serde::Serialize;
 
+use self::mark::Mark;
+use self::settings::{Label, Restore, set_paused};
 use super::controller_args::ControllerArgs;
 use super::{ClientArgs, error_text, format_table};
 use crate::output;
 
 /// Manage brokers and workers.
+///
+/// Labels, weights, marks and the pause are dynamic configurations. With ACLs, the principal needs AlterConfigs on the
+/// cluster to change them, and Read on the topic quorate:observer to read them.
 #[derive(Debug, Args)]
 pub struct Brokers {
     #[command(subcommand)]
@@ -22,10 +32,26 @@ pub struct Brokers {
 #[derive(Debug, Subcommand)]
 enum Command {
     List(List),
+    Label(Label),
+    /// Move everything off a broker or worker, and wait until it may stop for good.
+    ///
+    /// The controller moves its leaders and shards. Its replicas need `quorate rebalance` with --continuous or
+    /// --remove-brokers. The mark stays if this command is stopped.
+    Drain(Mark),
+    /// Move the leaders off a broker, or the shards off a worker, and wait until it has none.
+    ///
+    /// A broker keeps its replicas, and is elected only if no other replica can lead. The mark stays if this command is
+    /// stopped.
+    Demote(Mark),
+    Restore(Restore),
+    /// Let the controller's balancer and `quorate rebalance --continuous` begin no more moves.
+    Pause(ControllerArgs),
+    /// End a pause.
+    Resume(ControllerArgs),
     Unregister(Unregister),
 }
 
-/// List the registered brokers and workers, with their addresses and labels.
+/// List the registered brokers and workers, with their addresses, labels, weights and marks.
 ///
 /// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic quorate:observer.
 #[derive(Debug, Args)]
@@ -45,8 +71,12 @@ struct ListedBroker {
     labels: BTreeMap<String, String>,
     /// The partitions that it leads, or the shards that it owns.
     leads: usize,
+    mark: Option<&'static str>,
+    /// Its replicas, or the shards that it owns or prepares.
+    replicas: usize,
     role: &'static str,
     state: &'static str,
+    weight: u32,
 }
 
 /// Remove the registration of a broker or worker that is gone for good.
@@ -74,9 +104,15 @@ struct UnregisterJson {
 
 impl Brokers {
     /// Runs the subcommand.
-    pub fn run(&self) -> anyhow::Result<bool> {
+    pub fn run(&self, plugins: &Plugins) -> anyhow::Result<bool> {
         match &self.command {
             Command::List(list) => list.run(),
+            Command::Label(label) => label.run(),
+            Command::Drain(args) => args.run(BrokerMark::Drain, plugins),
+            Command::Demote(args) => args.run(BrokerMark::Demote, plugins),
+            Command::Restore(restore) => restore.run(),
+            Command::Pause(controllers) => set_paused(controllers, true),
+            Command::Resume(controllers) => set_paused(controllers, false),
             Command::Unregister(unregister) => unregister.run(),
         }
     }
@@ -91,20 +127,29 @@ impl List {
             return Ok(true);
         }
 
-        let columns = ["Id", "Role", "State", "Leads", "Address", "Labels"];
+        let columns =
+            ["Id", "Role", "State", "Mark", "Weight", "Replicas", "Leads", "Address", "Labels"];
         let mut rows = vec![columns.map(str::to_owned).to_vec()];
-        for ListedBroker { address, id, labels, leads, role, state } in brokers {
+        for ListedBroker { address, id, labels, leads, mark, replicas, role, state, weight } in
+            brokers
+        {
             let labels = labels.iter().map(|(name, value)| format!("{name}={value}"));
             rows.push(vec![
                 id.to_string(),
                 role.to_owned(),
                 state.to_owned(),
+                mark.unwrap_or("–").to_owned(),
+                weight.to_string(),
+                replicas.to_string(),
                 leads.to_string(),
                 address.unwrap_or_else(|| "–".to_owned()),
                 Vec::from_iter(labels).join(" "),
             ]);
         }
         output::print_text(format_table(&rows));
+        if image.balancer_settings().is_paused {
+            output::print_line("The balancer is paused.");
+        }
         Ok(true)
     }
 }
@@ -112,11 +157,16 @@ impl List {
 impl ListedBroker {
     fn new(image: &MetadataImage, broker: &BrokerRegistration) -> ListedBroker {
         let worker = broker.worker.as_deref();
+        let settings = image.broker_settings(broker.id);
+        let counts = image.topics().broker_counts(broker.id);
         ListedBroker {
             address: broker_address(broker),
             id: broker.id.0,
-            labels: worker.map(|it| it.labels.clone()).unwrap_or_default(),
-            leads: image.topics().broker_counts(broker.id).leaders,
+            labels: settings.labels,
+            leads: counts.leaders,
+            mark: settings.mark.map(BrokerMark::name),
+            replicas: counts.replicas,
+            weight: settings.weight,
             role: if worker.is_some() { "worker" } else { "broker" },
             state: broker_state(broker),
         }

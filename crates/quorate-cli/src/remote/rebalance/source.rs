@@ -1,0 +1,196 @@
+//! What only the controllers know: the labels, weights and marks of brokers, the settings of topics that a placer
+//! reads, and which brokers are workers. Kafka's brokers hide the values of keys that they do not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use quorate::kafka::Plugins;
+use quorate::metadata::balancing::BrokerMark;
+use quorate::metadata::{Features, MetadataImage};
+use quorate::placement::{TopicDescriber, UsableBroker};
+use quorate::protocol::messages::{ApiVersionsRequest, MetadataResponse};
+use quorate::types::{ErrorCode, NodeId};
+use quorate_kafka::configs::TopicConfigResolver;
+
+use super::super::shards::describe_owners;
+use super::super::{ClientArgs, parse_server};
+use super::cluster::{Broker, ClusterLayout, Partition};
+
+/// Says what is missing without the controllers.
+pub const NO_CONTROLLERS: &str =
+    "without --controllers, the labels, weights, marks and placement rules are not known";
+
+/// The brokers to connect to, and the controllers if they can be reached.
+#[derive(Debug, Args)]
+pub struct ClusterSource {
+    #[command(flatten)]
+    pub client: ClientArgs,
+    /// Also read labels, weights, marks, placement rules and the pause from these controllers. With ACLs, the principal
+    /// needs Read on the topic quorate:observer.
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server)]
+    controllers: Vec<String>,
+    /// How to connect to the controllers, if not as in --command-config.
+    #[arg(long, value_name = "FILE", requires = "controllers")]
+    controller_config: Option<PathBuf>,
+}
+
+impl ClusterSource {
+    pub fn has_controllers(&self) -> bool {
+        !self.controllers.is_empty()
+    }
+
+    /// Reads the metadata of the controllers, which is then at least as new as `described`.
+    ///
+    /// Metadata shows shards as replicas and their workers as brokers, so a plan would mix them with the real ones. They
+    /// are removed from `described`. Without the controllers, a cluster with shards is refused.
+    pub fn read_image_and_omit_shards(
+        &self,
+        described: &mut MetadataResponse,
+    ) -> anyhow::Result<Option<MetadataImage>> {
+        if !self.has_controllers() {
+            return self.reject_shards(described).map(|()| None);
+        }
+
+        let servers = self.controllers.join(",");
+        let image = self.client.read_metadata_of(&servers, self.controller_config.as_deref());
+        let image = image.context("cannot read the metadata of --controllers")?;
+        // The marks of another cluster would drain brokers of this one.
+        for broker in &described.brokers {
+            let registration = image.broker(NodeId(broker.node_id));
+            let mut listeners = registration.iter().flat_map(|it| &it.endpoints);
+            if !listeners.any(|it| it.host == broker.host && i32::from(it.port) == broker.port) {
+                bail!(
+                    "broker {} at {}:{} is not registered at {servers}. Are they the controllers of this cluster?",
+                    broker.node_id,
+                    broker.host,
+                    broker.port
+                );
+            }
+        }
+
+        described.brokers.retain(|broker| image.worker(NodeId(broker.node_id)).is_none());
+        described.topics.retain(|topic| {
+            let topic = topic.name.as_ref().and_then(|name| image.topics().by_name(name));
+            topic.is_some_and(|topic| !topic.is_single_owner())
+        });
+        Ok(Some(image))
+    }
+
+    fn reject_shards(&self, described: &MetadataResponse) -> anyhow::Result<()> {
+        let request = ApiVersionsRequest::from_quorate();
+        let versions = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+        if !versions.finalized_features.iter().any(|feature| feature.name == Features::TABLES) {
+            return Ok(());
+        }
+
+        let topics = Vec::from_iter(described.topics.iter().filter_map(|it| it.name.as_ref()));
+        for (name, is_single_owner) in topics.iter().zip(describe_owners(&self.client, &topics)?) {
+            match is_single_owner {
+                Ok(false) => {}
+                Ok(true) => bail!(
+                    "{name} is a single-owner topic, and only the controllers know which brokers are its workers. \
+                     Add --controllers, and the command leaves shards and workers alone"
+                ),
+                Err(error) => bail!("cannot tell whether the topic {name} has shards: {error}"),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ClusterLayout {
+    /// The brokers and replicas in the metadata of the controllers, without directories and sizes.
+    pub fn from_image(image: &MetadataImage) -> ClusterLayout {
+        let mut cluster = ClusterLayout { image: Some(image.clone()), ..Default::default() };
+        for broker in image.brokers().filter(|broker| broker.worker.is_none()) {
+            if broker.fenced {
+                cluster.fenced_brokers.insert(broker.id.0);
+            } else {
+                let rack = broker.rack.as_deref().map(str::to_owned);
+                cluster.brokers.insert(broker.id.0, Broker { rack, ..Default::default() });
+            }
+        }
+
+        let ids = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| node.0));
+        for topic in image.topics().iter().filter(|topic| !topic.is_single_owner()) {
+            for (index, partition) in topic.partitions() {
+                let kept = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+                cluster.partitions.push(Partition {
+                    topic: cluster.topics.len(),
+                    index,
+                    replicas: kept.map(|id| id.0).collect(),
+                    leader: NodeId::to_wire(partition.leader),
+                    is_moving: !partition.adding.is_empty() || !partition.removing.is_empty(),
+                    adding_replicas: ids(&partition.adding),
+                    removing_replicas: ids(&partition.removing),
+                    ..Default::default()
+                });
+            }
+            cluster.topics.push(topic.name().to_string());
+        }
+        cluster
+    }
+
+    /// Whether an operator has paused the balancer.
+    pub fn is_paused(&self) -> bool {
+        self.image.as_ref().is_some_and(|image| image.balancer_settings().is_paused)
+    }
+
+    /// The mark of a broker. A marked broker gets no replicas, and is not elected.
+    pub fn mark(&self, id: i32) -> Option<BrokerMark> {
+        self.image.as_ref()?.broker_mark(NodeId(id))
+    }
+
+    /// The running brokers that are marked for a drain. One that is down is replaced like any other.
+    pub fn draining_brokers(&self) -> BTreeSet<i32> {
+        let ids = self.brokers.keys().copied();
+        ids.filter(|id| self.mark(*id) == Some(BrokerMark::Drain)).collect()
+    }
+
+    /// A broker as a placer sees it. It need not run.
+    pub fn usable_broker(&self, id: i32) -> UsableBroker {
+        match &self.image {
+            Some(image) => usable_broker(image, NodeId(id)),
+            None => UsableBroker::new(id, self.brokers.get(&id).and_then(|it| it.rack.as_deref())),
+        }
+    }
+}
+
+/// A broker or worker as a placer sees it.
+pub fn usable_broker(image: &MetadataImage, id: NodeId) -> UsableBroker {
+    let settings = image.broker_settings(id);
+    let rack = image.broker(id).and_then(|broker| broker.rack.as_deref());
+    let mut broker = UsableBroker::new(id.0, rack).with_weight(settings.weight);
+    broker.labels = Arc::new(settings.labels);
+    broker
+}
+
+/// A topic as a placer sees it. Defaults in the files of the controllers are not known here.
+pub struct ImageTopic<'a> {
+    pub image: &'a MetadataImage,
+    pub plugins: &'a Plugins,
+    pub name: &'a str,
+}
+
+impl TopicDescriber for ImageTopic<'_> {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn config(&self, name: &str) -> Option<String> {
+        let key = self.plugins.topic_config_keys().get(name)?;
+        let own = self.image.configs().topic_config(self.name, name);
+        let no_settings = BTreeMap::new();
+        let resolver = TopicConfigResolver::new(self.image, NodeId(-1), &no_settings);
+        resolver.effective_config_with_own_value(key, own).value
+    }
+
+    fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
+        let partition = self.image.topics().by_name(self.name)?.partition(partition)?;
+        let kept = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+        Some(kept.copied().collect())
+    }
+}

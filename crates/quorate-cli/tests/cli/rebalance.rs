@@ -1,0 +1,286 @@
+//! `quorate rebalance` and `quorate brokers` with brokers that run on the library, and so have no DescribeLogDirs.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::process::Command;
+use std::time::Duration;
+
+use quorate::kafka::Plugins;
+use quorate::metadata::MetadataImage;
+use quorate::placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
+    UsableBroker,
+};
+use quorate::types::{Endpoint, NodeId, Rng, WallTime};
+use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningNode};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::process::{Process, free_port, run_quorate, wait_until};
+use crate::process_cluster::CLUSTER_ID;
+
+/// A user's placer that the binary does not have. The brokers up to 4 have SSDs.
+struct SsdPlacer;
+
+fn has_ssd(broker: &UsableBroker) -> bool {
+    broker.id.0 <= 4
+}
+
+impl ReplicaPlacer for SsdPlacer {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let pool = Vec::from_iter(brokers.iter().filter(|it| has_ssd(it)).cloned());
+        StripedPlacer.place(rng, topic, spec, &pool)
+    }
+
+    fn check_rules(
+        &self,
+        _: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let mut violations = RuleViolations::default();
+        for broker in replicas.iter().filter(|it| !has_ssd(it)) {
+            violations.add(format_args!("Broker {} has no SSD.", broker.id));
+        }
+        Some(violations)
+    }
+}
+
+/// One controller and its brokers. The commands connect to broker 2.
+struct Cluster {
+    brokers: BTreeMap<i32, RunningNode>,
+    controller: RunningNode,
+    runtime: Runtime,
+    directory: TempDir,
+    controller_address: String,
+    broker_address: String,
+}
+
+impl Cluster {
+    fn start(plugins: Plugins, brokers: &[i32]) -> Cluster {
+        let (runtime, directory) = (Runtime::new().unwrap(), TempDir::new().unwrap());
+        let controller_address = format!("localhost:{}", free_port());
+        let spec = ControllerSpec::standalone(directory.path().join("c"), &controller_address)
+            .unwrap()
+            .with_cluster_id(CLUSTER_ID)
+            .with_broker_session_timeout(Duration::from_secs(6))
+            .with_plugins(plugins);
+        let controller = runtime.block_on(spec.start()).unwrap();
+        let mut cluster = Cluster {
+            brokers: BTreeMap::new(),
+            controller,
+            runtime,
+            directory,
+            controller_address,
+            broker_address: String::new(),
+        };
+        brokers.iter().for_each(|id| cluster.start_broker(*id));
+        cluster
+    }
+
+    fn start_broker(&mut self, id: i32) {
+        let directory = self.directory.path().join(format!("broker-{id}"));
+        if !directory.exists() {
+            FormatOptions::new(directory.clone(), CLUSTER_ID, NodeId(id))
+                .format(WallTime(0))
+                .unwrap();
+        }
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = socket.local_addr().unwrap().port();
+        if id == 2 {
+            self.broker_address = format!("127.0.0.1:{port}");
+        }
+
+        let endpoint = Endpoint { name: "PLAINTEXT".into(), host: "127.0.0.1".into(), port };
+        let controllers = vec![self.controller_address.parse().unwrap()];
+        let spec = BrokerSpec::formatted(NodeId(id), CLUSTER_ID, directory, controllers)
+            .with_listener(endpoint, socket);
+        self.brokers.insert(id, self.runtime.block_on(spec.start_dataless()).unwrap());
+        assert!(wait_until(|| self.image().broker(NodeId(id)).is_some_and(|it| !it.fenced)));
+    }
+
+    fn crash_broker(&mut self, id: i32) {
+        self.brokers.remove(&id).unwrap().crash();
+    }
+
+    fn image(&self) -> MetadataImage {
+        self.controller.metadata().unwrap().image.clone()
+    }
+
+    /// The replicas of each partition of a topic.
+    fn replicas(&self, topic: &str) -> Vec<Vec<NodeId>> {
+        let image = self.image();
+        image
+            .topics()
+            .by_name(topic)
+            .unwrap()
+            .partitions()
+            .map(|(_, it)| it.replicas.to_vec())
+            .collect()
+    }
+
+    /// Waits until these brokers have these numbers of replicas, which are all in sync.
+    #[track_caller]
+    fn wait_for_counts<const N: usize>(&self, expected: [(i32, usize); N]) {
+        let counts =
+            || expected.map(|(id, _)| (id, self.image().drain_progress(NodeId(id)).replicas));
+        wait_until(|| counts() == expected && self.image().topics().are_all_in_sync());
+        assert_eq!(counts(), expected, "{}", self.continuous_output());
+        assert!(self.image().topics().are_all_in_sync());
+    }
+
+    /// The exit code, and the standard output followed by the errors.
+    fn run_locally(&self, command: &str) -> (i32, String) {
+        let output =
+            run_quorate(self.directory.path(), &Vec::from_iter(command.split_whitespace()));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code().unwrap(), text)
+    }
+
+    fn run(&self, command: &str) -> (i32, String) {
+        self.run_locally(&format!("{command} --bootstrap-controller {}", self.controller_address))
+    }
+
+    #[track_caller]
+    fn succeed(&self, command: &str) -> String {
+        let (code, text) = self.run(command);
+        assert_eq!(code, 0, "{command}: {text}");
+        text
+    }
+
+    fn rebalance_command(&self, options: &str) -> String {
+        let controllers = format!("--controllers {}", self.controller_address);
+        let options = options.replace("--controllers", &controllers);
+        format!("rebalance --bootstrap-server {} {options}", self.broker_address)
+    }
+
+    fn rebalance(&self, options: &str) -> (i32, String) {
+        self.run_locally(&self.rebalance_command(options))
+    }
+
+    fn start_continuous(&self, options: &str) -> Process {
+        let words = self.rebalance_command(&format!("--continuous --interval 1 {options}"));
+        let log = self.directory.path().join("continuous.log");
+        File::create(&log).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command
+            .args(words.split_whitespace())
+            .stdout(File::options().append(true).open(&log).unwrap());
+        Process::spawn_with_log(&mut command, log)
+    }
+
+    fn continuous_output(&self) -> String {
+        fs::read_to_string(self.directory.path().join("continuous.log")).unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn wait_for_output(&self, text: &str) {
+        assert!(
+            wait_until(|| self.continuous_output().contains(text)),
+            "{}",
+            self.continuous_output()
+        );
+    }
+}
+
+#[test]
+fn a_binary_without_the_placer_stops_at_its_first_refusal() {
+    let cluster = Cluster::start(Plugins::default().with_placer(SsdPlacer), &[2, 3, 4, 5, 6]);
+    cluster.succeed("topics create fast -p 12 -r 2");
+
+    let (code, text) = cluster.rebalance("--execute --batch-size 2");
+    assert!(code == 1 && text.contains("the controller refuses to reassign fast-"), "{text}");
+    assert!(text.contains("has no SSD."), "{text}");
+    cluster.wait_for_counts([(2, 8), (3, 8), (4, 8), (5, 0), (6, 0)]);
+}
+
+#[test]
+fn a_plan_follows_labels_and_weights() {
+    let cluster = Cluster::start(Plugins::default(), &[2, 3, 4, 5]);
+    cluster.succeed("brokers label 2 disk=ssd");
+    cluster.succeed("brokers label 3 disk=ssd zone=a");
+    cluster.succeed("topics create fast -p 12 -r 1 -c quorate.placement.pool=disk=ssd");
+
+    let (code, text) = cluster.rebalance("--execute");
+    assert!(code == 1 && text.contains("without --controllers"), "{text}");
+    let (code, text) = cluster.rebalance("--execute --controllers");
+    assert_eq!(code, 0, "{text}");
+    cluster.wait_for_counts([(2, 6), (3, 6), (4, 0), (5, 0)]);
+
+    cluster.succeed("brokers label 3 --remove disk");
+    cluster.succeed("brokers label 4 disk=ssd --weight 200");
+    let listed: Value = serde_json::from_str(&cluster.succeed("brokers list --json")).unwrap();
+    assert_eq!((&listed[1]["labels"], &listed[2]["weight"]), (&json!({"zone": "a"}), &json!(200)));
+    let (code, text) = cluster.rebalance("--execute --controllers");
+    assert_eq!(code, 0, "{text}");
+    cluster.wait_for_counts([(2, 4), (3, 0), (4, 8), (5, 0)]);
+
+    // The pool has no third broker.
+    cluster.succeed("topics create wide -p 1 -r 2 -c quorate.placement.pool=disk=ssd");
+    let (code, text) = cluster.run("brokers drain 4");
+    assert!(code == 1 && text.contains("wide-0"), "{text}");
+    let (code, text) = cluster.rebalance("--by bytes");
+    assert!(code == 1 && text.contains("does not report the sizes"), "{text}");
+    assert_eq!(cluster.run("brokers label 2 --weight 0").0, 1);
+}
+
+#[test]
+fn a_continuous_run_fills_and_drains_unless_it_is_paused() {
+    let mut cluster = Cluster::start(Plugins::default(), &[2, 3]);
+    cluster.succeed("topics create orders -p 6 -r 2");
+    let mut run = cluster.start_continuous("--controllers");
+    cluster.wait_for_output("The cluster is balanced.");
+    cluster.start_broker(4);
+    cluster.wait_for_counts([(2, 4), (3, 4), (4, 4)]);
+
+    cluster.succeed("brokers pause");
+    cluster.wait_for_output("paused");
+    let text = cluster.succeed("brokers drain 3 --no-wait");
+    assert!(text.contains("--continuous") && text.contains("the balancer is paused"), "{text}");
+    cluster.start_broker(5);
+    cluster.wait_for_counts([(2, 4), (3, 4), (4, 4), (5, 0)]);
+
+    cluster.succeed("brokers resume");
+    cluster.wait_for_counts([(2, 4), (3, 0), (4, 4), (5, 4)]);
+    assert_eq!(cluster.succeed("brokers drain 3"), "broker 3 has no replicas, and may stop\n");
+    cluster.succeed("brokers restore 3");
+    cluster.wait_for_counts([(2, 3), (3, 3), (4, 3), (5, 3)]);
+    assert!(run.terminate().success());
+}
+
+#[test]
+fn a_continuous_run_replaces_one_dead_broker_but_not_two() {
+    let mut cluster = Cluster::start(Plugins::default(), &[2, 3, 4, 5]);
+    cluster.succeed("topics create orders -p 4 -r 3");
+    let before = cluster.replicas("orders");
+    cluster.crash_broker(4);
+    cluster.crash_broker(5);
+    let is_fenced = |id| cluster.image().broker(NodeId(id)).unwrap().fenced;
+    assert!(wait_until(|| is_fenced(4) && is_fenced(5)));
+
+    let _run = cluster.start_continuous("--replace-after 2");
+    cluster.wait_for_output("without --controllers");
+    cluster.wait_for_output("brokers 4,5 are down");
+    assert_eq!(cluster.replicas("orders"), before);
+
+    cluster.start_broker(4);
+    cluster.wait_for_counts([(2, 4), (3, 4), (4, 4), (5, 0)]);
+}
+
+#[test]
+fn a_continuous_run_retries_with_a_growing_pause_until_a_signal() {
+    let directory = TempDir::new().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(["rebalance", "--continuous", "--interval", "1", "--timeout", "1"]);
+    command.args(["--bootstrap-server", &format!("localhost:{}", free_port())]);
+    let mut run = Process::spawn_with_log(&mut command, directory.path().join("log"));
+    assert!(run.wait_for_log("trying again in 2 s"), "{}", run.log());
+    assert!(run.terminate().success());
+}
