@@ -176,18 +176,7 @@ impl<'a> ContinuousRun<'a> {
     ) -> anyhow::Result<()> {
         cluster.read_directories(&self.command.source.client)?;
         let removed = Vec::from_iter(dead.union(draining).copied());
-        let only_dead = Vec::from_iter(dead.iter().copied());
-        let mut options =
-            PlanOptions { removed: &removed, ..self.command.plan_options(self.plugins) };
-
-        // A drain that is impossible must not keep partitions short of a replica.
-        if !dead.is_empty()
-            && removed != only_dead
-            && let Err(error) = RebalancePlan::new(&mut cluster.clone(), &options)
-        {
-            output::print_failure(&error.context("cannot drain the marked brokers"));
-            options.removed = &only_dead;
-        }
+        let options = PlanOptions { removed: &removed, ..self.command.plan_options(self.plugins) };
         let mut plan = RebalancePlan::new(&mut cluster, &options)?;
 
         // The controller returns the leadership to a broker that has restarted, at the pace of its settings.

@@ -170,6 +170,8 @@ impl Rebalance {
             removed: &self.remove_brokers,
             topics: self.topics.as_ref(),
             plugins: Some(plugins),
+            // One topic must not keep the others short of a replica while nobody is there to help.
+            skips_stuck_partitions: self.continuous.continuous,
         }
     }
 

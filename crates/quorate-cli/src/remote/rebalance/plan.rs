@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use quorate::kafka::Plugins;
-use quorate::placement::UsableBroker;
 use quorate::placement::rebalance::{
-    AssignedPartition, Goal, Measure, RebalanceError, RebalanceOptions, rebalance,
+    AssignedPartition, Goal, Measure, PlacementRules, RebalanceError, RebalanceOptions, rebalance,
 };
+use quorate::placement::{TopicDescriber, UsableBroker};
 use quorate::types::NodeId;
 use regex::Regex;
 use serde::Serialize;
 
 use super::cluster::{ClusterLayout, Partition};
+use super::report::name_partitions;
+use super::source::ImageTopic;
+use crate::output::ErrorLines;
 
 /// The place of a replica that its broker does not have yet. It is none of the directories, so the planner chooses one.
 const NO_DIRECTORY: NodeId = NodeId(-1);
@@ -29,6 +32,8 @@ pub struct PlanOptions<'a> {
     pub topics: Option<&'a Regex>,
     /// Their placer has the rules, which apply if the cluster was read with the controllers.
     pub plugins: Option<&'a Plugins>,
+    /// Whether the plan leaves out the partitions that cannot leave a removed broker. Otherwise they refuse it.
+    pub skips_stuck_partitions: bool,
 }
 
 impl PlanOptions<'_> {
@@ -49,6 +54,14 @@ impl PlanOptions<'_> {
         } else {
             Goal::Totals
         }
+    }
+
+    /// The topics as the placer sees them, in the order of the cluster's. Without the controllers there are none.
+    fn placer_topics<'a>(&'a self, cluster: &'a ClusterLayout) -> Vec<ImageTopic<'a>> {
+        let (Some(image), Some(plugins)) = (&cluster.image, self.plugins) else {
+            return Vec::new();
+        };
+        cluster.topics.iter().map(|name| ImageTopic { image, plugins, name }).collect()
     }
 
     /// Whether a broker is one of those that replicas should be moved to.
@@ -135,6 +148,8 @@ pub struct RebalancePlan {
     pub changed_partitions: Vec<usize>,
     /// Other partitions that are not led by their preferred leader.
     pub without_preferred_leader: Vec<usize>,
+    /// Sentences about the partitions that are left out because they cannot leave a removed broker.
+    pub stuck_reasons: Vec<String>,
 }
 
 impl RebalancePlan {
@@ -158,7 +173,7 @@ impl RebalancePlan {
                 && partition.leader >= 0
                 && (!partition.is_moving || is_continued)
         };
-        plan.replicas = balance_brokers(cluster, options, is_movable)?;
+        (plan.replicas, plan.stuck_reasons) = balance_brokers(cluster, options, is_movable)?;
         plan.check_racks(cluster, options)?;
         plan.balance_directories(cluster, options, is_movable)?;
 
@@ -208,11 +223,18 @@ impl RebalancePlan {
     ) -> anyhow::Result<()> {
         // The rack of a stopped broker is not known. It counts as a rack of its own.
         let rack = |id: &i32| cluster.brokers.get(id).map(|it| it.rack.as_deref()).ok_or(*id);
+        // The other rack may have no broker that the rules of a topic allow.
+        let has_rules =
+            |topic: &ImageTopic<'_>| topic.plugins.placer().check_rules(topic, &[]).is_some();
+        let has_rules = Vec::from_iter(options.placer_topics(cluster).iter().map(has_rules));
+
         for (at, new) in self.replicas.iter().enumerate() {
             let old = &cluster.partitions[at].replicas;
             let [before, after] =
                 [old, new].map(|ids| ids.iter().map(rack).collect::<BTreeSet<_>>());
-            if after.len() >= before.len() {
+            if after.len() >= before.len()
+                || has_rules.get(cluster.partitions[at].topic) == Some(&true)
+            {
                 continue;
             }
 
@@ -370,12 +392,12 @@ struct ReassignedPartition<'a> {
     topic: &'a str,
 }
 
-/// The new brokers of each partition.
+/// The new brokers of each partition, and the [`RebalancePlan::stuck_reasons`].
 fn balance_brokers(
     cluster: &ClusterLayout,
     options: &PlanOptions<'_>,
     is_movable: impl Fn(&Partition) -> bool,
-) -> anyhow::Result<Vec<Vec<i32>>> {
+) -> anyhow::Result<(Vec<Vec<i32>>, Vec<String>)> {
     let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
     let brokers: Vec<UsableBroker> =
         used.clone().map(|(id, _)| cluster.usable_broker(*id)).collect();
@@ -385,7 +407,7 @@ fn balance_brokers(
         })
         .map(|(id, _)| NodeId(*id))
         .collect();
-    let assigned: Vec<AssignedPartition> = cluster
+    let mut assigned: Vec<AssignedPartition> = cluster
         .partitions
         .iter()
         .map(|partition| AssignedPartition {
@@ -396,29 +418,95 @@ fn balance_brokers(
         })
         .collect();
 
+    let topics = options.placer_topics(cluster);
+    let topics = Vec::from_iter(topics.iter().map(|topic| topic as &dyn TopicDescriber));
+    let removed = Vec::from_iter(options.removed.iter().map(|id| cluster.usable_broker(*id)));
     let mut planner_options = RebalanceOptions::default();
     planner_options.measure = options.measure;
     planner_options.goal = options.goal();
     planner_options.receivers = Some(&receivers);
-    let result = rebalance(&brokers, &assigned, planner_options);
-    let balanced = result.map_err(|error| match error {
-        RebalanceError::TooFewBrokers { partition, .. } => anyhow!(
-            "cannot balance {}: {error}. Add a broker, or lower the replication factor",
-            cluster.partition_name(partition)
-        ),
-        RebalanceError::NoReceiver { partition } => {
-            let mut others = brokers.iter().map(|broker| broker.id);
-            let other = others
-                .find(|id| !receivers.contains(id) && !assigned[partition].replicas.contains(id));
-            anyhow!(
-                "there is no broker for a replica of {}. {}",
-                cluster.partition_name(partition),
-                other.map_or_else(String::new, |id| options.advice_for(cluster, id.0))
-            )
+    planner_options.rules = options.plugins.map(|plugins| PlacementRules {
+        placer: plugins.placer(),
+        topics: &topics,
+        removed: &removed,
+    });
+
+    // This ends: each pass makes another partition immovable.
+    let mut stuck_reasons = Vec::new();
+    loop {
+        let error = match rebalance(&brokers, &assigned, planner_options) {
+            Ok(balanced) => {
+                let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|id| id.0).collect();
+                return Ok((balanced.into_iter().map(ids).collect(), stuck_reasons));
+            }
+            Err(error) => error,
+        };
+
+        let (stuck, reasons) = explain_planner_error(cluster, options, &receivers, &error);
+        if !options.skips_stuck_partitions || !stuck.iter().any(|at| assigned[*at].is_movable) {
+            bail!(ErrorLines(reasons));
         }
-        _ => anyhow::Error::from(error).context("cannot balance the cluster"),
-    })?;
-    Ok(balanced.into_iter().map(|ids| ids.into_iter().map(|id| id.0).collect()).collect())
+        stuck.iter().for_each(|at| assigned[*at].is_movable = false);
+        stuck_reasons.extend(reasons);
+    }
+}
+
+/// The partitions that an error of the planner is about, and sentences that say what to do.
+fn explain_planner_error(
+    cluster: &ClusterLayout,
+    options: &PlanOptions<'_>,
+    receivers: &[NodeId],
+    error: &RebalanceError,
+) -> (Vec<usize>, Vec<String>) {
+    // The planner names only the first partition for which a condition holds. Thousands may follow.
+    let all = |is_stuck: &dyn Fn(&Partition) -> bool| {
+        Vec::from_iter(
+            (0..cluster.partitions.len()).filter(|at| is_stuck(&cluster.partitions[*at])),
+        )
+    };
+    match error {
+        RebalanceError::TooFewBrokers { partition, brokers, .. } => {
+            let name = cluster.partition_name(*partition);
+            let reason = format!(
+                "cannot balance {name}: {error}. Add a broker, or lower the replication factor"
+            );
+            (all(&|it| it.replicas.len() > *brokers), vec![reason])
+        }
+        RebalanceError::NoReceiver { partition } => {
+            let replicas = &cluster.partitions[*partition].replicas;
+            let mut others = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
+            let other =
+                others.find(|id| !receivers.contains(&NodeId(**id)) && !replicas.contains(id));
+            let reason = format!(
+                "there is no broker for a replica of {}. {}",
+                cluster.partition_name(*partition),
+                other.map_or_else(String::new, |id| options.advice_for(cluster, *id))
+            );
+            let lacks_receivers = |it: &Partition| {
+                let leaving = it.replicas.iter().filter(|id| options.removed.contains(id)).count();
+                receivers.iter().filter(|id| !it.replicas.contains(&id.0)).take(leaving).count()
+                    < leaving
+            };
+            (all(&lacks_receivers), vec![reason])
+        }
+        RebalanceError::Undrainable { partitions } => {
+            let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            for stuck in partitions {
+                by_reason
+                    .entry(&stuck.reason)
+                    .or_default()
+                    .push(cluster.partition_name(stuck.partition));
+            }
+            let reasons = by_reason.iter().map(|(reason, names)| {
+                format!(
+                    "the placement rules allow no other broker for {}: {reason}",
+                    name_partitions(names)
+                )
+            });
+            (partitions.iter().map(|it| it.partition).collect(), reasons.collect())
+        }
+        _ => (Vec::new(), vec![format!("cannot balance the cluster: {error}")]),
+    }
 }
 
 /// Whether a partition that keeps its replicas should get its preferred leader.

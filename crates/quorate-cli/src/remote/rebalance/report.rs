@@ -180,7 +180,7 @@ fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
 
 /// What else the plan does, and what it cannot do.
 fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> Vec<String> {
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(plan.stuck_reasons.iter().map(|it| format!("Left out: {it}")));
     for at in plan.cancelled_reassignments.keys() {
         notes.push(format!("--execute cancels {}.", cancellation_text(cluster, plan, *at)));
     }

@@ -1,9 +1,13 @@
 //! The decisions of the command, for clusters in memory.
 
+use quorate::placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
+};
 use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult;
 use quorate::protocol::messages::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+use quorate::types::{NodeId, Rng};
 use serde_json::json;
 
 use super::cluster::{Broker, LogDirectory, Partition, ReplicaLocation, VolumeSpace};
@@ -451,4 +455,59 @@ fn moves_in_progress_need_space_too() {
     start_move(&mut cluster.partitions[0], 1, 2);
     let refused = refusal(check_space(&mut cluster, &[2], false));
     assert!(refused.contains("need 100.0 GB"), "{refused}");
+}
+
+/// A user's placer: the topic `a` must not be on broker 3.
+struct AvoidsBroker3;
+
+impl ReplicaPlacer for AvoidsBroker3 {
+    fn place(
+        &self,
+        _: &mut Rng,
+        _: &dyn TopicDescriber,
+        _: PlacementSpec,
+        _: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        Err(PlacementError::refused("The tests create no topics."))
+    }
+
+    fn check_rules(
+        &self,
+        topic: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let mut violations = RuleViolations::default();
+        if replicas.iter().any(|broker| broker.id == NodeId(3)) {
+            violations.add("Broker 3 has no SSD.");
+        }
+        (topic.name() == "a").then_some(violations)
+    }
+}
+
+#[test]
+fn a_plan_obeys_the_placer_of_the_binary() -> anyhow::Result<()> {
+    let plugins = Plugins::default().with_placer(AvoidsBroker3);
+    let mut cluster = ClusterLayout { image: Some(Default::default()), ..cluster(&[1, 2, 3]) };
+    let with_placer = |removed| PlanOptions { plugins: Some(&plugins), ..options(removed, &[]) };
+    let on_3 =
+        |plan: &RebalancePlan| Vec::from_iter(plan.replicas.iter().map(|it| it.contains(&3)));
+    let only_b = [[false; 6], [true; 6]].concat();
+    assert_eq!(on_3(&RebalancePlan::new(&mut cluster, &with_placer(&[]))?), only_b);
+
+    let text = refusal(RebalancePlan::new(&mut cluster, &with_placer(&[2])));
+    assert!(text.ends_with("for a-0 and 5 more: Broker 3 has no SSD."), "{text}");
+    let skipping = PlanOptions { skips_stuck_partitions: true, ..with_placer(&[2]) };
+    let plan = RebalancePlan::new(&mut cluster, &skipping)?;
+    assert_eq!((on_3(&plan), plan.stuck_reasons), (only_b, vec![text]));
+    Ok(())
+}
+
+#[test]
+fn a_topic_that_needs_all_brokers_does_not_stop_a_continuous_replacement() -> anyhow::Result<()> {
+    let topics = [("a", repeat(&[&[1, 2, 3]], 2)), ("b", repeat(&[&[1, 3]], 2))];
+    let skipping = PlanOptions { skips_stuck_partitions: true, ..options(&[3], &[]) };
+    let plan = RebalancePlan::new(&mut cluster_with(&[1, 2], &topics), &skipping)?;
+    let on_3 = Vec::from_iter(plan.replicas.iter().map(|it| it.contains(&3)));
+    assert_eq!((on_3, plan.stuck_reasons.len()), (vec![true, true, false, false], 1));
+    Ok(())
 }
