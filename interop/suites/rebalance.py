@@ -103,12 +103,6 @@ class RebalanceSuite(FullClusterSuite):
         check(code == 0, output)
         return output
 
-    def create_quickly(self, topic, partitions, factor, setting):
-        """Creates a topic through a broker, without the time that Kafka's tool takes to start."""
-        words = ["create", topic, "-p", partitions, "-r", factor, "-c", setting, "--bootstrap-server", self.cluster.bootstrap]
-        code, output = run([str(word) for word in [self.context.quorate, "topics", *words]])
-        check(code == 0, output)
-
     def wait_for_topic(self, topic, fits, what):
         """Waits until all replicas are in sync, and the lists of leaders and of replicas fit; returns the latter."""
         admin = TopicAdmin(self.kafka, self.cluster.brokers)
@@ -210,7 +204,9 @@ class RebalanceSuite(FullClusterSuite):
             raise Skipped("Kafka's controllers have no labels and marks")
         for broker in (4, 5):
             self.brokers_command("label", broker, "disk=ssd")
-        self.create_quickly("pool", 4, 2, "quorate.placement.pool=disk=ssd")
+        words = ["topics", "create", "pool", "-p", "4", "-r", "2", "-c", "quorate.placement.pool=disk=ssd"]
+        code, output = run([str(self.context.quorate), *words, "--bootstrap-server", self.cluster.bootstrap])
+        check(code == 0, output)
         self.wait_for_topic("pool", lambda _, replicas: all(set(on) == {4, 5} for on in replicas), "replicas on 4 and 5")
 
         self.brokers_command("label", 4, "--remove", "disk")
@@ -335,11 +331,13 @@ class RebalanceSuite(FullClusterSuite):
     @step(
         "under load, --continuous fills a broker, moves no replica while it restarts, and replaces it when it is killed for "
         "good; three replicas are in sync again, and no record is lost",
-        needs=["other_limits"],
+        needs=["start"],
     )
     def continuous(self):
-        self.create_quickly("ledger", 4, 3, "min.insync.replicas=2")
+        # It has no replicas, and runs only if the steps before are not selected.
         broker = self.cluster.brokers[NEW_BROKER]
+        broker.server.terminate(60)
+        self.cluster.assign("ledger", "4:5:6", "5:6:4", "6:4:5", "4:6:5")
         words = ["--continuous", "--topics", "ledger", "--interval", 1, "--timeout", 5, "--throttle", "50MB", "--replace-after"]
         count = lambda replicas: sum(NEW_BROKER in on for on in replicas)
 

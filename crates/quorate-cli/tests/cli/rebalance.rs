@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     fn image(&self) -> MetadataImage {
-        self.controller.metadata().unwrap().image.clone()
+        self.controller.metadata().map(|it| it.image.clone()).unwrap_or_default()
     }
 
     /// The replicas of each partition of a topic.

@@ -275,10 +275,11 @@ fn the_commands_for_replicas_and_for_shards_refuse_each_others_topics() {
     let (code, text) = cluster.run_locally(&format!("rebalance --bootstrap-server {address}"));
     assert!(code == 1 && text.contains("users is a single-owner topic"), "{text}");
 
-    // With the controllers, the worker is no broker that could take the replica.
+    // With the controllers, the plan has neither the worker nor its shard.
     let servers = format!("--bootstrap-server {address} --controllers {}", cluster.address);
-    let (code, text) = cluster.run_locally(&format!("rebalance {servers} --remove-brokers 7"));
-    assert!(code == 1 && text.contains("only 0 brokers"), "{text}");
+    let (_, text) = cluster.run_locally(&format!("rebalance {servers} --remove-brokers 7 --json"));
+    let plan: Value = serde_json::from_str(&text).expect(&text);
+    assert_eq!((plan["brokers"].as_array().unwrap().len(), &plan["replicas"]), (1, &json!(1)));
 }
 
 #[test]
