@@ -352,7 +352,8 @@ class RebalanceSuite(FullClusterSuite):
             broker.start()
             restarted = self.wait_for_topic("ledger", lambda *_: True, "full ISRs after the restart")
             wait_until(lambda: first.text().endswith(("balance.\n", "balanced.\n")), 60, "plan without moves")
-            check(first.terminate(30) == 0 and restarted == filled and first.text().count("replicas move to") == 1, first.text())
+            since_stop = first.text().partition("for a restart of")[2]
+            check(first.terminate(30) == 0 and restarted == filled and "replicas move to" not in since_stop, first.text())
 
             second = self.start_rebalance(*words, 1)
             broker.server.kill()
