@@ -53,7 +53,10 @@ impl<W: ShardWorkload> ShardSimulation<W> {
                 }
                 self.add_worker(Some(self.workers[&worker]))?;
             }
-            13 | 14 => self.isolate_with_active_controller(worker)?,
+            13 | 14 if self.nodes.cluster.spec.has_idle_records => {
+                self.isolate_with_active_controller(&[worker]);
+            }
+            13 | 14 => self.isolate_idle_controller()?,
             15 => {
                 let controller = self.active_or_first_controller();
                 self.nodes.pause(controller, time);
@@ -197,26 +200,30 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         Ok(())
     }
 
-    /// The others elect a new controller, while the worker still reaches the old one.
-    fn isolate_with_active_controller(&mut self, worker: NodeId) -> CheckResult {
-        // A record that the old controller cannot commit would end the worker's renewals at once.
-        let spec = &self.nodes.cluster.spec;
-        let quiet_time = spec.fetch_timeout * 2 + spec.session_timeout;
-        let is_quiet = !spec.has_idle_records;
-        if is_quiet {
-            self.pause_operator(quiet_time);
-            self.run_for(self.options.call_timeout / 2)?;
-        }
-
-        let minority = [worker, self.active_or_first_controller()];
+    /// The others elect a new controller, while these workers still reach the old one.
+    fn isolate_with_active_controller(&mut self, workers: &[NodeId]) {
+        let controller = self.active_or_first_controller();
+        let minority = [workers, &[controller]].concat();
         for other in Vec::from_iter(self.nodes.machines.keys().copied()) {
-            for id in minority.into_iter().filter(|_| !minority.contains(&other)) {
+            for &id in minority.iter().filter(|_| !minority.contains(&other)) {
                 self.nodes.net.block(id, other);
                 self.nodes.net.block(other, id);
             }
         }
         self.nodes.counts.network_partitions += 1;
-        self.nodes.note(Some(worker), || format!("is isolated with {}", minority[1]));
-        if is_quiet { self.run_for(quiet_time) } else { Ok(()) }
+        self.nodes.note(Some(controller), || format!("is isolated with {workers:?}"));
+    }
+
+    /// The old controller has no reason to write. A record that it cannot commit would end all renewals at once.
+    fn isolate_idle_controller(&mut self) -> CheckResult {
+        let spec = &self.nodes.cluster.spec;
+        let time = spec.fetch_timeout + spec.session_timeout * 2;
+
+        self.heal()?;
+        self.pause_operator(time * 2);
+        self.run_for(time)?;
+
+        self.isolate_with_active_controller(&self.running_workers());
+        self.run_for(time)
     }
 }

@@ -175,7 +175,7 @@ fn random_clock_rate(rng: &mut Rng) -> ClockRate {
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
     workload: Arc<W>,
-    pub(super) options: ShardRunOptions,
+    options: ShardRunOptions,
     /// The number of workers that run when there is no fault.
     worker_count: usize,
     /// The worker id of each machine that has had a worker. Two machines can have the same.
