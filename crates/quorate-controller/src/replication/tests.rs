@@ -7,7 +7,7 @@ use quorate_protocol::messages::alter_partition_reassignments::ReassignableParti
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, Rng, TopicId};
 
-use super::active_brokers::{ActiveBrokers, OnlineDirectoryCache};
+use super::active_brokers::{ActiveBrokers, BrokerCache};
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
 use crate::conformance::ManagerSandbox;
@@ -147,7 +147,7 @@ fn the_cache_of_online_directories_confuses_neither_brokers_nor_directories() {
     sandbox.fence_broker(NodeId(33)).unwrap();
 
     let can_lead = sandbox.run(|_, proposal| {
-        let cache = OnlineDirectoryCache::default();
+        let cache = BrokerCache::default();
         let active = ActiveBrokers::from_proposal(proposal).with_cache(&cache);
         let (online, lost) = (DirectoryId::UNASSIGNED, DirectoryId::LOST);
         let replicas = [(1, online), (1, online), (33, online), (1, online), (1, lost), (1, lost)];
