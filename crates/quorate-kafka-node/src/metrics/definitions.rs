@@ -46,7 +46,7 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("–", "quorate_balancer_dropped_moves_total", Counter, "Planned moves that were not allowed or no longer, in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.dropped_move_count as f64))),
     MetricDefinition::new("–", "quorate_balancer_plans_total", Counter, "Plans of the balancer in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.plan_count as f64))),
     MetricDefinition::new("–", "quorate_balancer_failed_plans_total", Counter, "Plans that have panicked or taken too long, in this leadership.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.failed_plan_count as f64))),
-    MetricDefinition::new("–", "quorate_balancer_plan_time_ms", Gauge, "Milliseconds that the last plan has taken, in steps of about 10.", OptionalNumber(|c| c.balancer.as_ref().map(|b| duration_to_ms(b.last_plan_time)))),
+    MetricDefinition::new("–", "quorate_balancer_plan_seconds", Gauge, "Seconds that the last plan has taken, in steps of about 0.01.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.last_plan_time.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_balancer_obstacles", Gauge, "Reasons why the last plan has left something undone; quorate health prints them.", OptionalNumber(|c| c.balancer.as_ref().map(|b| count_to_f64(b.obstacles.len())))),
     MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "Long operations, such as fencing a broker, that are paused between two steps.", Number(|c| count_to_f64(c.paused_job_count))),
 ];
