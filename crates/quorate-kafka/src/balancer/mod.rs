@@ -278,10 +278,15 @@ fn begin_plan_if_due(
     if now < state.next_plan {
         return;
     }
-    state.next_plan = now + settings.interval;
 
     state.status.failed_move_count += state.recent_moves.update(&image, now);
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
+
+    // If this plan is skipped because the moves are still warming up, their successors must not wait for a whole interval.
+    let is_busy = state.status.moves_in_flight > 0;
+    state.next_plan =
+        now + if is_busy { BUSY_INTERVAL.min(settings.interval) } else { settings.interval };
+
     let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {
         (state.idle_input, state.status.failure) = (None, None);
         return state.status.obstacles.clear();
