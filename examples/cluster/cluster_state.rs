@@ -142,7 +142,9 @@ impl ClusterState {
                 self.killed_at.remove(&broker);
                 Change::Unfenced { broker }
             }
-            KafkaEvent::BrokerFenced { broker, shutting_down: true } => Change::ShutDown { broker },
+            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
+                Change::ShutDown { broker }
+            }
             KafkaEvent::BrokerFenced { broker, .. } => {
                 let killed = self.killed_at.remove(&broker);
                 Change::Fenced { broker, took: killed.map(|killed| at.duration_since(killed)) }

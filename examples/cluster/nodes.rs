@@ -228,6 +228,8 @@ impl Nodes {
                 ControllerSpec::formatted(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER))
                     .with_socket(listener)
                     .with_broker_session_timeout(self.session_timeout)
+                    .with_broker_heartbeat_interval(self.session_timeout / 5)
+                    .with_fencing_of_crashed_brokers()
                     .with_event_handler(on_event);
             if let Some(server) = self.http_servers.get(&id) {
                 spec = spec.with_http_server(server.clone());

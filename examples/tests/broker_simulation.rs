@@ -35,6 +35,19 @@ fn histories_with_data_violate_no_invariant() {
     assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
 }
 
+/// The seeds are among those whose controllers fence crashed brokers.
+#[test]
+fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
+    let (mut fencings, mut wrong_fencings) = (0, 0);
+    for seed in (19..).step_by(3).take(8) {
+        let report = run(seed);
+        assert!(report.violation.is_none(), "{report}");
+        fencings += report.counts.crash_fencings;
+        wrong_fencings += report.counts.wrong_crash_fencings;
+    }
+    assert!(0 < wrong_fencings && wrong_fencings < fencings, "{wrong_fencings} of {fencings}");
+}
+
 #[test]
 fn no_record_is_lost_in_a_disaster() {
     for seed in 1..=Disaster::ALL.len() as u64 {

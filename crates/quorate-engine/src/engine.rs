@@ -326,6 +326,22 @@ impl<C: CommandHandler> Engine<C> {
         self.leader_state().map(|leader| &leader.soft)
     }
 
+    /// The same state, to tell it what the node has observed or to take its outputs.
+    pub fn soft_state_mut(&mut self) -> Option<&mut C::SoftState> {
+        match &mut self.role {
+            EngineRole::Leader(leader) => Some(&mut leader.soft),
+            _ => None,
+        }
+    }
+
+    /// Runs a periodic task in the next round, before its time. Does nothing if this node does not lead, or if the task
+    /// has ended or is between two steps.
+    pub fn make_task_due(&mut self, task: C::Task) {
+        if let EngineRole::Leader(leader) = &mut self.role {
+            leader.make_task_due(task);
+        }
+    }
+
     fn leader_state(&self) -> Option<&LeaderState<C>> {
         match &self.role {
             EngineRole::Leader(leader) => Some(leader),

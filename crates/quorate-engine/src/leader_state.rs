@@ -162,6 +162,11 @@ impl<C: CommandHandler> LeaderState<C> {
         self.task_schedule.insert(task, due);
     }
 
+    /// Makes a scheduled task due at once.
+    pub fn make_task_due(&mut self, task: C::Task) {
+        self.task_schedule.entry(task).and_modify(|due| *due = MonoTime::ZERO);
+    }
+
     /// When the next task is due.
     pub fn next_task_due(&self) -> Option<MonoTime> {
         self.next_task().map(|(_, due)| due)

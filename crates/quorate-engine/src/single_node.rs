@@ -226,6 +226,14 @@ impl<C: CommandHandler> SingleNode<C> {
         self.engine.soft_state().expect("the node leads")
     }
 
+    /// The same state, to change it.
+    ///
+    /// # Panics
+    /// When the leader has resigned after an error.
+    pub fn soft_state_mut(&mut self) -> &mut C::SoftState {
+        self.engine.soft_state_mut().expect("the node leads")
+    }
+
     /// The monotonic time.
     pub fn now(&self) -> MonoTime {
         self.now

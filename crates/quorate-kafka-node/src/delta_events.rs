@@ -70,7 +70,7 @@ fn broker_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
         }
         if !was_fenced && after.fenced {
             let shutting_down = after.in_controlled_shutdown;
-            events.push(KafkaEvent::BrokerFenced { broker, shutting_down });
+            events.push(KafkaEvent::BrokerFenced { broker, shutting_down, reason: None });
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use quorate_kafka::FenceReason;
 use quorate_kafka::balancer::BalancerEvent;
 use quorate_metadata::MetadataImage;
 use quorate_node::events::NodeEvent;
@@ -38,6 +39,8 @@ pub enum KafkaEvent {
         broker: NodeId,
         /// Whether it is in a controlled shutdown.
         shutting_down: bool,
+        /// Why. The log does not have that, so only the controller that has fenced the broker knows it.
+        reason: Option<FenceReason>,
     },
     /// A broker's registration was removed.
     BrokerRemoved {
@@ -122,12 +125,13 @@ impl fmt::Display for KafkaEvent {
                 write!(f, "broker {broker} registered, broker epoch {epoch}")
             }
             KafkaEvent::BrokerUnfenced { broker } => write!(f, "broker {broker} unfenced"),
-            KafkaEvent::BrokerFenced { broker, shutting_down: true } => {
+            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
                 write!(f, "broker {broker} fenced after its controlled shutdown")
             }
-            KafkaEvent::BrokerFenced { broker, shutting_down: false } => {
-                write!(f, "broker {broker} fenced")
+            KafkaEvent::BrokerFenced { broker, reason: Some(reason), .. } => {
+                write!(f, "broker {broker} fenced: {reason}")
             }
+            KafkaEvent::BrokerFenced { broker, .. } => write!(f, "broker {broker} fenced"),
             KafkaEvent::BrokerRemoved { broker } => write!(f, "broker {broker} unregistered"),
 
             KafkaEvent::TopicCreated { topic, partitions, .. } => {

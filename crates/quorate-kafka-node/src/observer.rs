@@ -47,7 +47,7 @@ enum FirstImage {
 
 /// An observer of the quorum. It does no I/O itself.
 pub struct ObserverNode {
-    quorum: Quorum,
+    pub(crate) quorum: Quorum,
     storage_monitor: StorageMonitor,
     loader: Loader,
     /// The snapshot that is being loaded.

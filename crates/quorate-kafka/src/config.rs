@@ -45,6 +45,9 @@ pub struct ControllerConfig {
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
     pub broker_heartbeat_interval: Duration,
+    /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of brokers, and fences a
+    /// broker whose process is gone before its session ends.
+    pub fence_crashed_brokers: bool,
     /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` for never.
     pub max_idle_interval: Option<Duration>,
     /// `leader.imbalance.check.interval.seconds` if `auto.leader.rebalance.enable`, else `None`.
@@ -89,6 +92,7 @@ impl ControllerConfig {
             shards_enable: false,
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
+            fence_crashed_brokers: false,
             max_idle_interval: Some(Duration::from_millis(500)),
             leader_imbalance_check_interval: Some(Duration::from_secs(300)),
             unclean_election_interval: Duration::from_secs(300),

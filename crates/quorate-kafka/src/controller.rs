@@ -115,7 +115,7 @@ impl ControllerContext for KafkaController {
 /// The periodic tasks of an active controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
-    /// Fences brokers whose session has expired.
+    /// Fences brokers whose session has expired, or that have crashed.
     FenceStaleBrokers,
     /// Moves leaders back to the preferred replicas.
     ElectPreferredLeaders,

@@ -89,6 +89,7 @@ pub use error_responses::no_authorizer_error;
 pub use plugins::Plugins;
 pub use policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
 pub use quorate_controller::ApiError;
+pub use quorate_controller::heartbeat::FenceReason;
 pub use quorate_controller::replication::list_reassignments;
 pub use quorate_metadata::authorizer::{AuthorizerConfig, ParsePrincipalError, Principal};
 pub use security::{

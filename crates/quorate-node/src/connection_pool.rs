@@ -178,6 +178,11 @@ impl ConnectionPool {
         }
     }
 
+    /// Sets the client id of connections to new addresses.
+    pub fn set_client_id(&mut self, client_id: String) {
+        self.client_id = client_id;
+    }
+
     /// Sets the credentials for new connections.
     pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
         self.credentials = Some((credentials, nonces));

@@ -45,6 +45,17 @@ impl AcceptedPeer {
     }
 }
 
+/// What a [probe](NodeOutput::Probe) has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProbeResult {
+    /// A listener has accepted the connection. The address has its IP address in place of a host name.
+    Accepted(Address),
+    /// Every IP address of the host has refused the connection.
+    Refused,
+    /// The host is unknown, unreachable or silent.
+    Failed,
+}
+
 /// An input of a node.
 #[derive(Debug)]
 pub enum NodeInput {
@@ -81,6 +92,15 @@ pub enum NodeInput {
     Closed {
         /// The connection.
         conn: ConnId,
+        /// Whether the peer has closed or reset it, and not this side because of a limit, a timeout or invalid bytes.
+        by_peer: bool,
+    },
+    /// A probe has finished.
+    Probed {
+        /// The id of the probe.
+        probe: u64,
+        /// What it has found.
+        result: ProbeResult,
     },
     /// A lookup of host names has finished.
     Resolved {
@@ -104,8 +124,11 @@ impl NodeInput {
             | NodeInput::Connected { conn }
             | NodeInput::ConnectFailed { conn, .. }
             | NodeInput::Frame { conn, .. }
-            | NodeInput::Closed { conn } => Some(*conn),
-            NodeInput::Resolved { .. } | NodeInput::Disk(_) | NodeInput::Shutdown => None,
+            | NodeInput::Closed { conn, .. } => Some(*conn),
+            NodeInput::Probed { .. }
+            | NodeInput::Resolved { .. }
+            | NodeInput::Disk(_)
+            | NodeInput::Shutdown => None,
         }
     }
 }
@@ -144,6 +167,13 @@ pub enum NodeOutput {
         /// The id of the new connection.
         conn: ConnId,
         /// The receiver.
+        to: Address,
+    },
+    /// Open a TCP connection and close it without sending a byte, then report [`NodeInput::Probed`].
+    Probe {
+        /// The id of the probe.
+        probe: u64,
+        /// The listener.
         to: Address,
     },
     /// Look up host names, then report [`NodeInput::Resolved`]. A name without a timely result has no address.

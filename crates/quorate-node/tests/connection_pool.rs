@@ -282,7 +282,7 @@ fn a_peer_is_down_only_if_an_established_connection_broke_and_the_next_is_refuse
             (test, conn)
         };
         test.take_outputs();
-        test.pool.handle(test.now, NodeInput::Closed { conn });
+        test.pool.handle(test.now, NodeInput::Closed { conn, by_peer: true });
         assert_eq!(test.events(), ["1 Disconnected"]);
         if !established {
             // A peer that closes a new connection may only be busy.
@@ -305,11 +305,11 @@ fn a_dying_peer_that_accepts_one_more_connection_is_found_down() {
     let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
     test.take_outputs();
     // The kernel of the peer still accepts a connection, then resets it.
-    test.pool.handle(test.now, NodeInput::Closed { conn });
+    test.pool.handle(test.now, NodeInput::Closed { conn, by_peer: true });
     let second = test.requested_connection();
     test.pool.handle(test.now, NodeInput::Connected { conn: second });
     test.take_outputs();
-    test.pool.handle(test.now, NodeInput::Closed { conn: second });
+    test.pool.handle(test.now, NodeInput::Closed { conn: second, by_peer: true });
     assert_eq!(test.events(), ["1 Disconnected"]);
     assert!(test.pool.deadline().is_some(), "the node reconnects");
     test.advance_time(BACKOFF);
@@ -325,7 +325,7 @@ fn a_dying_peer_that_accepts_one_more_connection_is_found_down() {
 fn a_reestablished_connection_is_used_again() {
     let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
     test.take_outputs();
-    test.pool.handle(test.now, NodeInput::Closed { conn });
+    test.pool.handle(test.now, NodeInput::Closed { conn, by_peer: true });
     assert_eq!(test.events(), ["1 Disconnected"]);
     let again = test.requested_connection();
     test.send(2, vote_request());

@@ -1,15 +1,16 @@
-//! Connects to other nodes, and looks up host names.
+//! Connects to other nodes, probes listeners, and looks up host names.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::ConnectionConfig;
 use quorate_client::connect_tcp;
-use quorate_node::io::{Address, ConnId, NodeInput};
+use quorate_node::io::{Address, ConnId, NodeInput, ProbeResult};
 use quorate_sasl::Credentials;
-use tokio::net::lookup_host;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Semaphore;
 
 use crate::connection::{ConnectionContext, ConnectionStream, set_nodelay};
@@ -23,6 +24,12 @@ const DNS_LOOKUPS_MAX: usize = 8;
 
 /// The timeout for the lookups of one request. Host names without a result count as unknown.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a probe waits for one IP address. Linux repeats a lost SYN after a second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A probe tries at most this many IP addresses of a host.
+const PROBED_ADDRESSES_MAX: usize = 4;
 
 /// How connections to other nodes are encrypted and authenticated. By default they are neither.
 #[derive(Debug, Clone, Default)]
@@ -117,6 +124,16 @@ impl Connector {
         })
     }
 
+    /// Probes a listener in the background and reports the result to the node.
+    pub(crate) fn probe(&self, probe: u64, to: Address) {
+        let this = self.clone();
+        self.spawn_until_stopped(async move {
+            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, this.resolve(to.host)).await;
+            let result = probe_addresses(&lookup.unwrap_or_default(), to.port).await;
+            this.context.inbox.send_input(NodeInput::Probed { probe, result });
+        });
+    }
+
     /// Looks up host names in the background and reports those with an address to the node.
     pub(crate) fn find_resolvable_hosts(&self, lookup: u64, hosts: BTreeSet<String>) {
         let this = self.clone();
@@ -124,7 +141,7 @@ impl Connector {
             let mut found = BTreeSet::new();
             let lookups = async {
                 for host in hosts {
-                    if this.host_has_address(host.clone()).await {
+                    if !this.resolve(host.clone()).await.is_empty() {
                         found.insert(host);
                     }
                 }
@@ -136,22 +153,81 @@ impl Connector {
         });
     }
 
-    async fn host_has_address(&self, host: String) -> bool {
+    /// The IP addresses of a host; none if the lookup fails.
+    async fn resolve(&self, host: String) -> Vec<IpAddr> {
+        // An IP address must not wait behind slow lookups.
+        if let Ok(address) = host.parse() {
+            return vec![address];
+        }
         let Ok(permit) = self.dns_lookups.clone().acquire_owned().await else {
-            return false;
+            return Vec::new();
         };
+
         // A task of its own keeps the permit for as long as the lookup occupies its thread.
         let lookup = tokio::spawn(async move {
             let found = lookup_host((host, 0)).await;
             drop(permit);
-            found.is_ok_and(|mut addresses| addresses.next().is_some())
+            found.into_iter().flatten().map(|address| address.ip()).collect()
         });
-        lookup.await.unwrap_or(false)
+        lookup.await.unwrap_or_default()
     }
 
     /// Runs a task until the node stops.
     fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stopping = self.context.shutdown.stop_token.clone();
         self.context.runtime.spawn(async move { stopping.run_until_cancelled(task).await });
+    }
+}
+
+/// Connects to one address after the other until one accepts.
+///
+/// Nothing is sent, not even the start of TLS. Kafka logs every failed handshake, but no connection that stays empty.
+async fn probe_addresses(addresses: &[IpAddr], port: u16) -> ProbeResult {
+    let mut refusals = 0;
+    for ip in addresses.iter().take(PROBED_ADDRESSES_MAX) {
+        let connecting = TcpStream::connect(SocketAddr::new(*ip, port));
+        match tokio::time::timeout(PROBE_TIMEOUT, connecting).await {
+            Ok(Ok(_)) => return ProbeResult::Accepted(Address::new(ip.to_string(), port)),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => refusals += 1,
+            _ => {}
+        }
+    }
+
+    if refusals > 0 && refusals == addresses.len() {
+        ProbeResult::Refused
+    } else {
+        ProbeResult::Failed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    #[tokio::test]
+    async fn a_probe_sends_nothing_and_is_refused_only_if_all_addresses_refuse() {
+        // A socket that is bound but does not listen refuses connections, and keeps its port from other tests.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(LOOPBACK, 0)).unwrap();
+        let port = socket.local_addr().unwrap().port();
+
+        // TCP cannot connect to the broadcast address.
+        let unreachable = IpAddr::V4(Ipv4Addr::BROADCAST);
+        assert_eq!(probe_addresses(&[LOOPBACK], port).await, ProbeResult::Refused);
+        assert_eq!(probe_addresses(&[LOOPBACK, unreachable], port).await, ProbeResult::Failed);
+        assert_eq!(probe_addresses(&[], port).await, ProbeResult::Failed);
+
+        let listener = socket.listen(1).unwrap();
+        let accepted = ProbeResult::Accepted(Address::new("127.0.0.1", port));
+        assert_eq!(probe_addresses(&[unreachable, LOOPBACK], port).await, accepted);
+        let (mut connection, _) = listener.accept().await.unwrap();
+        assert_eq!(connection.read(&mut [0]).await.unwrap(), 0);
     }
 }

@@ -169,7 +169,7 @@ impl<N: Node> EventLoop<N> {
     }
 
     fn handle_input(&mut self, now: Now, input: NodeInput) {
-        if let NodeInput::Closed { conn } = &input {
+        if let NodeInput::Closed { conn, .. } = &input {
             self.senders.remove(conn);
         }
         self.node.handle(now, input);
@@ -204,6 +204,7 @@ impl<N: Node> EventLoop<N> {
         while let Some(output) = self.node.poll() {
             match output {
                 NodeOutput::Connect { conn, to } => self.connector.connect(conn, to),
+                NodeOutput::Probe { probe, to } => self.connector.probe(probe, to),
                 NodeOutput::Resolve { lookup, hosts } => {
                     self.connector.find_resolvable_hosts(lookup, hosts)
                 }

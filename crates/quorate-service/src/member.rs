@@ -533,7 +533,7 @@ impl<S: StateMachine> Node for ServiceMember<S> {
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request(now, conn, &frame)
             }
-            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_), .. } => {
                 self.on_connection_closed(now, conn)
             }
             NodeInput::Shutdown => self.replica.quorum.shut_down(now, SHUTDOWN_TIMEOUT),

@@ -28,4 +28,8 @@ pub struct EventCounts {
     pub clock_jumps: u64,
     /// Nodes that stopped because their leader's log had diverged.
     pub diverged_logs: u64,
+    /// Brokers that were fenced as crashed, before their sessions had ended.
+    pub crash_fencings: u64,
+    /// Those of them that were alive.
+    pub wrong_crash_fencings: u64,
 }

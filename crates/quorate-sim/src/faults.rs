@@ -195,6 +195,20 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.note(None, || "connections are reset");
     }
 
+    /// Makes a machine look as if its process had crashed, as a proxy beside it does when it restarts: its connections are
+    /// reset, and new ones are refused for some time.
+    pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
+        self.refusing_until.insert(id, self.now + time);
+        for connection in self.net.connections() {
+            let sides = [ConnectionSide::Initiator, ConnectionSide::Acceptor];
+            if sides.iter().any(|side| self.net.machine(connection, *side) == Some(id)) {
+                self.net.reset(self.now, &mut self.rng, &mut self.queue, connection);
+                self.counts.connection_resets += 1;
+            }
+        }
+        self.note(Some(id), || format!("its connections are reset, and refused for {time:?}"));
+    }
+
     /// Makes a disk slow or lets it hang, or ends that.
     pub fn set_random_disk_health(&mut self, id: NodeId) {
         let health = match self.rng.below(3) {

@@ -30,6 +30,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod connections;
 mod disk_rounds;
 mod event_counts;
 mod invariants;

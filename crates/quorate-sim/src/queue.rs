@@ -1,9 +1,9 @@
 //! The future events, in the order of their time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_node::io::{Address, ConnId};
+use quorate_node::io::{Address, ConnId, NodeInput};
 use quorate_types::{MonoTime, NodeId};
 
 use crate::disk::DiskThread;
@@ -23,16 +23,16 @@ pub enum QueuedEvent {
         /// The destination.
         to: Address,
     },
-    /// A connection attempt has failed.
-    ConnectFailed {
-        /// The machine that wanted to connect.
+    /// A probe arrives at the other machine.
+    Probe {
+        /// The machine that probes.
         from: NodeId,
         /// Its process id.
         pid: u64,
-        /// The id of the connection in that process.
-        conn: ConnId,
-        /// Whether it was refused; otherwise it timed out.
-        refused: bool,
+        /// The id of the probe in that process.
+        probe: u64,
+        /// The destination.
+        to: Address,
     },
     /// An event of a connection arrives.
     Arrive {
@@ -43,25 +43,14 @@ pub enum QueuedEvent {
         /// The event.
         event: NetworkEvent,
     },
-    /// A process learns that a connection which it has closed itself is gone.
-    CloseCompleted {
+    /// A process gets a result from its own kernel: of a connection attempt, a close, a probe or a lookup.
+    Input {
         /// The machine.
         machine: NodeId,
         /// Its process id.
         pid: u64,
-        /// The id of the connection in that process.
-        conn: ConnId,
-    },
-    /// Host names have been resolved.
-    Resolved {
-        /// The machine.
-        machine: NodeId,
-        /// Its process id.
-        pid: u64,
-        /// The id of the lookup.
-        lookup: u64,
-        /// The hosts that have an address.
-        hosts: BTreeSet<String>,
+        /// The result.
+        input: NodeInput,
     },
     /// An interruption ends.
     EndInterruption {

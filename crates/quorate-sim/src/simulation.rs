@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{AcceptedPeer, Address, Node, NodeFailure, NodeInput, NodeOutput, Now};
+use quorate_node::io::{Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_storage::{FormatSpec, format};
 use quorate_types::{MonoTime, NodeId, Rng, WallTime};
 
@@ -20,7 +20,7 @@ use crate::event_counts::EventCounts;
 use crate::history::{RunHistory, hash_bytes};
 use crate::interruption::{Interruption, StepNeeds};
 use crate::invariants::Invariants;
-use crate::machine::{DIRECTORY, Machine, MachineRole, PowerState, machine_of_host};
+use crate::machine::{DIRECTORY, Machine, MachineRole, PowerState};
 use crate::net::{ConnectionId, ConnectionSide, Delivery, SimNetwork, Socket};
 use crate::queue::{EventQueue, NetworkEvent, QueuedEvent};
 use crate::trace;
@@ -76,6 +76,8 @@ pub struct Simulation<C: SimulatedCluster> {
     pub(crate) queue: EventQueue,
     /// Two machines that are reached by each other's host name.
     pub(crate) swapped_hosts: Option<(NodeId, NodeId)>,
+    /// Until when connections to and from each machine are refused. Entries stay after that time.
+    pub(crate) refusing_until: BTreeMap<NodeId, MonoTime>,
     /// When the outputs of the node that is being driven are sent: after its work.
     pub(crate) sends_at: MonoTime,
     output_buffer: Vec<NodeOutput>,
@@ -95,6 +97,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             counts: EventCounts::default(),
             queue: EventQueue::default(),
             swapped_hosts: None,
+            refusing_until: BTreeMap::new(),
             sends_at: MonoTime::ZERO,
             output_buffer: Vec::new(),
             cluster,
@@ -184,9 +187,8 @@ impl<C: SimulatedCluster> Simulation<C> {
             ),
             QueuedEvent::DiskRoundEnd { machine, .. } => StepNeeds::Disk(machine),
             QueuedEvent::Connect { from: machine, .. }
-            | QueuedEvent::ConnectFailed { from: machine, .. }
-            | QueuedEvent::CloseCompleted { machine, .. }
-            | QueuedEvent::Resolved { machine, .. }
+            | QueuedEvent::Probe { from: machine, .. }
+            | QueuedEvent::Input { machine, .. }
             | QueuedEvent::EndInterruption { machine } => StepNeeds::Process(machine),
         })
     }
@@ -248,62 +250,19 @@ impl<C: SimulatedCluster> Simulation<C> {
             QueuedEvent::Connect { from, pid, conn, to } => {
                 self.on_connect_request(Socket { machine: from, pid, conn }, &to)
             }
-            QueuedEvent::ConnectFailed { from, pid, conn, refused } => {
-                self.send_input(from, pid, NodeInput::ConnectFailed { conn, refused })
+            QueuedEvent::Probe { from, pid, probe, to } => {
+                self.on_probe(from, pid, probe, to);
+                Ok(())
             }
             QueuedEvent::Arrive { connection, side, event } => {
                 self.deliver_event(connection, side, event)
             }
-            QueuedEvent::CloseCompleted { machine, pid, conn } => {
-                self.send_input(machine, pid, NodeInput::Closed { conn })
-            }
-            QueuedEvent::Resolved { machine, pid, lookup, hosts } => {
-                self.send_input(machine, pid, NodeInput::Resolved { lookup, hosts })
-            }
+            QueuedEvent::Input { machine, pid, input } => self.send_input(machine, pid, input),
             QueuedEvent::DiskRoundEnd { machine, pid, thread } => {
                 self.on_disk_round_end(machine, pid, thread)
             }
             QueuedEvent::EndInterruption { machine } => self.end_interruption(machine),
         }
-    }
-
-    /// A connection request arrives at its destination.
-    fn on_connect_request(&mut self, initiator: Socket, to: &Address) -> CheckResult {
-        let target = machine_of_host(&to.host).map(|named| match self.swapped_hosts {
-            Some((one, other)) if named == one => other,
-            Some((one, other)) if named == other => one,
-            _ => named,
-        });
-
-        let Some(there) = target.and_then(|target| self.machines.get(&target)) else {
-            return Ok(());
-        };
-
-        let (from, target, pid) = (initiator.machine, there.id, there.pid);
-        let silent = there.power == PowerState::Off
-            || self.net.is_blocked(from, target)
-            || self.net.is_blocked(target, from);
-        if silent || there.process.is_none() {
-            let after =
-                if silent { self.timing.connect_timeout } else { self.net.latency(&mut self.rng) };
-            let (pid, conn) = (initiator.pid, initiator.conn);
-            let event = QueuedEvent::ConnectFailed { from, pid, conn, refused: !silent };
-            self.queue.schedule_at(self.now + after, event);
-            return Ok(());
-        }
-
-        if self.machines.get(&from).is_none_or(|m| m.pid != initiator.pid || m.process.is_none()) {
-            return Ok(());
-        }
-
-        let (connection, accepted) = self.net.connect(initiator, target, pid);
-        self.send(connection, ConnectionSide::Initiator, NetworkEvent::Connected);
-        let address = from.0.to_be_bytes().to_vec();
-        self.send_input(
-            target,
-            pid,
-            NodeInput::Accepted { conn: accepted, peer: AcceptedPeer::with_address(address) },
-        )
     }
 
     fn deliver_event(
@@ -334,7 +293,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 }
                 NetworkEvent::Closed => {
                     self.net.close(Socket { machine, pid, conn });
-                    self.send_input(machine, pid, NodeInput::Closed { conn })
+                    self.send_input(machine, pid, NodeInput::Closed { conn, by_peer: true })
                 }
             },
 
@@ -360,6 +319,16 @@ impl<C: SimulatedCluster> Simulation<C> {
     ) {
         let at = self.now.max(self.sends_at);
         self.net.send(at, &mut self.rng, &mut self.queue, connection, to, event);
+    }
+
+    pub(crate) fn schedule_input(
+        &mut self,
+        after: Duration,
+        machine: NodeId,
+        pid: u64,
+        input: NodeInput,
+    ) {
+        self.queue.schedule_at(self.now + after, QueuedEvent::Input { machine, pid, input });
     }
 
     /// Passes an input to a process, if it is still running.
@@ -502,14 +471,18 @@ impl<C: SimulatedCluster> Simulation<C> {
                 let event = QueuedEvent::Connect { from: id, pid, conn, to };
                 self.queue.schedule_at(self.sends_at + after, event);
             }
+            NodeOutput::Probe { probe, to } => {
+                let after = self.net.latency(&mut self.rng);
+                let event = QueuedEvent::Probe { from: id, pid, probe, to };
+                self.queue.schedule_at(self.sends_at + after, event);
+            }
 
             // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space. All
             // others have one here.
             NodeOutput::Resolve { lookup, mut hosts } => {
                 hosts.retain(|host| !host.ends_with(".invalid") && !host.contains(' '));
-                let resolved = QueuedEvent::Resolved { machine: id, pid, lookup, hosts };
                 let after = self.net.latency(&mut self.rng);
-                self.queue.schedule_at(self.now + after, resolved);
+                self.schedule_input(after, id, pid, NodeInput::Resolved { lookup, hosts });
             }
 
             NodeOutput::Send { conn, frame } => {

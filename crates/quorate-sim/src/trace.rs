@@ -32,7 +32,8 @@ pub(crate) fn describe_input(input: &NodeInput) -> Option<String> {
     match input {
         NodeInput::ConnectFailed { refused: true, .. } => Some("connection refused".to_owned()),
         NodeInput::ConnectFailed { refused: false, .. } => Some("connection timed out".to_owned()),
-        NodeInput::Closed { conn } => Some(format!("{conn:?} was closed")),
+        NodeInput::Probed { result, .. } => Some(format!("a probe has ended: {result:?}")),
+        NodeInput::Closed { conn, .. } => Some(format!("{conn:?} was closed")),
         NodeInput::Shutdown => Some("gets a shutdown request".to_owned()),
         _ => None,
     }

@@ -121,6 +121,8 @@ pub use nodes::{
     ObserverSpec, Routed, RunningBroker, RunningNode, Session,
 };
 #[doc(inline)]
+pub use quorate_kafka::FenceReason;
+#[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, SessionError};
 #[doc(inline)]
 pub use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};

@@ -77,6 +77,15 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let error_code = ErrorCode::StaleBrokerEpoch;
             return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
         };
+
+        // Its sender is gone, or has given up on the response. Elections that it has begun must still be completed.
+        if proposal.managers().sessions.has_crashed_after(broker.id, received_at)
+            && proposal.progress::<HeartbeatProgress>().is_none()
+        {
+            let error_code = ErrorCode::RequestTimedOut;
+            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+        }
+
         if broker.worker.is_some() {
             let worker = broker.clone();
             return self.handle_worker_heartbeat(proposal, &worker, request, received_at);

@@ -46,8 +46,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(next)
     }
 
-    /// The periodic task that fences every broker whose session has expired, one after the other,
-    /// in steps. A heartbeat before the last step cancels the fencing. Returns the delay of the next
+    /// The periodic task that fences every broker whose session has expired or that has crashed, one after
+    /// the other, in steps. A heartbeat before the last step cancels the fencing. Returns the delay of the next
     /// run. The first one is due after
     /// [`check_interval`](crate::heartbeat::BrokerSessionConfig::check_interval).
     pub fn run_session_expiry(

@@ -15,7 +15,7 @@
 //! | unfenced | a heartbeat requests shutdown, and it leads a partition | its shutdown begins; it leaves the ISRs | controlled shutdown |
 //! | unfenced | a heartbeat requests a fence, or a shutdown while it leads nothing | it leaves the ISRs; it is fenced | fenced |
 //! | controlled shutdown | a heartbeat, after the other brokers have applied the new leaders | it is fenced | fenced |
-//! | any | its session expires | it leaves the ISRs; it is fenced | fenced |
+//! | any | its session expires, or it has crashed | it leaves the ISRs; it is fenced | fenced |
 //! | any | it is unregistered | it leaves the ISRs and ELRs; the registration is removed | none |
 //!
 //! A *worker* is a broker that owns [shards](quorate_metadata::shards) and has no replicas. It loses its shards where a

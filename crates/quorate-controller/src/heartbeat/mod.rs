@@ -14,7 +14,8 @@
 //! | controlled shutdown | leads no partition, and every active broker has applied the leader changes | shutdown now |
 //! | any | otherwise | unchanged |
 //!
-//! A broker whose session expires is fenced, whatever its state.
+//! A broker whose session expires is fenced, whatever its state. So is one for which the controller
+//! [reports a crash](BrokerHeartbeatManager::on_broker_crashed).
 //!
 //! # Rules
 //!
@@ -29,6 +30,9 @@
 //!   time may still wait in the controller's sockets.
 //! - **A heartbeat with a stale broker epoch does not extend the session.** It comes from a process
 //!   that has been replaced, and says nothing about the current one.
+//! - **A heartbeat from before a crash has no effect.** It may have waited in the queue, and would unfence a dead broker.
+//! - **After a crash the session lasts until the next heartbeat is overdue.** If the evidence was wrong, a second process
+//!   with the same id could otherwise replace a live broker.
 //!
 //! ```
 //! use std::time::Duration;
@@ -56,4 +60,6 @@ mod sessions;
 
 pub use broker_control_state::BrokerControlState;
 pub(crate) use broker_control_state::has_applied_registration;
-pub use sessions::{BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig};
+pub use sessions::{
+    BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
+};

@@ -2,9 +2,10 @@
 //! offset and the start of a controlled shutdown.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
@@ -43,6 +44,39 @@ impl BrokerSessionConfig {
     }
 }
 
+/// Why the active controller has fenced a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FenceReason {
+    /// The broker has requested it, mostly to shut down.
+    Requested,
+    /// No heartbeat has arrived within the session timeout.
+    SessionExpired,
+    /// There was [evidence](BrokerHeartbeatManager::on_broker_crashed) that its process is gone.
+    Crashed,
+}
+
+impl FenceReason {
+    /// Its name in structured logs: `requested`, `session_expired` or `crashed`.
+    pub fn name(self) -> &'static str {
+        match self {
+            FenceReason::Requested => "requested",
+            FenceReason::SessionExpired => "session_expired",
+            FenceReason::Crashed => "crashed",
+        }
+    }
+}
+
+impl fmt::Display for FenceReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            FenceReason::Requested => "it has requested that",
+            FenceReason::SessionExpired => "its session has expired",
+            FenceReason::Crashed => "its process is gone",
+        })
+    }
+}
+
 /// The state of one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerHeartbeatState {
@@ -55,16 +89,41 @@ pub struct BrokerHeartbeatState {
     pub applied_offset: Option<Offset>,
     /// The last offset of the records that started the controlled shutdown.
     pub controlled_shutdown_offset: Option<Offset>,
+    /// Why this controller has last fenced it, if it has.
+    pub fence_reason: Option<FenceReason>,
     /// The length of its session. That of a worker is in its registration.
     timeout: Duration,
     /// The end of the log that the last renewal of a worker's lease has named.
     renewal_end: Option<Offset>,
+    /// The longest time between two of its heartbeats.
+    longest_silence: Duration,
+    /// Set from the evidence of a crash until the next heartbeat.
+    crash: Option<Crash>,
+}
+
+/// The evidence that a broker's process is gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Crash {
+    detected_at: MonoTime,
+    /// Until then a broker that is alive after all sends its next heartbeat.
+    session_end: MonoTime,
+    is_fenced: bool,
 }
 
 impl BrokerHeartbeatState {
+    /// The last moment of its session, if it has one.
+    fn session_end(&self) -> Option<MonoTime> {
+        let end = self.last_heartbeat? + self.timeout;
+        Some(self.crash.map_or(end, |crash| crash.session_end.min(end)))
+    }
+
     /// Whether it has a session that has not expired.
     fn is_alive(&self, now: MonoTime) -> bool {
-        self.last_heartbeat.is_some_and(|at| now.since(at) <= self.timeout)
+        self.session_end().is_some_and(|end| now <= end)
+    }
+
+    fn has_crashed_after(&self, time: MonoTime) -> bool {
+        self.crash.is_some_and(|crash| crash.detected_at > time)
     }
 
     fn new(epoch: BrokerEpoch, timeout: Duration) -> BrokerHeartbeatState {
@@ -73,8 +132,11 @@ impl BrokerHeartbeatState {
             last_heartbeat: None,
             applied_offset: None,
             controlled_shutdown_offset: None,
+            fence_reason: None,
             timeout,
             renewal_end: None,
+            longest_silence: Duration::ZERO,
+            crash: None,
         }
     }
 }
@@ -114,7 +176,7 @@ impl BrokerHeartbeatManager {
     }
 
     /// Records a heartbeat and the offset that the broker has applied. A heartbeat with a stale
-    /// broker epoch does not extend the session.
+    /// broker epoch does not extend the session, nor does one from before a crash.
     pub fn record_heartbeat(
         &mut self,
         id: NodeId,
@@ -129,28 +191,59 @@ impl BrokerHeartbeatManager {
             *state = new;
         }
 
-        // Heartbeats can be handled out of order, and an older one must not shorten the session.
-        if state.broker_epoch == epoch {
-            state.last_heartbeat = state.last_heartbeat.max(Some(received_at));
-            state.applied_offset = applied;
+        if state.broker_epoch != epoch || state.has_crashed_after(received_at) {
+            return;
         }
+
+        if let Some(last) = state.last_heartbeat {
+            state.longest_silence = state.longest_silence.max(received_at.since(last));
+        }
+
+        // Heartbeats can be handled out of order, and an older one must not shorten the session.
+        state.last_heartbeat = state.last_heartbeat.max(Some(received_at));
+        state.applied_offset = applied;
+        state.crash = None;
+    }
+
+    /// Records evidence that the broker's process is gone. The next
+    /// [expiry of sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences it, so run that at once.
+    ///
+    /// The evidence may be wrong. A heartbeat that is received from now on cancels it, and the session lasts until
+    /// that is overdue. A worker with a lease keeps its whole session, and so does another epoch.
+    pub fn on_broker_crashed(&mut self, broker: &BrokerRegistration, now: MonoTime) {
+        // If the worker is alive, it serves reads from its memory until the lease ends.
+        if broker.worker.as_ref().is_some_and(|worker| worker.has_lease) {
+            return;
+        }
+        let state = self.brokers.get_mut(&broker.id);
+        let Some(state) = state.filter(|state| state.broker_epoch == broker.epoch) else {
+            return;
+        };
+
+        // The broker may have a longer interval than this controller assumes, and has to connect again.
+        let interval = self.config.heartbeat_interval;
+        let last_heartbeat = *state.last_heartbeat.get_or_insert(now);
+        let overdue_at = last_heartbeat + interval.max(state.longest_silence) * 5 / 4;
+
+        let session_end = overdue_at.max(now + interval);
+        state.crash = Some(Crash { detected_at: now, session_end, is_fenced: broker.fenced });
+    }
+
+    /// Whether a crash of the broker was detected after `time`.
+    pub(crate) fn has_crashed_after(&self, id: NodeId, time: MonoTime) -> bool {
+        self.get(id).is_some_and(|state| state.has_crashed_after(time))
     }
 
     /// Records a registration. The broker must report its applied offset again. A new epoch has no
     /// session yet.
     pub fn on_broker_registered(&mut self, id: NodeId, epoch: BrokerEpoch) {
-        let last_heartbeat = self
-            .brokers
-            .get(&id)
-            .filter(|state| state.broker_epoch == epoch)
-            .and_then(|state| state.last_heartbeat);
-        self.brokers.insert(
-            id,
-            BrokerHeartbeatState {
-                last_heartbeat,
-                ..BrokerHeartbeatState::new(epoch, self.config.timeout)
-            },
-        );
+        let mut state = BrokerHeartbeatState::new(epoch, self.config.timeout);
+        if let Some(same) = self.get(id).filter(|state| state.broker_epoch == epoch) {
+            state.last_heartbeat = same.last_heartbeat;
+            state.longest_silence = same.longest_silence;
+            state.crash = same.crash;
+        }
+        self.brokers.insert(id, state);
     }
 
     /// Sets the length of a worker's session, after its registration.
@@ -173,11 +266,12 @@ impl BrokerHeartbeatManager {
         end.is_none_or(|end| applied.is_some_and(|applied| applied >= end - 1))
     }
 
-    /// Whether half of the session has passed without a heartbeat.
+    /// Whether half of the session has passed without a heartbeat, or the broker has crashed.
     #[doc(hidden)]
     pub fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
-            state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
+            state.crash.is_none()
+                && state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
         };
         !self.get(id).is_some_and(is_on_time)
     }
@@ -189,9 +283,21 @@ impl BrokerHeartbeatManager {
 
     /// Records that the broker was fenced. An expired session ends, an active one continues.
     pub fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
-        if let Some(state) = self.brokers.get_mut(&id) {
-            state.controlled_shutdown_offset = None;
-            state.last_heartbeat = state.last_heartbeat.filter(|_| state.is_alive(now));
+        let Some(state) = self.brokers.get_mut(&id) else {
+            return;
+        };
+
+        let is_alive = state.is_alive(now);
+        state.fence_reason = Some(match state.crash {
+            Some(_) => FenceReason::Crashed,
+            None if is_alive => FenceReason::Requested,
+            None => FenceReason::SessionExpired,
+        });
+
+        state.controlled_shutdown_offset = None;
+        state.last_heartbeat = state.last_heartbeat.filter(|_| is_alive);
+        if let Some(crash) = &mut state.crash {
+            crash.is_fenced = true;
         }
     }
 
@@ -218,7 +324,7 @@ impl BrokerHeartbeatManager {
         self.brokers.iter().map(|(id, state)| (*id, state))
     }
 
-    /// Whether that registration has sent a heartbeat within the session timeout.
+    /// Whether that registration has a session that has not expired.
     pub fn is_alive(&self, id: NodeId, epoch: BrokerEpoch, now: MonoTime) -> bool {
         self.brokers
             .get(&id)
@@ -234,18 +340,22 @@ impl BrokerHeartbeatManager {
             for state in self.brokers.values_mut() {
                 let at_least = now - state.timeout.saturating_sub(grace);
                 state.last_heartbeat = state.last_heartbeat.map(|at| at.max(at_least));
+                if let Some(crash) = &mut state.crash {
+                    crash.session_end = crash.session_end.max(now + grace);
+                }
             }
         }
         self.last_expiry_check = now;
     }
 
-    /// The brokers whose session has expired, and their epochs.
+    /// The brokers to fence, and their epochs: their session has expired, or they have crashed.
     pub fn expired_brokers(
         &self,
         now: MonoTime,
     ) -> impl Iterator<Item = (NodeId, BrokerEpoch)> + '_ {
         let is_expired = move |state: &BrokerHeartbeatState| {
-            state.last_heartbeat.is_some() && !state.is_alive(now)
+            state.session_end().is_some_and(|end| now > end)
+                || state.crash.is_some_and(|crash| !crash.is_fenced)
         };
         self.brokers
             .iter()
@@ -255,10 +365,8 @@ impl BrokerHeartbeatManager {
 
     /// The time until the next session can expire.
     pub fn next_session_expiry(&self, now: MonoTime) -> Option<Duration> {
-        let left = |state: &BrokerHeartbeatState| {
-            Some(state.timeout.saturating_sub(now.since(state.last_heartbeat?)))
-        };
-        self.brokers.values().filter_map(left).min()
+        let ends = self.brokers.values().filter_map(BrokerHeartbeatState::session_end);
+        ends.min().map(|end| end.since(now))
     }
 
     /// The time until the next check for expired sessions.

@@ -74,10 +74,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         current: &[NodeId],
         target: &[NodeId],
     ) -> Result<(), ApiError> {
-        let (image, no_configs) = (proposal.image(), BTreeMap::new());
-        let topic = image.topics().by_id(id.topic).map_or("", |topic| topic.name());
-        let described = TopicToPlace::new(self.controller, proposal.state(), topic, &no_configs);
-        let Some(mut rules) = Rules::new(image, self.controller.placer(), &described) else {
+        let described = TopicToPlace::existing(self.controller, proposal.state(), id.topic);
+        let Some(mut rules) = Rules::new(proposal.image(), self.controller.placer(), &described)
+        else {
             return Ok(());
         };
 

@@ -7,7 +7,7 @@ use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{LeaderRecovery, MetadataImage, Topic};
 use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
-use quorate_types::{DirectoryId, ErrorCode, NodeId};
+use quorate_types::{DirectoryId, ErrorCode, NodeId, TopicId};
 
 use super::active_brokers::{ActiveBrokers, default_directory};
 use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
@@ -91,6 +91,21 @@ pub(super) fn check_replica_assignment(
     }
 }
 
+/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the log.
+pub(super) fn check_placer_result(
+    topic: &str,
+    spec: PlacementSpec,
+    offered: &[UsableBroker],
+    placed: &[Vec<NodeId>],
+) -> Result<(), ApiError> {
+    spec.check_placement(offered, placed).map_err(|error| {
+        let message = format!(
+            "The replica placer returned an invalid assignment for topic '{topic}': {error}."
+        );
+        ApiError::new(ErrorCode::UnknownServerError, message)
+    })
+}
+
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Places new partitions of a topic. `new_configs` are the configurations of a new topic; those
     /// of an existing one are in the image.
@@ -145,13 +160,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             reject(why)
         })?;
 
-        // The placer may be a user's code, and its mistakes would stay in the log.
-        if let Err(error) = spec.check_placement(&brokers, &placed) {
-            let message = format!(
-                "The replica placer returned an invalid assignment for topic '{topic}': {error}."
-            );
-            return Err(ApiError::new(ErrorCode::UnknownServerError, message));
-        }
+        check_placer_result(topic, spec, &brokers, &placed)?;
 
         let mut states = InitialReplicaStates::new(ActiveBrokers::from_proposal(proposal));
         let new_partition = |replicas: &Vec<NodeId>| {
@@ -215,6 +224,18 @@ impl<'a, C: ControllerContext> TopicToPlace<'a, C> {
     ) -> TopicToPlace<'a, C> {
         let existing_topic = C::image(state).topics().by_name(name);
         TopicToPlace { controller, state, name, new_configs, existing_topic }
+    }
+
+    /// A topic that is in the image.
+    pub(super) fn existing(
+        controller: &'a C,
+        state: &'a C::State,
+        id: TopicId,
+    ) -> TopicToPlace<'a, C> {
+        static NO_CONFIGS: BTreeMap<String, String> = BTreeMap::new();
+        let existing_topic = C::image(state).topics().by_id(id);
+        let name = existing_topic.map_or("", |topic| topic.name());
+        TopicToPlace { controller, state, name, new_configs: &NO_CONFIGS, existing_topic }
     }
 }
 

@@ -373,7 +373,7 @@ mod tests {
                         None if closed.contains(&conn) => continue,
                         None => {
                             closed.push(conn);
-                            NodeInput::Closed { conn }
+                            NodeInput::Closed { conn, by_peer: true }
                         }
                     },
                     _ => continue,

@@ -139,8 +139,11 @@ impl BrokerNode {
         let conn_ids = ConnIdAllocator::default();
         let mut forwarder = RequestForwarder::new(node, &conn_ids);
         forwarder.heartbeat_timeout = heartbeat_timeout(lifecycle.heartbeat_interval);
-        let observer =
+        let mut observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;
+
+        // A worker fetches without a replica id. The controller still has to know its connection to notice a crash.
+        observer.quorum.set_client_node(node);
 
         let mut broker = new_broker(lifecycle, config.cache);
         broker.handle(now.mono, BrokerInput::Start);
@@ -344,7 +347,9 @@ impl Node for BrokerNode {
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request_frame(now, conn, frame);
             }
-            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => self.on_client_closed(conn),
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_), .. } => {
+                self.on_client_closed(conn)
+            }
             NodeInput::Shutdown => {
                 self.is_stopping = true;
                 self.broker.handle(now.mono, BrokerInput::BeginControlledShutdown);

@@ -5,6 +5,8 @@ mod audit;
 mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod caller;
+mod crash_detection;
+mod crash_detector;
 mod health_checks;
 mod kraft_version;
 mod metrics;
@@ -45,6 +47,7 @@ use quorate_types::{MonoTime, Offset, Rng};
 use self::audit::{PendingAudits, is_audited};
 use self::authentication::Authenticator;
 pub use self::authentication::{ListenerConfig, SecurityConfig};
+use self::crash_detector::CrashDetector;
 use self::health_checks::HealthChecks;
 use self::kraft_version::KRaftVersionUpgrades;
 pub use self::registration::ControllerRegistrationConfig;
@@ -112,6 +115,7 @@ pub struct ControllerNode {
     health_checks: HealthChecks,
     shard_timers: ShardTimers,
     split_brain: SplitBrainDetector,
+    crash_detector: CrashDetector,
     counts: ControllerCounts,
     is_stopping: bool,
     events: VecDeque<KafkaEvent>,
@@ -158,6 +162,7 @@ impl ControllerNode {
             conn_ids.clone(),
         );
         let mut split_brain = SplitBrainDetector::new(&quorum, conn_ids.clone());
+        let crash_detector = CrashDetector::new(controller.config());
         let mut replica =
             Replica::new(quorum, controller, engine, recovered, conn_ids, &mut rng, now)?;
         if let Some(credentials) = credentials {
@@ -187,6 +192,7 @@ impl ControllerNode {
             health_checks: HealthChecks::default(),
             shard_timers: ShardTimers::default(),
             split_brain,
+            crash_detector,
             counts: ControllerCounts::default(),
             is_stopping: false,
             events: events.into_iter().map(KafkaEvent::from).collect(),
@@ -270,11 +276,13 @@ impl ControllerNode {
                     self.fail_health_confirmations(now);
                     self.audit_uncommitted_requests();
                     self.registration.on_leader_changed(now.mono);
+                    self.crash_detector.on_leader_changed();
                     self.counts.new_active_controllers += u64::from(leader.is_some());
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
                 ReplicaEvent::Active { epoch } => {
                     self.push_event(NodeEvent::Active { epoch });
+                    self.continue_session_of_fenced_broker(now.mono);
                     self.check_tables_feature(now);
                 }
                 ReplicaEvent::Inactive => self.push_event(NodeEvent::Inactive),
@@ -304,7 +312,8 @@ impl ControllerNode {
 
     /// Passes a due plan to the driver, and reports the balancer's events.
     fn take_balancer_outputs(&mut self) {
-        let Some(balancer) = self.replica.engine.soft_state().map(|soft| &soft.balancer) else {
+        let Some(balancer) = self.replica.engine.soft_state_mut().map(|soft| &mut soft.balancer)
+        else {
             return;
         };
 
@@ -376,11 +385,13 @@ impl ControllerNode {
             self.last_feature_change = Some(end);
         }
         if is_new {
-            let changes = delta_events(&delta);
+            let mut changes = delta_events(&delta);
+            self.explain_fencings(now.mono, &delta, &mut changes.events);
             self.counts.unclean_elections += changes.unclean_elections;
             self.counts.elections_from_elr += changes.elections_from_elr;
             self.events.extend(changes.events);
         }
+        self.crash_detector.on_published(&delta);
         self.shard_timers.on_published(now.mono, &delta);
         self.published_image = delta.after().clone();
         if let Some(warning) =
@@ -479,8 +490,14 @@ impl Node for ControllerNode {
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request_frame(now, conn, &frame);
             }
-            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_), by_peer } => {
+                self.crash_detector.on_closed(now.mono, conn, by_peer);
                 self.on_connection_closed(now, conn)
+            }
+            NodeInput::Probed { probe, result } => {
+                self.crash_detector.on_probed(now.mono, probe, result);
+                // A later heartbeat of this round must count as one after the crash.
+                self.detect_crashes(now.mono);
             }
 
             NodeInput::Resolved { lookup, hosts } => {
@@ -503,6 +520,7 @@ impl Node for ControllerNode {
 
     fn drive(&mut self, now: Now) {
         self.connections.set_time(now.mono);
+        self.detect_crashes(now.mono);
         self.replica.begin_round(now);
         self.authenticator.logins.respond_to_failed_logins(now.mono, &mut self.connections);
         while self.replica.continue_round(now) {
@@ -536,6 +554,7 @@ impl Node for ControllerNode {
             self.authenticator.logins.deadline(),
             self.health_checks.deadline(),
             self.split_brain.deadline(),
+            self.crash_detector.deadline(),
         ]
         .into_iter()
         .flatten()

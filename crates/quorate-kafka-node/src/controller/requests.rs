@@ -239,7 +239,10 @@ impl ControllerNode {
             Ok(()) if self.is_from_broker_before_backup(&request) => {
                 self.reject_request(&to, request, &ErrorCode::StaleBrokerEpoch.into());
             }
-            Ok(()) => self.dispatch_request(now, to, body, request, context),
+            Ok(()) => {
+                self.watch_sender(now.mono, to.conn(), &request, &context);
+                self.dispatch_request(now, to, body, request, context);
+            }
             Err(error) => {
                 self.rejection_quota.add_rejection(&context.principal, body.len());
                 self.reject_request(&to, request, &error);

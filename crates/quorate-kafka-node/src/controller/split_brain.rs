@@ -19,7 +19,7 @@ use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, Now};
 use quorate_node::metrics::EventLoopMetrics;
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, raft_client_id};
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::{FetchRequest, FetchResponse, Response};
 use quorate_raft::Role;
@@ -69,7 +69,7 @@ struct NamedLeader {
 
 impl SplitBrainDetector {
     pub(super) fn new(config: &QuorumConfig, conn_ids: ConnIdAllocator) -> SplitBrainDetector {
-        let client_id = format!("raft-client-{}", config.raft.local.id);
+        let client_id = raft_client_id(config.raft.local.id);
         SplitBrainDetector {
             pool: ConnectionPool::new(client_id, config.raft.fetch_timeout, conn_ids),
             schedule: None,

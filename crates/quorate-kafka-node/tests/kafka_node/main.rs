@@ -4,6 +4,7 @@ mod audit;
 mod authorization;
 mod broker_requests;
 mod controller_requests;
+mod crashed_brokers;
 mod disk_faults;
 mod diverged_logs;
 mod events;

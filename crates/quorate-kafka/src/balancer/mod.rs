@@ -19,7 +19,6 @@ mod plan;
 mod recent_moves;
 mod status;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError};
@@ -62,9 +61,8 @@ const IN_SYNC_PERCENT: usize = 90;
 /// What the active controller knows about its balancer. It is lost with the leadership.
 #[derive(Debug, Default)]
 pub struct BalancerState {
-    /// The node can only read the soft state, so the outputs are in cells.
-    job: RefCell<Option<PlanJob>>,
-    events: RefCell<VecDeque<BalancerEvent>>,
+    job: Option<PlanJob>,
+    events: VecDeque<BalancerEvent>,
     running: Option<RunningPlan>,
     /// The input of the last plan, if that had no moves.
     idle_input: Option<Arc<PlanInput>>,
@@ -96,13 +94,13 @@ struct StartedMoves {
 
 impl BalancerState {
     /// The plan to compute, if one is due.
-    pub fn take_job(&self) -> Option<PlanJob> {
+    pub fn take_job(&mut self) -> Option<PlanJob> {
         self.job.take()
     }
 
     /// The next event for the log.
-    pub fn take_event(&self) -> Option<BalancerEvent> {
-        self.events.borrow_mut().pop_front()
+    pub fn take_event(&mut self) -> Option<BalancerEvent> {
+        self.events.pop_front()
     }
 
     /// What the balancer does, and why it does not.
@@ -111,9 +109,8 @@ impl BalancerState {
     }
 
     fn push_event(&mut self, event: BalancerEvent) {
-        let events = self.events.get_mut();
-        if events.len() < EVENTS_MAX {
-            events.push_back(event);
+        if self.events.len() < EVENTS_MAX {
+            self.events.push_back(event);
         }
     }
 
@@ -128,13 +125,12 @@ impl BalancerState {
             Ok(result) => result,
         };
         let input = self.running.take()?.input;
-        self.job.take();
+        self.job = None;
 
         // Plans take at most half of a processor.
         let has_moves = result.as_ref().is_ok_and(|plan| !plan.moves.is_empty());
         let is_busy = result.is_ok() && (has_moves || self.status.moves_in_flight > 0);
-        self.next_plan =
-            now + elapsed.max(if is_busy { BUSY_INTERVAL.min(interval) } else { interval });
+        self.next_plan = now + elapsed.max(plan_interval(is_busy, interval));
         self.idle_input = (result.is_ok() && !has_moves).then_some(input);
 
         self.status.plan_count += 1;
@@ -255,6 +251,11 @@ pub(crate) fn run_task(
     })
 }
 
+/// The time until the next plan. It is shorter than the configured one while shards move.
+fn plan_interval(is_busy: bool, configured: Duration) -> Duration {
+    if is_busy { BUSY_INTERVAL.min(configured) } else { configured }
+}
+
 fn begin_plan_if_due(
     controller: &KafkaController,
     proposal: &mut Proposal<'_>,
@@ -283,9 +284,7 @@ fn begin_plan_if_due(
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
 
     // If this plan is skipped because the moves are still warming up, their successors must not wait for a whole interval.
-    let is_busy = state.status.moves_in_flight > 0;
-    state.next_plan =
-        now + if is_busy { BUSY_INTERVAL.min(settings.interval) } else { settings.interval };
+    state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
 
     let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {
         (state.idle_input, state.status.failure) = (None, None);
@@ -303,7 +302,7 @@ fn begin_plan_if_due(
         return state.set_failure(Some(reason));
     }
     let (job, result) = PlanJob::new(controller, input.clone());
-    state.job.replace(Some(job));
+    state.job = Some(job);
     state.running = Some(RunningPlan { input, since: now, result });
 }
 

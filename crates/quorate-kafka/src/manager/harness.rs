@@ -139,7 +139,7 @@ impl<M: Manager> ManagerHarness<M> {
 
         while self.node.now() < end {
             self.run_workers();
-            if let Some(job) = self.node.soft_state().balancer.take_job() {
+            if let Some(job) = self.node.soft_state_mut().balancer.take_job() {
                 job.run();
             }
             self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));

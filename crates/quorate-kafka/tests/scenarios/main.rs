@@ -10,6 +10,7 @@ mod brokers;
 mod cluster;
 mod configs;
 mod conformance;
+mod crashed_brokers;
 mod early_heartbeats;
 mod elections;
 mod features;

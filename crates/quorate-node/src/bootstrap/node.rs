@@ -269,7 +269,7 @@ impl Node for DiscoveryNode {
             NodeInput::Frame { conn: conn @ ConnId::Accepted(_), frame } => {
                 self.handle_request(now.mono, conn, &frame)
             }
-            NodeInput::Closed { conn: conn @ ConnId::Accepted(_) } => {
+            NodeInput::Closed { conn: conn @ ConnId::Accepted(_), .. } => {
                 if let Some((_, logins)) = &mut self.sasl {
                     logins.remove_connection(conn);
                 }

@@ -48,6 +48,7 @@ use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 pub use self::disk_replacement::read_disk_replacement;
 pub use self::divergence::Divergence;
 use self::divergence_check::DivergenceChecks;
+pub use self::peer_connections::{node_of_raft_client, raft_client_id};
 use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
 use self::readiness::{CatchUp, LeaderResponse};
@@ -195,7 +196,7 @@ impl Quorum {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();
-        let client_id = format!("raft-client-{}", config.raft.local.id);
+        let client_id = raft_client_id(config.raft.local.id);
         let snapshots =
             SnapshotScheduler::new(config.snapshots.clone(), end, now.mono, &mut rng.clone());
         let raft = Raft::new(config.raft.clone(), boot, rng, now.mono)?;

@@ -2,10 +2,23 @@
 
 use quorate_raft::{self as raft, OutboundId};
 use quorate_sasl::{Credentials, Nonces};
+use quorate_types::NodeId;
 
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::PoolEvent;
 use crate::io::{NodeInput, Now};
+
+const RAFT_CLIENT_PREFIX: &str = "raft-client-";
+
+/// The client id in the requests of a node's Raft, as in Kafka.
+pub fn raft_client_id(node: NodeId) -> String {
+    format!("{RAFT_CLIENT_PREFIX}{node}")
+}
+
+/// The node in a [`raft_client_id`]. Any client can claim it.
+pub fn node_of_raft_client(client_id: &str) -> Option<NodeId> {
+    NodeId::from_wire(client_id.strip_prefix(RAFT_CLIENT_PREFIX)?.parse().ok()?)
+}
 
 impl Quorum {
     /// Processes the events of the connection pool.
@@ -39,6 +52,11 @@ impl Quorum {
             self.events.push_back(QuorumEvent::Warning(conflict.to_string()));
         }
         self.identity_conflict = conflict;
+    }
+
+    /// Names this node in the client id of its requests, as a replica with that id would. Call it before the first request.
+    pub fn set_client_node(&mut self, node: NodeId) {
+        self.pool.set_client_id(raft_client_id(node));
     }
 
     /// Sets the credentials for peers that require authentication.

@@ -223,7 +223,7 @@ struct Connection {
 /// The reason why a connection is not read any more.
 enum CloseReason {
     /// Everything was written after the node has closed the connection, or it cannot be written any more.
-    WriterEnded,
+    WriterEnded(io::Result<()>),
     /// The node closed it, or stops.
     Closed,
     Idle,
@@ -232,13 +232,31 @@ enum CloseReason {
     ReaderEnded(io::Result<()>),
 }
 
+impl CloseReason {
+    /// Whether the peer has closed or reset the connection.
+    fn is_by_peer(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        match self {
+            CloseReason::ReaderEnded(Ok(())) => true,
+            // With TLS, a process that is killed sends no close message, so the end is unexpected.
+            CloseReason::ReaderEnded(Err(error)) | CloseReason::WriterEnded(Err(error)) => {
+                matches!(
+                    error.kind(),
+                    BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+                )
+            }
+            _ => false,
+        }
+    }
+}
+
 impl Connection {
     async fn run(self, read: impl AsyncRead + Unpin, writer: FrameWriter) {
         let mut writing = pin!(writer.run());
         let idle_timeout = self.flow.as_ref().and(self.context.limits.idle_timeout);
         let end = tokio::select! {
             biased;
-            () = &mut writing => CloseReason::WriterEnded,
+            result = &mut writing => CloseReason::WriterEnded(result),
             () = self.close_token.cancelled() => CloseReason::Closed,
             reason = self.wait_for_close_request() => CloseReason::LimitExceeded(reason),
             () = self.wait_until_idle(idle_timeout) => CloseReason::Idle,
@@ -246,7 +264,9 @@ impl Connection {
         };
 
         self.report_connection_end(&end);
-        self.context.inbox.send_input(NodeInput::Closed { conn: self.id });
+        self.context
+            .inbox
+            .send_input(NodeInput::Closed { conn: self.id, by_peer: end.is_by_peer() });
         if let (CloseReason::Closed, Some(flow)) = (&end, &self.flow) {
             // A request may have been passed to the node after it had closed the connection.
             flow.clear_unanswered_requests();
@@ -254,7 +274,7 @@ impl Connection {
         if let CloseReason::Closed | CloseReason::ReaderEnded(_) = end {
             tokio::select! {
                 biased;
-                () = writing => {}
+                _ = writing => {}
                 _ = self.wait_for_close_request() => {}
                 () = self.wait_until_idle(Some(CLOSE_TIMEOUT)) => {}
             }
@@ -361,28 +381,43 @@ impl Connection {
 mod tests {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn closing_a_connection_reports_its_end() {
+    /// Whether a connection that `close` ends is reported as closed by the peer.
+    async fn is_closed_by_peer(
+        close: impl FnOnce(&mut Option<FrameSender>, &mut Option<TcpStream>),
+    ) -> bool {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (peer, _accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let (own, peer) = tokio::join!(TcpStream::connect(address), listener.accept());
         let (inbox, messages) = Inbox::new();
         let context =
             ConnectionContext::new(Handle::current(), Clock::new(), inbox, Limits::default());
-        let conn = ConnId::Outbound(1);
-        context.open_connection(
-            conn,
-            ConnectionStream::Plain(peer.unwrap()),
-            NodeInput::Connected { conn },
-            None,
-        );
+        let (conn, stream) = (ConnId::Outbound(1), ConnectionStream::Plain(own.unwrap()));
+        context.open_connection(conn, stream, NodeInput::Connected { conn }, None);
+
         let next = || messages.recv_timeout(CLOSE_TIMEOUT).unwrap();
         let EventLoopMessage::Opened { sender, .. } = next() else {
             panic!("the connection is not open");
         };
-        drop(sender);
-        assert!(
-            matches!(next(), EventLoopMessage::Input(NodeInput::Closed { conn: closed }) if closed == conn)
-        );
+        let (mut sender, mut peer) = (Some(sender), Some(peer.unwrap().0));
+        close(&mut sender, &mut peer);
+
+        let EventLoopMessage::Input(NodeInput::Closed { conn: closed, by_peer }) = next() else {
+            panic!("the connection is not closed");
+        };
+        assert_eq!(closed, conn);
+        by_peer
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_end_of_a_connection_is_reported_with_the_side_that_has_closed_it() {
+        assert!(!is_closed_by_peer(|sender, _| *sender = None).await);
+        assert!(is_closed_by_peer(|_, peer| *peer = None).await);
+
+        let send_negative_length = |_: &mut _, peer: &mut Option<TcpStream>| {
+            let mut socket = peer.take().unwrap().into_std().unwrap();
+            io::Write::write_all(&mut socket, &[0xff; 4]).unwrap();
+            *peer = Some(TcpStream::from_std(socket).unwrap());
+        };
+        assert!(!is_closed_by_peer(send_negative_length).await);
     }
 }

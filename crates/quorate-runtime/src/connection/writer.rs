@@ -179,20 +179,24 @@ fn length_prefix(frame: &[u8]) -> io::Result<[u8; 4]> {
 
 impl FrameWriter {
     /// Writes queued frames until the sender is dropped and all are written, or the connection breaks.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self) -> io::Result<()> {
+        let result = self.write_until_closed().await;
+        if let WriteStream::Encrypted(stream) = &mut self.stream {
+            // The peer may be gone.
+            let _ = tokio::time::timeout(TLS_CLOSE_TIMEOUT, stream.shutdown()).await;
+        }
+        result
+    }
+
+    async fn write_until_closed(&mut self) -> io::Result<()> {
         while let Some(first) = self.queue.recv().await {
-            let Ok((frames, bytes)) = self.write_queued_frames(first).await else {
-                break;
-            };
+            let (frames, bytes) = self.write_queued_frames(first).await?;
             if let Some(flow) = &self.flow {
                 flow.record_written_responses(frames, bytes);
             }
             self.queued_frame_count.fetch_sub(frames, Ordering::AcqRel);
         }
-        if let WriteStream::Encrypted(stream) = &mut self.stream {
-            // The peer may be gone.
-            let _ = tokio::time::timeout(TLS_CLOSE_TIMEOUT, stream.shutdown()).await;
-        }
+        Ok(())
     }
 
     /// Writes a frame and some of those queued behind it. Returns how many, and the sum of their sizes.

@@ -161,7 +161,7 @@ impl Cluster<'_> {
 
     fn close(&mut self, at: NodeId, connections: Vec<ConnId>) {
         for conn in connections {
-            self.send_input(at, NodeInput::Closed { conn });
+            self.send_input(at, NodeInput::Closed { conn, by_peer: true });
         }
     }
 

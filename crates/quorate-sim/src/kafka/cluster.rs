@@ -5,8 +5,8 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_kafka::KafkaController;
 use quorate_kafka::features::default_feature_levels;
+use quorate_kafka::{FenceReason, KafkaController};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
@@ -236,6 +236,9 @@ impl SimulatedCluster for KafkaCluster {
         simulation.note(Some(id), || &event);
         match event {
             KafkaEvent::Node(event) => simulation.check_node_event(id, &event),
+            KafkaEvent::BrokerFenced { broker, reason: Some(FenceReason::Crashed), .. } => {
+                simulation.on_crash_fencing(broker)
+            }
             KafkaEvent::Published(published) if !simulation.invariants.is_raft_exceeded() => {
                 simulation.history.add_to_hash(published.end.0 as u64);
                 simulation.cluster.invariants.on_publish(id, *published)
@@ -286,6 +289,7 @@ fn controller_config(
     let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
     settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
     settings.shards_enable = spec.has_shards;
+    settings.fence_crashed_brokers = spec.fences_crashed_brokers;
     settings.max_idle_interval = settings.max_idle_interval.filter(|_| spec.has_idle_records);
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
     settings.plugins = spec.plugins.clone();
@@ -337,6 +341,6 @@ pub(super) fn bootstrap_addresses(nodes: &[(NodeId, DirectoryId)]) -> Vec<Addres
     nodes.iter().map(|(id, _)| node_address(*id)).collect()
 }
 
-fn node_address(id: NodeId) -> Address {
+pub(super) fn node_address(id: NodeId) -> Address {
     Address::new(host_name(id), PORT)
 }

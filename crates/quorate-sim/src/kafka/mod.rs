@@ -8,6 +8,7 @@
 mod client;
 mod cluster;
 pub mod data;
+mod false_crashes;
 mod faults;
 mod forged_requests;
 mod invariants;

@@ -6,6 +6,7 @@ use quorate_types::{NodeId, Offset, Rng, catch_panic};
 
 use super::KafkaCluster;
 use super::cluster::RequestCounts;
+use super::false_crashes::fences_crashed_brokers;
 use super::faults::fault_interval;
 use super::invariants::NotRecovered;
 use super::spec::ClusterSpec;
@@ -96,6 +97,7 @@ pub fn run(seed: u64, options: RunOptions) -> RunReport {
     let mut rng = Rng::new(seed);
     let mut spec = ClusterSpec::random(&mut rng, options.broker_count);
     spec.has_operator_errors = options.has_operator_errors;
+    spec.fences_crashed_brokers = fences_crashed_brokers(seed);
     let mut simulation = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     simulation.interruption = options.interruption;
 
@@ -144,6 +146,8 @@ fn inject_faults_and_recover(
         if super::marks::has_marks(seed) {
             simulation.change_random_mark()?;
         }
+        let brokers = Vec::from_iter(simulation.cluster.incarnations.keys().copied());
+        simulation.inject_false_crash(&brokers);
         inject_fault_or_operator_error(simulation)?;
         let pause = fault_interval(&mut simulation.rng);
         simulation.run_with_forged_requests(pause)?;

@@ -68,6 +68,8 @@ pub struct ClusterSpec {
     pub clock_rates: BTreeMap<NodeId, ClockRate>,
     /// Whether the controllers allow workers also without a manager.
     pub has_shards: bool,
+    /// `quorate.fence.crashed.brokers`
+    pub fences_crashed_brokers: bool,
     /// Whether an idle controller writes NoOp records.
     pub has_idle_records: bool,
     /// `broker.heartbeat.interval.ms`
@@ -132,6 +134,7 @@ impl ClusterSpec {
             other_session_timeouts: BTreeMap::new(),
             clock_rates: BTreeMap::new(),
             has_shards: false,
+            fences_crashed_brokers: false,
             has_idle_records: true,
             heartbeat_interval: ms(150) * slower,
             segment_bytes: [600, 4_000, 1 << 30][rng.index(3)],

@@ -130,6 +130,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("broker.session.timeout.ms", "at least 1"),
             supported_key("broker.heartbeat.interval.ms", "at least 1"),
+            supported_key("quorate.fence.crashed.brokers", "not a key of Kafka: [fences a broker as soon as its process is gone](crashed-brokers.md); the active controller then connects to the listeners of brokers"),
         ],
     },
     SettingKeySection {

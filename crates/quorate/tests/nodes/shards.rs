@@ -23,6 +23,7 @@ use quorate::shards::{
 use quorate::types::ErrorCode;
 use quorate::{ControllerSpec, RunningNode, StartError};
 use tempfile::TempDir;
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 const SESSION: Duration = Duration::from_secs(3);
@@ -99,10 +100,13 @@ struct Cluster {
 impl Cluster {
     /// The balancer is paused, so shards stay where they are.
     async fn start() -> Cluster {
+        Cluster::start_with(|spec| spec.with_broker_session_timeout(SESSION)).await
+    }
+
+    async fn start_with(configure: impl FnOnce(ControllerSpec) -> ControllerSpec) -> Cluster {
         let directory = TempDir::new().unwrap();
         let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
-        let controller =
-            spec.with_shards().with_broker_session_timeout(SESSION).start().await.unwrap();
+        let controller = configure(spec.with_shards()).start().await.unwrap();
 
         let address = controller.address().to_string();
         let client = Client::connect_lazily(&address, Default::default()).unwrap();
@@ -250,6 +254,41 @@ async fn the_shards_of_a_dead_worker_open_elsewhere_and_it_cannot_be_unregistere
 
     let accepted = cluster.client.send_to_controller(&unregister).await.unwrap();
     assert_eq!(accepted.error_code, ErrorCode::None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_crashed_worker_without_a_lease_is_replaced_before_its_session_ends() {
+    // No session ends during this test.
+    let cluster = Cluster::start_with(|spec| {
+        spec.with_broker_session_timeout(PATIENCE * 10).with_fencing_of_crashed_brokers()
+    })
+    .await;
+    let start = async |name, has_lease| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let spec = WorkerSpec::new(&cluster.address).unwrap().with_address(address);
+        let spec = if has_lease { spec } else { spec.without_lease() };
+        let owner = Recorder { name, calls: cluster.calls.clone(), fault: Fault::None };
+        (spec.start(owner).await.unwrap(), listener)
+    };
+
+    let (a, a_listener) = start("a", false).await;
+    cluster.open_topic(20).await;
+    let (b, b_listener) = start("b", true).await;
+
+    // The controller learns of the Fetch connection with the next fetch after its probe.
+    timeout(PATIENCE, a_listener.accept()).await.expect("it is probed").unwrap();
+    create_topic(&cluster.client, "other", 1).await.unwrap();
+    assert!(timeout(Duration::from_secs(2), b_listener.accept()).await.is_err());
+
+    let b_id = b.id();
+    drop((a, a_listener));
+    wait_until("b has all shards", || b.open_shards().len() == 21).await;
+    assert_eq!(cluster.calls_for(7), ["a open", "b open"]);
+
+    drop((b, b_listener));
+    sleep(Duration::from_millis(500)).await;
+    assert!(!cluster.routes.image().broker(b_id).unwrap().fenced);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ use crate::records::NewPartition;
 use crate::replication::ReplicationControlManager;
 use crate::replication::active_brokers::ActiveBrokers;
 use crate::replication::placement_rules::describe_broker;
-use crate::replication::replica_assignment::TopicToPlace;
+use crate::replication::replica_assignment::{TopicToPlace, check_placer_result};
 
 /// A choice among this many workers takes about as long as a record.
 const WORKERS_PER_BUDGET_UNIT: usize = 8;
@@ -94,11 +94,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let message = format!("The placer finds no worker for topic '{topic}': {error}");
             ApiError::new(ErrorCode::InvalidReplicationFactor, message)
         })?;
-        spec.check_placement(&workers, &placed).map_err(|error| {
-            let message =
-                format!("The placer returned an invalid assignment for topic '{topic}': {error}.");
-            ApiError::new(ErrorCode::UnknownServerError, message)
-        })?;
+        check_placer_result(topic, spec, &workers, &placed)?;
 
         Ok(placed.iter().map(|owner| NewPartition::shard(owner.first().copied())).collect())
     }
@@ -114,9 +110,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<NodeId, String> {
         proposal.spend_budget(candidates.len() / WORKERS_PER_BUDGET_UNIT);
 
-        let topic = proposal.image().topics().by_id(id.topic).map_or("", |topic| topic.name());
-        let no_configs = BTreeMap::new();
-        let described = TopicToPlace::new(self.controller, proposal.state(), topic, &no_configs);
+        let described = TopicToPlace::existing(self.controller, proposal.state(), id.topic);
         let emptiest = catch_panic(|| {
             let placer = self.controller.placer();
             let has_rules = placer.check_rules(&described, &[]).is_some();
@@ -146,9 +140,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal.spend_budget(workers.len() / WORKERS_PER_BUDGET_UNIT);
 
         let (rng, state) = proposal.rng_and_state();
-        let topic = C::image(state).topics().by_id(id.topic).map_or("", |topic| topic.name());
-        let no_configs = BTreeMap::new();
-        let described = TopicToPlace::new(self.controller, state, topic, &no_configs);
+        let described = TopicToPlace::existing(self.controller, state, id.topic);
         let spec =
             PlacementSpec { start_partition: id.index, partitions: 1, replication_factor: 1 };
 
@@ -161,7 +153,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let chosen = workers.iter().find(|worker| placed == [[worker.id]]);
             chosen.ok_or_else(|| "the placer has not returned one of the active workers".to_owned())
         };
-        let (first, second) = (place()?, place()?);
+        let first = place()?;
+        let second = if workers.len() > 1 { place()? } else { first };
         Ok(if fill_level(second) < fill_level(first) { second.id } else { first.id })
     }
 }

@@ -284,7 +284,7 @@ fn observers_that_have_disconnected_take_no_room() {
     cluster.fetch_large_change(0..OBSERVER_COUNT);
     let served = cluster.receive_fetches().len();
     for conn in &cluster.observers[served..OBSERVER_COUNT - 1] {
-        cluster.controller.input(NodeInput::Closed { conn: *conn });
+        cluster.controller.input(NodeInput::Closed { conn: *conn, by_peer: true });
     }
 
     cluster.fetch(0, cluster.log_end());

@@ -14,6 +14,7 @@
 //! | A directory or a replica fails only after a fault. | after jobs |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
+//! | A live broker is fenced as crashed only after false evidence, which a third of the seeds give. | at fencings |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
 //!
 //! [`run_with_disaster`] also loses the quorum and recovers it.

@@ -16,6 +16,7 @@ use super::simulation::{DataEvent, DataSimulation};
 use super::{Disaster, Replication};
 use crate::event_counts::EventCounts;
 use crate::history::RunHistory;
+use crate::kafka::false_crashes::fences_crashed_brokers;
 use crate::kafka::marks::has_marks;
 use crate::kafka::spec::ClusterSpec;
 use crate::simulation::Simulation;
@@ -101,7 +102,8 @@ fn run_seed<R: Replication>(
     disaster: Option<Disaster>,
 ) -> DataRunReport {
     let mut rng = Rng::new(seed);
-    let spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
+    let fences_crashed_brokers = fences_crashed_brokers(seed);
+    let spec = ClusterSpec { plugins, fences_crashed_brokers, ..random_spec(&mut rng) };
     let nodes = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
     let mut simulation = DataSimulation::<R>::new(nodes);
     simulation.workload = workload;
@@ -207,6 +209,7 @@ impl<R: Replication> DataSimulation<R> {
                 self.nodes.change_random_mark()?;
             }
             self.inject_manager_fault();
+            self.nodes.inject_false_crash(&Vec::from_iter(self.brokers.keys().copied()));
             self.inject_random_fault()?;
         }
         self.run_for(self.nodes.cluster.spec.session_timeout)?;

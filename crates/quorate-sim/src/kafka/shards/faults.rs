@@ -30,6 +30,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         };
         let time = self.random_time();
 
+        self.nodes.inject_false_crash(&workers);
         match self.nodes.rng.below(24) {
             0 | 1 => self.crash_worker(worker)?,
             2 | 3 => {

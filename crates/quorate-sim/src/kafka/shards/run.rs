@@ -18,6 +18,8 @@ use super::{ShardWorkload, WorkerProcess};
 use crate::event_counts::EventCounts;
 use crate::history::{RunHistory, hash_bytes};
 use crate::kafka::KafkaCluster;
+use crate::kafka::cluster::node_address;
+use crate::kafka::false_crashes::fences_crashed_brokers;
 use crate::kafka::marks::restore_request;
 use crate::kafka::process::KafkaProcess;
 use crate::kafka::spec::ClusterSpec;
@@ -98,7 +100,8 @@ pub struct ShardRunReport {
 /// Runs one seed with two to four workers of `workload`. Call it outside of a tokio runtime, in a plain `#[test]`.
 pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) -> ShardRunReport {
     let mut rng = Rng::new(seed);
-    let spec = ClusterSpec { plugins: workload.plugins(), ..random_spec(&mut rng, options) };
+    let (plugins, fences_crashed_brokers) = (workload.plugins(), fences_crashed_brokers(seed));
+    let spec = ClusterSpec { plugins, fences_crashed_brokers, ..random_spec(&mut rng, options) };
     let mut simulation = ShardSimulation {
         workload: Arc::new(workload),
         options,
@@ -382,6 +385,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     pub(super) fn start_worker(&mut self, id: NodeId) -> CheckResult {
         let (nodes, worker) = (&mut self.nodes, self.workers[&id]);
         let mut config = WorkerConfig::default();
+        config.address = node_address(id).to_string();
         config.has_lease = self.options.has_lease;
         config.call_timeout = self.options.call_timeout;
         config.prepare_timeout = self.options.call_timeout;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::MetadataImage;
-use quorate_node::io::{Node, NodeFailure};
+use quorate_node::io::{Address, Node, NodeFailure};
 use quorate_node::quorum::Quorum;
 use quorate_storage::RecoveredState;
 use quorate_storage::vfs::MemVfs;
@@ -42,6 +42,8 @@ pub enum NodeActivity {
     },
     /// It stopped reading a connection for that time (KIP-219).
     Throttled(Duration),
+    /// It probed a listener.
+    Probe(Address),
 }
 
 /// The state of the nodes.

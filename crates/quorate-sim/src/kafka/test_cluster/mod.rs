@@ -294,6 +294,11 @@ impl TestCluster {
         self.simulation.net.block(CLIENT_ID, id);
     }
 
+    /// Resets the connections of a machine, and refuses new ones to and from it for some time. Its node keeps running.
+    pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
+        self.simulation.refuse_connections(id, time);
+    }
+
     /// Reconnects all machines that are [cut off](Self::cut_off).
     pub fn heal_network(&mut self) {
         self.simulation.heal_network();

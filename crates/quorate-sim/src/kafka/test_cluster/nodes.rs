@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_broker::replicas::ReplicaStorage;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Address, ConnId, NodeFailure, NodeOutput, Now};
+use quorate_node::io::{Address, ConnId, NodeFailure, NodeInput, NodeOutput, Now, ProbeResult};
 use quorate_protocol::messages::ApiKey;
 use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
@@ -21,7 +21,6 @@ use super::{FRAME_DELAY, MachineConfig, NodeActivity, address};
 use crate::cluster::SimulatedCluster;
 use crate::kafka::process::KafkaProcess;
 use crate::net::{ConnectionSide, Socket};
-use crate::queue::QueuedEvent;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
 
@@ -166,14 +165,19 @@ impl SimulatedCluster for TestNodes {
     ) -> Option<NodeOutput> {
         match output {
             NodeOutput::Connect { conn, to } => simulation.route_connection(id, conn, &to),
+            NodeOutput::Probe { probe, to } => simulation.route_probe(id, probe, &to),
             NodeOutput::Send { conn, ref frame } => {
                 simulation.record_frame(id, conn, frame);
                 if simulation.cluster.is_dropped(conn, frame) { None } else { Some(output) }
             }
             NodeOutput::Close { conn } => {
                 let pid = simulation.machines[&id].pid;
-                let closed = QueuedEvent::CloseCompleted { machine: id, pid, conn };
-                simulation.queue.schedule_at(simulation.now + FRAME_DELAY, closed);
+                simulation.schedule_input(
+                    FRAME_DELAY,
+                    id,
+                    pid,
+                    NodeInput::Closed { conn, by_peer: false },
+                );
                 Some(output)
             }
             NodeOutput::Throttle { duration, .. } => {
@@ -202,8 +206,24 @@ impl Simulation<TestNodes> {
         }
 
         let pid = self.machines[&from].pid;
-        let refusal = QueuedEvent::ConnectFailed { from, pid, conn, refused: true };
-        self.queue.schedule_at(self.now + FRAME_DELAY, refusal);
+        self.schedule_input(
+            FRAME_DELAY,
+            from,
+            pid,
+            NodeInput::ConnectFailed { conn, refused: true },
+        );
+        None
+    }
+
+    /// The same for a probe.
+    fn route_probe(&mut self, from: NodeId, probe: u64, to: &Address) -> Option<NodeOutput> {
+        self.cluster.record(from, || NodeActivity::Probe(to.clone()));
+        if let Some(machine) = self.cluster.addresses.get(to) {
+            return Some(NodeOutput::Probe { probe, to: address(*machine) });
+        }
+
+        let (pid, result) = (self.machines[&from].pid, ProbeResult::Refused);
+        self.schedule_input(FRAME_DELAY, from, pid, NodeInput::Probed { probe, result });
         None
     }
 

@@ -193,12 +193,15 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::BrokerUnfenced { broker } => {
             info!(target: BROKERS, event = "broker_unfenced", broker = broker.0, "{event}");
         }
-        KafkaEvent::BrokerFenced { broker, shutting_down: true } => {
+        KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
             info!(target: BROKERS, event = "broker_shut_down", broker = broker.0, "{event}")
         }
-        KafkaEvent::BrokerFenced { broker, .. } => {
-            warn!(target: BROKERS, event = "broker_fenced", broker = broker.0, "{event}");
-        }
+        KafkaEvent::BrokerFenced { broker, reason, .. } => warn!(
+            target: BROKERS, event = "broker_fenced",
+            broker = broker.0,
+            reason = reason.map(|reason| reason.name()),
+            "{event}"
+        ),
         KafkaEvent::BrokerRemoved { broker } => {
             info!(target: BROKERS, event = "broker_removed", broker = broker.0, "{event}");
         }

@@ -270,6 +270,15 @@ impl ControllerSpec {
         self
     }
 
+    /// `quorate.fence.crashed.brokers`: fences a broker, or a worker without a lease, as soon as its process is gone: it
+    /// has closed its connections, and its listeners refuse new ones. Set it on all controllers.
+    ///
+    /// The active controller then connects to the addresses that brokers and workers advertise. It sends nothing there.
+    pub fn with_fencing_of_crashed_brokers(mut self) -> ControllerSpec {
+        self.settings.fence_crashed_brokers = true;
+        self
+    }
+
     /// Sets how connections to the other controllers are encrypted and authenticated.
     pub fn with_client_security(mut self, security: ClientSecurity) -> ControllerSpec {
         self.client_security = security;

@@ -109,12 +109,10 @@ impl ChangeLog {
             KafkaEvent::BrokerUnfenced { broker } => {
                 self.add(now, false, format!("broker {broker} unfenced"));
             }
-            KafkaEvent::BrokerFenced { broker, shutting_down: true } => {
+            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
                 self.add(now, false, format!("broker {broker} shut down"));
             }
-            KafkaEvent::BrokerFenced { broker, shutting_down: false } => {
-                self.add(now, true, format!("broker {broker} fenced"));
-            }
+            KafkaEvent::BrokerFenced { .. } => self.add(now, true, event.to_string()),
             KafkaEvent::BrokerRemoved { broker } => {
                 self.add(now, false, format!("broker {broker} unregistered"));
             }
@@ -264,7 +262,8 @@ mod tests {
     #[test]
     fn a_burst_of_changes_displaces_no_earlier_one() {
         let mut log = ChangeLog::new(true);
-        let fenced = KafkaEvent::BrokerFenced { broker: NodeId(4), shutting_down: false };
+        let fenced =
+            KafkaEvent::BrokerFenced { broker: NodeId(4), shutting_down: false, reason: None };
         log.record_event(&fenced, WallTime(0));
         for index in 0..1_000 {
             let deleted = KafkaEvent::TopicDeleted { topic: format!("t{index}") };

@@ -1,0 +1,442 @@
+//! Notices that the process of a broker is gone, long before its session ends (`quorate.fence.crashed.brokers`).
+//!
+//! The operating system closes the sockets of a process that dies. The active controller *watches* each active broker:
+//!
+//! 1. It notes the connections on which the broker sends heartbeats and fetches.
+//! 2. It *probes* the broker's listeners: it connects, and closes the connection at once. A listener that has accepted
+//!    a probe is *confirmed*, and is left alone from then on.
+//! 3. When the broker has closed all those connections, it is a *suspect*, and its confirmed listeners are probed again.
+//! 4. If all of them refuse, the broker has crashed. Otherwise the probes are repeated a few times, because a dying
+//!    process may close its listeners last. A heartbeat or a fetch ends the suspicion.
+//!
+//! # Rules
+//!
+//! - **Only a connection that the peer has closed counts.** Anybody can make the controller close others, with a flood.
+//! - **Only a confirmed listener counts, at the IP address that has accepted.** A firewall may refuse the controller all
+//!   the time, and a host name may already lead to the broker's next machine.
+//! - **If some listeners have the IP address from which the heartbeats come, only those count.** The others may be
+//!   behind a proxy, which accepts connections for a dead broker too.
+//! - **One broker crashes in a session.** If more look dead, the cause is probably near this controller.
+//! - **A registration crashes once.** If it is still used afterwards, something on its path looks like a crash.
+//! - **A standby takes every fencing for a crash,** because the log does not have the reason. So the last two rules hold
+//!   after a failover too.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use quorate_kafka::ControllerConfig;
+use quorate_metadata::{BrokerRegistration, Delta, ImageSection};
+use quorate_node::io::{Address, ConnId, ProbeResult};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId};
+
+/// Further listeners of a broker are ignored. Their number comes from the network.
+const LISTENERS_MAX: usize = 8;
+
+/// No listener is confirmed while this many probes run. Each holds a socket, and a failover finds all brokers at once.
+const CONFIRMING_PROBES_MAX: usize = 64;
+
+/// A broker without a confirmed listener is reported after this many attempts: about a minute, by default.
+const ATTEMPTS_BEFORE_WARNING: u32 = 5;
+
+/// The delay of the second probe of a suspect. It doubles with each further one.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// A suspect is probed again this often, in 1.3 s.
+const RETRIES_MAX: u32 = 8;
+
+/// An output of the detector.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum DetectorOutput {
+    Probe {
+        probe: u64,
+        to: Address,
+    },
+    /// The broker should be fenced.
+    Crashed(NodeId),
+    Warning(String),
+}
+
+/// The detector of one controller; see the [module](self).
+pub(super) struct CrashDetector {
+    session_timeout: Duration,
+    heartbeat_interval: Duration,
+    brokers: BTreeMap<NodeId, WatchedBroker>,
+    /// The broker of each watched connection.
+    connections: BTreeMap<ConnId, NodeId>,
+    suspects: BTreeMap<NodeId, Suspect>,
+    /// The running probes of listeners that are not confirmed.
+    confirming_probes: BTreeMap<u64, (NodeId, Address)>,
+    last_probe: u64,
+    /// The registrations that have crashed, and are not watched again.
+    crashes: BTreeMap<NodeId, Crash>,
+    last_crash: Option<(NodeId, MonoTime)>,
+    outputs: VecDeque<DetectorOutput>,
+}
+
+struct WatchedBroker {
+    epoch: BrokerEpoch,
+    heartbeats: Connections,
+    fetches: Connections,
+    /// Where the last heartbeat came from.
+    source: Option<IpAddr>,
+    /// The advertised addresses that have accepted no probe yet.
+    unconfirmed: Vec<Address>,
+    confirmed: Vec<Address>,
+    /// How often the unconfirmed listeners were probed, and when that may happen again.
+    attempts: u32,
+    next_attempt: MonoTime,
+}
+
+/// A broker's connections for one API.
+#[derive(Default)]
+struct Connections {
+    open: BTreeSet<ConnId>,
+    /// Whether the peer has closed the one that ended last.
+    is_closed_by_peer: bool,
+}
+
+struct Suspect {
+    /// The listeners that have to refuse. They are probed one after the other.
+    listeners: Vec<Address>,
+    refusals: usize,
+    retries: u32,
+    next: NextStep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NextStep {
+    SendProbe(MonoTime),
+    AwaitProbe(u64),
+}
+
+struct Crash {
+    epoch: BrokerEpoch,
+    /// The listener that has refused this controller, until the broker is reported as alive.
+    listener: Option<Address>,
+}
+
+impl Connections {
+    fn on_closed(&mut self, conn: ConnId, by_peer: bool) {
+        if self.open.remove(&conn) {
+            self.is_closed_by_peer = by_peer;
+        }
+    }
+
+    fn are_gone(&self) -> bool {
+        self.open.is_empty() && self.is_closed_by_peer
+    }
+}
+
+impl WatchedBroker {
+    fn new(broker: &BrokerRegistration) -> WatchedBroker {
+        WatchedBroker {
+            epoch: broker.epoch,
+            heartbeats: Connections::default(),
+            fetches: Connections::default(),
+            source: None,
+            unconfirmed: advertised_addresses(broker),
+            confirmed: Vec::new(),
+            attempts: 0,
+            next_attempt: MonoTime::ZERO,
+        }
+    }
+
+    /// The listeners whose refusal shows a crash.
+    fn deciding_listeners(&self) -> Vec<Address> {
+        let is_direct = |it: &&Address| self.source.is_some() && parse_ip(&it.host) == self.source;
+        let direct: Vec<Address> = self.confirmed.iter().filter(is_direct).cloned().collect();
+        if direct.is_empty() { self.confirmed.clone() } else { direct }
+    }
+}
+
+/// The inputs.
+impl CrashDetector {
+    pub(super) fn new(config: &ControllerConfig) -> CrashDetector {
+        CrashDetector {
+            session_timeout: config.broker_session_timeout,
+            heartbeat_interval: config.broker_heartbeat_interval,
+            brokers: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+            confirming_probes: BTreeMap::new(),
+            last_probe: 0,
+            crashes: BTreeMap::new(),
+            last_crash: None,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The active controller has received a heartbeat with the broker's epoch from the IP address `source`.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: MonoTime,
+        broker: &BrokerRegistration,
+        conn: ConnId,
+        source: &str,
+    ) {
+        let id = broker.id;
+        if let Some(crash) = self.crashes.get_mut(&id).filter(|crash| crash.epoch == broker.epoch) {
+            if let Some(listener) = crash.listener.take() {
+                self.warn(format!(
+                    "broker {id} is alive, although its connections were closed and {listener} refused a new one; look \
+                     for a sidecar or firewall that has restarted; until the broker restarts, only its session fences it"
+                ));
+            }
+            return;
+        }
+        if !can_be_watched(broker) || *self.connections.entry(conn).or_insert(id) != id {
+            return;
+        }
+
+        let watched = self.brokers.entry(id).or_insert_with(|| WatchedBroker::new(broker));
+        if watched.heartbeats.open.insert(conn) {
+            watched.source = parse_ip(source);
+        }
+        self.suspects.remove(&id);
+        self.confirm_listeners(now, id);
+    }
+
+    /// Whether the connection is known to be a broker's.
+    pub(super) fn is_watched(&self, conn: ConnId) -> bool {
+        self.connections.contains_key(&conn)
+    }
+
+    /// The active controller has received a fetch of that node on a connection that is not watched.
+    pub(super) fn on_fetch(&mut self, id: NodeId, conn: ConnId) {
+        if let Some(watched) = self.brokers.get_mut(&id) {
+            watched.fetches.open.insert(conn);
+            self.connections.insert(conn, id);
+            self.suspects.remove(&id);
+        }
+    }
+
+    /// Any accepted connection was closed.
+    pub(super) fn on_closed(&mut self, now: MonoTime, conn: ConnId, by_peer: bool) {
+        let Some(id) = self.connections.remove(&conn) else {
+            return;
+        };
+        let Some(watched) = self.brokers.get_mut(&id) else {
+            return;
+        };
+
+        watched.heartbeats.on_closed(conn, by_peer);
+        watched.fetches.on_closed(conn, by_peer);
+        let are_gone = watched.heartbeats.are_gone() && watched.fetches.are_gone();
+        if are_gone && !watched.confirmed.is_empty() {
+            let (listeners, next) = (watched.deciding_listeners(), NextStep::SendProbe(now));
+            self.suspects.insert(id, Suspect { listeners, refusals: 0, retries: 0, next });
+        }
+    }
+
+    /// A probe has ended. It is ignored if its broker is not watched or suspected any more.
+    pub(super) fn on_probed(&mut self, now: MonoTime, probe: u64, result: ProbeResult) {
+        if let Some((id, advertised)) = self.confirming_probes.remove(&probe) {
+            return self.on_listener_probed(id, &advertised, result);
+        }
+
+        let suspect =
+            self.suspects.iter_mut().find(|(_, it)| it.next == NextStep::AwaitProbe(probe));
+        let Some((&id, suspect)) = suspect else {
+            return;
+        };
+
+        if result == ProbeResult::Refused {
+            suspect.refusals += 1;
+            suspect.next = NextStep::SendProbe(now);
+            if suspect.refusals == suspect.listeners.len() {
+                self.on_all_listeners_refused(now, id);
+            }
+        } else if suspect.retries < RETRIES_MAX {
+            suspect.next = NextStep::SendProbe(now + FIRST_RETRY_DELAY * (1 << suspect.retries));
+            suspect.refusals = 0;
+            suspect.retries += 1;
+        } else {
+            self.suspects.remove(&id);
+        }
+    }
+
+    /// Forgets the brokers whose registrations have changed so that the evidence no longer applies.
+    pub(super) fn on_published(&mut self, delta: &Delta) {
+        let is_idle = self.brokers.is_empty() && self.crashes.is_empty();
+        if is_idle || !delta.has_changed(ImageSection::Cluster) {
+            return;
+        }
+
+        for change in delta.brokers() {
+            let (id, epoch) = (change.key, change.after.map(|broker| broker.epoch));
+            if self.crashes.get(&id).is_some_and(|crash| Some(crash.epoch) != epoch) {
+                self.crashes.remove(&id);
+            }
+
+            let is_same = change.before.zip(change.after).is_some_and(|(before, after)| {
+                before.epoch == after.epoch
+                    && before.endpoints == after.endpoints
+                    && can_be_watched(after)
+            });
+            if !is_same {
+                self.forget(id);
+            }
+        }
+    }
+
+    /// Another controller has fenced a broker that was not shutting down.
+    pub(super) fn on_fenced_by_other_controller(
+        &mut self,
+        now: MonoTime,
+        broker: &BrokerRegistration,
+    ) {
+        self.crashes.insert(broker.id, Crash { epoch: broker.epoch, listener: None });
+        self.last_crash = Some((broker.id, now));
+    }
+
+    /// Brokers close their connections to a controller that does not lead, so all evidence begins anew.
+    pub(super) fn on_leader_changed(&mut self) {
+        self.brokers.clear();
+        self.connections.clear();
+        self.suspects.clear();
+        self.confirming_probes.clear();
+    }
+
+    /// Sends the probes of suspects that are due.
+    pub(super) fn tick(&mut self, now: MonoTime) {
+        for suspect in self.suspects.values_mut() {
+            if matches!(suspect.next, NextStep::SendProbe(at) if at <= now) {
+                self.last_probe += 1;
+                suspect.next = NextStep::AwaitProbe(self.last_probe);
+                let to = suspect.listeners[suspect.refusals].clone();
+                self.outputs.push_back(DetectorOutput::Probe { probe: self.last_probe, to });
+            }
+        }
+    }
+}
+
+/// The outputs.
+impl CrashDetector {
+    pub(super) fn poll(&mut self) -> Option<DetectorOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// When [`tick`](Self::tick) is due.
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        let due = |suspect: &Suspect| match suspect.next {
+            NextStep::SendProbe(at) => Some(at),
+            NextStep::AwaitProbe(_) => None,
+        };
+        self.suspects.values().filter_map(due).min()
+    }
+
+    /// The registration that has crashed so recently that its next heartbeat could still come.
+    pub(super) fn just_fenced_broker(&self, now: MonoTime) -> Option<NodeId> {
+        let (id, at) = self.last_crash?;
+        let is_recent = now.since(at) <= self.heartbeat_interval * 2;
+        (is_recent && self.crashes.contains_key(&id)).then_some(id)
+    }
+
+    /// Probes the unconfirmed listeners of a broker, ever more rarely. A stock broker opens them only after it is unfenced.
+    fn confirm_listeners(&mut self, now: MonoTime, id: NodeId) {
+        let Some(watched) = self.brokers.get_mut(&id) else {
+            return;
+        };
+        let is_due = !watched.unconfirmed.is_empty() && watched.next_attempt <= now;
+        if !is_due || self.confirming_probes.len() >= CONFIRMING_PROBES_MAX {
+            return;
+        }
+
+        if watched.attempts == ATTEMPTS_BEFORE_WARNING && watched.confirmed.is_empty() {
+            let addresses: Vec<String> =
+                watched.unconfirmed.iter().map(Address::to_string).collect();
+            self.outputs.push_back(DetectorOutput::Warning(format!(
+                "this controller cannot connect to broker {id} at {}, so a crash of it costs a whole session; allow \
+                 those connections, or turn quorate.fence.crashed.brokers off",
+                addresses.join(", ")
+            )));
+        }
+
+        // The first delay is shorter than the interval, so that the next heartbeat repeats the attempt.
+        let delay = self.heartbeat_interval.saturating_mul(3 << watched.attempts.min(16)) / 4;
+        watched.next_attempt = now + delay;
+        watched.attempts = watched.attempts.saturating_add(1);
+
+        for address in &watched.unconfirmed {
+            self.last_probe += 1;
+            self.confirming_probes.insert(self.last_probe, (id, address.clone()));
+            self.outputs
+                .push_back(DetectorOutput::Probe { probe: self.last_probe, to: address.clone() });
+        }
+    }
+
+    fn on_listener_probed(&mut self, id: NodeId, advertised: &Address, result: ProbeResult) {
+        if let (Some(watched), ProbeResult::Accepted(address)) = (self.brokers.get_mut(&id), result)
+        {
+            watched.unconfirmed.retain(|it| it != advertised);
+            if !watched.confirmed.contains(&address) {
+                watched.confirmed.push(address);
+            }
+        }
+    }
+
+    fn on_all_listeners_refused(&mut self, now: MonoTime, id: NodeId) {
+        let listener = self.suspects.remove(&id).and_then(|mut suspect| suspect.listeners.pop());
+        let Some(epoch) = self.brokers.get(&id).map(|watched| watched.epoch) else {
+            return;
+        };
+
+        if let Some((first, at)) = self.last_crash
+            && first != id
+            && now.since(at) <= self.session_timeout
+        {
+            return self.warn(format!(
+                "broker {id} seems to have crashed shortly after broker {first}; the network may be at fault, so it is \
+                 fenced only when its session expires"
+            ));
+        }
+
+        self.forget(id);
+        self.crashes.insert(id, Crash { epoch, listener });
+        self.last_crash = Some((id, now));
+        self.outputs.push_back(DetectorOutput::Crashed(id));
+    }
+
+    fn forget(&mut self, id: NodeId) {
+        let Some(watched) = self.brokers.remove(&id) else {
+            return;
+        };
+
+        for conn in watched.heartbeats.open.iter().chain(&watched.fetches.open) {
+            self.connections.remove(conn);
+        }
+        self.suspects.remove(&id);
+        self.confirming_probes.retain(|_, (broker, _)| *broker != id);
+    }
+
+    fn warn(&mut self, text: String) {
+        self.outputs.push_back(DetectorOutput::Warning(text));
+    }
+}
+
+/// A broker that starts or shuts down opens and closes its sockets in any order, and leads nothing. The shards of a worker
+/// with a lease have to wait for its session anyway.
+fn can_be_watched(broker: &BrokerRegistration) -> bool {
+    broker.is_active() && !broker.worker.as_ref().is_some_and(|worker| worker.has_lease)
+}
+
+/// The addresses of a broker's listeners, and that of a worker.
+fn advertised_addresses(broker: &BrokerRegistration) -> Vec<Address> {
+    let worker = broker.worker.as_ref().and_then(|worker| parse_worker_address(&worker.address));
+    let listeners = broker.endpoints.iter().map(|it| Address::new(it.host.clone(), it.port));
+    worker.into_iter().chain(listeners).take(LISTENERS_MAX).collect()
+}
+
+/// The address in `host:port`, or in a URL with a port.
+fn parse_worker_address(text: &str) -> Option<Address> {
+    let without_scheme = text.split_once("://").map_or(text, |(_, rest)| rest);
+    without_scheme.split('/').next()?.parse().ok()
+}
+
+fn parse_ip(text: &str) -> Option<IpAddr> {
+    text.parse().ok().map(|ip: IpAddr| ip.to_canonical())
+}
