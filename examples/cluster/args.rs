@@ -28,7 +28,7 @@ pub struct Args {
     #[arg(long, value_name = "PORT")]
     pub base_port: Option<u16>,
 
-    /// Fence a broker after this time without a heartbeat. A broker that has crashed can restart only then.
+    /// Fence a broker after this time without a heartbeat. One whose process is gone is fenced at once.
     #[arg(long, default_value_t = 9000, value_name = "MS", value_parser = clap::value_parser!(u64).range(500..=9000))]
     pub session_timeout_ms: u64,
 

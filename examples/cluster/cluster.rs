@@ -153,7 +153,7 @@ impl Cluster {
             "
 Try
   seq 5 | kcat -P -b {brokers} -t {TRY_TOPIC}
-  kill -USR1 {process}   # crashes the leader of {TRY_TOPIC}; it is replaced within 10 s, and restarts
+  kill -USR1 {process}   # crashes the leader of {TRY_TOPIC}; it is replaced at once, and restarts
   kcat -C -b {brokers} -t {TRY_TOPIC} -e
 
 or Kafka's tools

@@ -19,9 +19,10 @@ use crate::records::{NumberWriter, PartitionClient};
 
 /// The maximum time from the crash of the active controller to the next acknowledged request.
 const FAILOVER_MAX: Duration = Duration::from_millis(300);
-/// A broker is fenced when its session has timed out, which is checked about every second. The timeout is 9
-/// s.
-const FENCING_TIMEOUT: Duration = Duration::from_secs(12);
+/// A broker is fenced as soon as its process is gone. Its session would end only after more than 7 s.
+const FENCING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Within this time a new active controller has got a heartbeat and a fetch of each broker, so it notices a crash.
+const WATCH_DELAY: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The cluster, and the results of the checks so far.
@@ -170,11 +171,12 @@ impl Tour {
         let writer = NumberWriter::start(self.connect(partition)?);
         let written = self.cluster.wait(TIMEOUT, |_| writer.acknowledged_count() >= 100);
         self.check(written, &format!("orders-{index} acknowledges records with acks=all"));
+        self.cluster.process_events(WATCH_DELAY);
         self.cluster.crash_broker(id);
         let before = writer.acknowledged_count();
 
         let fenced = self.cluster.wait(FENCING_TIMEOUT, |cluster| !cluster.state.is_unfenced(id));
-        self.check(fenced, "its session has timed out and it is fenced");
+        self.check(fenced, "it is fenced without waiting for its session");
         let moved = self.cluster.wait(TIMEOUT, |cluster| {
             let topics = cluster.state.image().topics();
             topics.leaders_on(id).next().is_none() && topics.leaderless_count() == 0

@@ -3,6 +3,7 @@
 import json
 import pathlib
 import re
+import types
 
 from . import procs
 from .controllers import CONTROLLERS, Controllers, Quorum
@@ -60,7 +61,7 @@ class StockBroker:
 
     STARTED = "Kafka Server started"
 
-    def __init__(self, context, quorum, node_id, log_dirs=1, sasl=False, **more):
+    def __init__(self, context, quorum, node_id, log_dirs=1, sasl=False, entries=None, **more):
         home = context.directory(f"broker-{node_id}")
         self.node_id = node_id
         self.context = context
@@ -69,7 +70,7 @@ class StockBroker:
         self.address = f"127.0.0.1:{base}"
         self.sasl_address = f"127.0.0.1:{base + 1}"
         self.log_dirs = [home / f"data-{n}" for n in range(1, log_dirs + 1)]
-        entries = {
+        defaults = {
             "process.roles": "broker",
             "node.id": node_id,
             **quorum.quorum_entries,
@@ -84,8 +85,8 @@ class StockBroker:
             "transaction.state.log.min.isr": 1,
             "transaction.state.log.num.partitions": 3,
         }
-        entries.update({key.replace("_", "."): value for key, value in more.items()})
-        self.properties = write_properties(home / "server.properties", entries)
+        more = {key.replace("_", "."): value for key, value in more.items()}
+        self.properties = write_properties(home / "server.properties", defaults | more | (entries or {}))
         self.server = context.server(self.new_server(f"broker {node_id}", context.log(f"broker-{node_id}")))
 
     def new_server(self, name, log):
@@ -163,6 +164,15 @@ class TestContext:
         self.clients = clients
         self.workspace = workspace
         self._servers = []
+
+    @classmethod
+    def for_benchmark(cls, kafka, controllers, binaries, workspace):
+        """A context without clients and options. `binaries` is a directory such as target/release."""
+        options = types.SimpleNamespace(
+            controllers=controllers, cluster=binaries / "examples" / "cluster", quorate=binaries / "quorate",
+            requests=None, files=None, seed=None, minutes=None,
+        )  # fmt: skip
+        return cls(kafka, options, None, workspace)
 
     def cluster(self, brokers=3):
         """Starts three controllers and some brokers, all ours or all stock."""

@@ -221,12 +221,12 @@ class Controller:
 class StandaloneController(Quorum):
     """A formatted quorum of one controller."""
 
-    def __init__(self, context, node_id, kind, entries=None):
+    def __init__(self, context, node_id, kind, entries=None, address=None):
         super().__init__(context)
         self.kind = kind
         self.controller_entries = dict(entries or {})
         self.cluster_id = random_uuid()
-        self.controllers = [f"127.0.0.1:{free_ports(1)}"]
+        self.controllers = [address or f"127.0.0.1:{free_ports(1)}"]
         self.node = Controller(self, node_id, self.controllers[0])
         self.node.format("--standalone", "--release-version", context.kafka.metadata_release)
 

@@ -183,6 +183,12 @@ class Kafka:
         argv = self.java("kafka.Kafka", "INFO", heap_mib, *flags)
         return procs.Server(name, argv + [str(properties)], log, env=dict(os.environ))
 
+    @staticmethod
+    def use_defaults(server):
+        """Gives a server a heap of 1 GB, and Java's compiler and collector. Those of the tests start fast and run slowly."""
+        argv = [word for word in server.argv if word not in ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")]
+        server.argv = ["-Xmx1g" if word.startswith("-Xmx") else word for word in argv]
+
 
 def _shared(archive):
     """The flag to use a class data archive, if there is one. Java ignores an archive that does not match."""

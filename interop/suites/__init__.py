@@ -5,6 +5,7 @@ from .batches import BatchesSuite
 from .broker import BrokerSuite
 from .clients import ClientsSuite
 from .containers import ContainersSuite
+from .crashed_brokers import CrashedBrokersSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
 from .diverged_logs import DivergedLogsSuite
@@ -25,7 +26,7 @@ from .verdicts import VerdictsSuite
 
 SUITES = [
     BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
-    ToolsSuite, OperatorsSuite, CrashesSuite, StaticSuite, SecuritySuite, ContainersSuite,
+    ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite,
 ]  # fmt: skip

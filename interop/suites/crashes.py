@@ -24,6 +24,7 @@ class CrashesSuite(FullClusterSuite):
             "metadata.log.max.record.bytes.between.snapshots": 30000,
             "internal.metadata.log.segment.bytes": 60000,  # a stock controller crashes on a larger batch
             "metadata.max.retention.bytes": 30000,
+            "quorate.fence.crashed.brokers": "true",  # a stock controller ignores it
         }
         self.cluster = FullCluster(self.context, self.kafka.metadata_release, entries, {"broker_heartbeat_interval_ms": 1000})
         self.cluster.format()
@@ -54,6 +55,11 @@ class CrashesSuite(FullClusterSuite):
 
         made, leader = self.cluster.during("creates", "after", crash)
         return f"{leader} leads; {self.cluster.check_created_topics(made)}"
+
+    @step("no broker was taken for crashed when it left a controller", needs=["all_controllers"])
+    def brokers_stay(self):
+        logs = "".join(server.log.read_text() for server in self.cluster.servers())
+        check("its process is gone" not in logs, re.findall(r".*its process is gone.*", logs))
 
     # -- brokers ------------------------------------------------------------------------------
     @step("kill -9 of a broker under a producer: it is fenced, gets back in sync, and each record exists once", needs=["start"])

@@ -95,8 +95,10 @@ pub struct BrokerHeartbeatState {
     timeout: Duration,
     /// The end of the log that the last renewal of a worker's lease has named.
     renewal_end: Option<Offset>,
-    /// The longest time between two of its heartbeats.
-    longest_silence: Duration,
+    /// The longest time between two of its recent heartbeats.
+    recent_silence: Duration,
+    /// Whether it has closed its connections since its last heartbeat.
+    is_disconnected: bool,
     /// Set from the evidence of a crash until the next heartbeat.
     crash: Option<Crash>,
 }
@@ -135,7 +137,8 @@ impl BrokerHeartbeatState {
             fence_reason: None,
             timeout,
             renewal_end: None,
-            longest_silence: Duration::ZERO,
+            recent_silence: Duration::ZERO,
+            is_disconnected: false,
             crash: None,
         }
     }
@@ -195,14 +198,24 @@ impl BrokerHeartbeatManager {
             return;
         }
 
+        // One pause of the broker fades within a few heartbeats.
         if let Some(last) = state.last_heartbeat {
-            state.longest_silence = state.longest_silence.max(received_at.since(last));
+            state.recent_silence = received_at.since(last).max(state.recent_silence * 3 / 4);
         }
 
         // Heartbeats can be handled out of order, and an older one must not shorten the session.
         state.last_heartbeat = state.last_heartbeat.max(Some(received_at));
         state.applied_offset = applied;
+        state.is_disconnected = false;
         state.crash = None;
+    }
+
+    /// Records that the broker has closed its connections, so that it may have crashed. Until its next heartbeat a worker
+    /// gets no shards: workers often die together, and its shards would wait for the session of the next.
+    pub fn on_broker_disconnected(&mut self, id: NodeId) {
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.is_disconnected = true;
+        }
     }
 
     /// Records evidence that the broker's process is gone. The next
@@ -219,11 +232,13 @@ impl BrokerHeartbeatManager {
         let Some(state) = state.filter(|state| state.broker_epoch == broker.epoch) else {
             return;
         };
+        let Some(last_heartbeat) = state.last_heartbeat else {
+            return;
+        };
 
         // The broker may have a longer interval than this controller assumes, and has to connect again.
         let interval = self.config.heartbeat_interval;
-        let last_heartbeat = *state.last_heartbeat.get_or_insert(now);
-        let overdue_at = last_heartbeat + interval.max(state.longest_silence) * 5 / 4;
+        let overdue_at = last_heartbeat + interval.max(state.recent_silence) * 5 / 4;
 
         let session_end = overdue_at.max(now + interval);
         state.crash = Some(Crash { detected_at: now, session_end, is_fenced: broker.fenced });
@@ -240,7 +255,7 @@ impl BrokerHeartbeatManager {
         let mut state = BrokerHeartbeatState::new(epoch, self.config.timeout);
         if let Some(same) = self.get(id).filter(|state| state.broker_epoch == epoch) {
             state.last_heartbeat = same.last_heartbeat;
-            state.longest_silence = same.longest_silence;
+            state.recent_silence = same.recent_silence;
             state.crash = same.crash;
         }
         self.brokers.insert(id, state);
@@ -266,11 +281,12 @@ impl BrokerHeartbeatManager {
         end.is_none_or(|end| applied.is_some_and(|applied| applied >= end - 1))
     }
 
-    /// Whether half of the session has passed without a heartbeat, or the broker has crashed.
+    /// Whether half of the session has passed without a heartbeat, or the broker may have crashed.
     #[doc(hidden)]
     pub fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
-            state.crash.is_none()
+            !state.is_disconnected
+                && state.crash.is_none()
                 && state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
         };
         !self.get(id).is_some_and(is_on_time)

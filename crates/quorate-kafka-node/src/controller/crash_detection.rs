@@ -32,7 +32,7 @@ impl ControllerNode {
                     self.crash_detector.on_heartbeat(now, broker, conn, &context.host);
                 }
             }
-            Request::Fetch(fetch) if !self.crash_detector.is_watched(conn) => {
+            Request::Fetch(fetch) if !self.crash_detector.is_watched_connection(conn) => {
                 if let Some(broker) = self.fetching_broker(fetch, context) {
                     self.crash_detector.on_fetch(broker, conn);
                 }
@@ -54,7 +54,8 @@ impl ControllerNode {
         }
 
         // A worker names itself only in its client id, which an observer could claim too.
-        let id = node_of_raft_client(context.client_id.as_deref()?)?;
+        let id = node_of_raft_client(context.client_id.as_deref()?);
+        let id = id.filter(|id| self.crash_detector.is_watched_broker(*id))?;
         let is_allowed = self.catch_panic(ApiKey::Fetch, |node| {
             let controller = node.replica.engine.controller();
             let authorizer = controller.authorizer_for(&node.published_image, context);
@@ -71,6 +72,11 @@ impl ControllerNode {
                 DetectorOutput::Probe { probe, to } => {
                     self.outputs.push_back(NodeOutput::Probe { probe, to })
                 }
+                DetectorOutput::Suspected(broker) => {
+                    if let Some(soft) = self.replica.engine.soft_state_mut() {
+                        soft.managers.sessions.on_broker_disconnected(broker);
+                    }
+                }
                 DetectorOutput::Crashed(broker) => self.report_crash(now, broker),
                 DetectorOutput::Warning(text) => self.push_event(NodeEvent::Warning(text)),
             }
@@ -86,13 +92,11 @@ impl ControllerNode {
     }
 
     /// A new active controller gives a fenced broker no session. But its predecessor may just have fenced a live one, which
-    /// no second process may replace before its next heartbeat.
+    /// no second process may replace while it looks for this controller.
     pub(super) fn continue_session_of_fenced_broker(&mut self, now: MonoTime) {
-        let id = self.crash_detector.just_fenced_broker(now);
-        if let Some(id) =
-            id.filter(|id| self.published_image.broker(*id).is_some_and(|it| it.fenced))
-        {
-            self.report_crash(now, id);
+        let soft = self.replica.engine.soft_state_mut();
+        if let Some(((id, epoch), soft)) = self.crash_detector.recent_crash(now).zip(soft) {
+            soft.managers.sessions.record_heartbeat(id, epoch, now, None);
         }
     }
 

@@ -19,7 +19,7 @@
 //! - **One broker crashes in a session.** If more look dead, the cause is probably near this controller.
 //! - **A registration crashes once.** If it is still used afterwards, something on its path looks like a crash.
 //! - **A standby takes every fencing for a crash,** because the log does not have the reason. So the last two rules hold
-//!   after a failover too.
+//!   after a failover too. It does that for an hour, or one expired session would exclude a broker for good.
 
 #[cfg(test)]
 mod tests;
@@ -42,6 +42,12 @@ const CONFIRMING_PROBES_MAX: usize = 64;
 /// A broker without a confirmed listener is reported after this many attempts: about a minute, by default.
 const ATTEMPTS_BEFORE_WARNING: u32 = 5;
 
+/// The delay between those attempts doubles this often: up to three minutes, by default.
+const ATTEMPT_DOUBLINGS_MAX: u32 = 7;
+
+/// How long a fencing by another controller counts as a crash.
+const ASSUMED_CRASH_RETENTION: Duration = Duration::from_secs(3600);
+
 /// The delay of the second probe of a suspect. It doubles with each further one.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
 
@@ -55,6 +61,8 @@ pub(super) enum DetectorOutput {
         probe: u64,
         to: Address,
     },
+    /// The broker has closed its connections.
+    Suspected(NodeId),
     /// The broker should be fenced.
     Crashed(NodeId),
     Warning(String),
@@ -68,8 +76,8 @@ pub(super) struct CrashDetector {
     /// The broker of each watched connection.
     connections: BTreeMap<ConnId, NodeId>,
     suspects: BTreeMap<NodeId, Suspect>,
-    /// The running probes of listeners that are not confirmed.
-    confirming_probes: BTreeMap<u64, (NodeId, Address)>,
+    /// The running probes of listeners that are not confirmed, also of brokers that are not watched any more.
+    confirming_probes: BTreeMap<u64, (NodeId, BrokerEpoch, Address)>,
     last_probe: u64,
     /// The registrations that have crashed, and are not watched again.
     crashes: BTreeMap<NodeId, Crash>,
@@ -117,6 +125,8 @@ struct Crash {
     epoch: BrokerEpoch,
     /// The listener that has refused this controller, until the broker is reported as alive.
     listener: Option<Address>,
+    /// Set if the crash is only assumed.
+    expires: Option<MonoTime>,
 }
 
 impl Connections {
@@ -142,6 +152,13 @@ impl WatchedBroker {
             confirmed: Vec::new(),
             attempts: 0,
             next_attempt: MonoTime::ZERO,
+        }
+    }
+
+    fn confirm(&mut self, advertised: &Address, accepted: Address) {
+        if let Some(at) = self.unconfirmed.iter().position(|it| it == advertised) {
+            self.unconfirmed.remove(at);
+            self.confirmed.push(accepted);
         }
     }
 
@@ -179,6 +196,9 @@ impl CrashDetector {
         source: &str,
     ) {
         let id = broker.id;
+        if self.crashes.get(&id).and_then(|crash| crash.expires).is_some_and(|at| at <= now) {
+            self.crashes.remove(&id);
+        }
         if let Some(crash) = self.crashes.get_mut(&id).filter(|crash| crash.epoch == broker.epoch) {
             if let Some(listener) = crash.listener.take() {
                 self.warn(format!(
@@ -200,8 +220,11 @@ impl CrashDetector {
         self.confirm_listeners(now, id);
     }
 
-    /// Whether the connection is known to be a broker's.
-    pub(super) fn is_watched(&self, conn: ConnId) -> bool {
+    pub(super) fn is_watched_broker(&self, id: NodeId) -> bool {
+        self.brokers.contains_key(&id)
+    }
+
+    pub(super) fn is_watched_connection(&self, conn: ConnId) -> bool {
         self.connections.contains_key(&conn)
     }
 
@@ -229,13 +252,18 @@ impl CrashDetector {
         if are_gone && !watched.confirmed.is_empty() {
             let (listeners, next) = (watched.deciding_listeners(), NextStep::SendProbe(now));
             self.suspects.insert(id, Suspect { listeners, refusals: 0, retries: 0, next });
+            self.outputs.push_back(DetectorOutput::Suspected(id));
         }
     }
 
     /// A probe has ended. It is ignored if its broker is not watched or suspected any more.
     pub(super) fn on_probed(&mut self, now: MonoTime, probe: u64, result: ProbeResult) {
-        if let Some((id, advertised)) = self.confirming_probes.remove(&probe) {
-            return self.on_listener_probed(id, &advertised, result);
+        if let Some((id, epoch, advertised)) = self.confirming_probes.remove(&probe) {
+            let watched = self.brokers.get_mut(&id).filter(|watched| watched.epoch == epoch);
+            if let (Some(watched), ProbeResult::Accepted(accepted)) = (watched, result) {
+                watched.confirm(&advertised, accepted);
+            }
+            return;
         }
 
         let suspect =
@@ -289,7 +317,11 @@ impl CrashDetector {
         now: MonoTime,
         broker: &BrokerRegistration,
     ) {
-        self.crashes.insert(broker.id, Crash { epoch: broker.epoch, listener: None });
+        // A crash that this controller has seen itself does not expire.
+        let expires = Some(now + ASSUMED_CRASH_RETENTION);
+        if self.crashes.get(&broker.id).is_none_or(|crash| crash.expires.is_some()) {
+            self.crashes.insert(broker.id, Crash { epoch: broker.epoch, listener: None, expires });
+        }
         self.last_crash = Some((broker.id, now));
     }
 
@@ -298,7 +330,6 @@ impl CrashDetector {
         self.brokers.clear();
         self.connections.clear();
         self.suspects.clear();
-        self.confirming_probes.clear();
     }
 
     /// Sends the probes of suspects that are due.
@@ -329,13 +360,15 @@ impl CrashDetector {
         self.suspects.values().filter_map(due).min()
     }
 
-    /// The registration that has crashed so recently that its next heartbeat could still come.
-    pub(super) fn just_fenced_broker(&self, now: MonoTime) -> Option<NodeId> {
-        let (id, at) = self.last_crash?;
-        let is_recent = now.since(at) <= self.heartbeat_interval * 2;
-        (is_recent && self.crashes.contains_key(&id)).then_some(id)
+    /// The registration that has crashed within the last session.
+    pub(super) fn recent_crash(&self, now: MonoTime) -> Option<(NodeId, BrokerEpoch)> {
+        let (id, _) = self.last_crash.filter(|(_, at)| now.since(*at) <= self.session_timeout)?;
+        Some((id, self.crashes.get(&id)?.epoch))
     }
+}
 
+/// The steps.
+impl CrashDetector {
     /// Probes the unconfirmed listeners of a broker, ever more rarely. A stock broker opens them only after it is unfenced.
     fn confirm_listeners(&mut self, now: MonoTime, id: NodeId) {
         let Some(watched) = self.brokers.get_mut(&id) else {
@@ -357,25 +390,18 @@ impl CrashDetector {
         }
 
         // The first delay is shorter than the interval, so that the next heartbeat repeats the attempt.
-        let delay = self.heartbeat_interval.saturating_mul(3 << watched.attempts.min(16)) / 4;
+        let delay = self
+            .heartbeat_interval
+            .saturating_mul(3 << watched.attempts.min(ATTEMPT_DOUBLINGS_MAX))
+            / 4;
         watched.next_attempt = now + delay;
         watched.attempts = watched.attempts.saturating_add(1);
 
         for address in &watched.unconfirmed {
             self.last_probe += 1;
-            self.confirming_probes.insert(self.last_probe, (id, address.clone()));
+            self.confirming_probes.insert(self.last_probe, (id, watched.epoch, address.clone()));
             self.outputs
                 .push_back(DetectorOutput::Probe { probe: self.last_probe, to: address.clone() });
-        }
-    }
-
-    fn on_listener_probed(&mut self, id: NodeId, advertised: &Address, result: ProbeResult) {
-        if let (Some(watched), ProbeResult::Accepted(address)) = (self.brokers.get_mut(&id), result)
-        {
-            watched.unconfirmed.retain(|it| it != advertised);
-            if !watched.confirmed.contains(&address) {
-                watched.confirmed.push(address);
-            }
         }
     }
 
@@ -396,7 +422,7 @@ impl CrashDetector {
         }
 
         self.forget(id);
-        self.crashes.insert(id, Crash { epoch, listener });
+        self.crashes.insert(id, Crash { epoch, listener, expires: None });
         self.last_crash = Some((id, now));
         self.outputs.push_back(DetectorOutput::Crashed(id));
     }
@@ -410,7 +436,6 @@ impl CrashDetector {
             self.connections.remove(conn);
         }
         self.suspects.remove(&id);
-        self.confirming_probes.retain(|_, (broker, _)| *broker != id);
     }
 
     fn warn(&mut self, text: String) {

@@ -384,6 +384,7 @@ impl ControllerNode {
         if delta.has_changed(ImageSection::Features) {
             self.last_feature_change = Some(end);
         }
+        self.crash_detector.on_published(&delta);
         if is_new {
             let mut changes = delta_events(&delta);
             self.explain_fencings(now.mono, &delta, &mut changes.events);
@@ -391,7 +392,6 @@ impl ControllerNode {
             self.counts.elections_from_elr += changes.elections_from_elr;
             self.events.extend(changes.events);
         }
-        self.crash_detector.on_published(&delta);
         self.shard_timers.on_published(now.mono, &delta);
         self.published_image = delta.after().clone();
         if let Some(warning) =

@@ -279,14 +279,20 @@ fn a_second_process_never_replaces_a_live_broker() {
         assert!(is_fenced_within(&mut cluster, broker(1), MOMENT));
 
         if round % 2 == 1 {
+            // The broker finds no controller before the next one is active.
+            cluster.refuse_connections(broker(1), INTERVAL * 2);
             cluster.run_for(MOMENT);
-            cluster.kill(active);
-            assert!(cluster.run_until(INTERVAL, |it| it.active_controller().is_some()));
+            if round % 4 == 1 {
+                cluster.kill(active)
+            } else {
+                cluster.lose_power(active)
+            }
+            assert!(cluster.run_until(SESSION, |it| it.active_controller().is_some()));
         }
-        for _ in 0..400 {
+        for _ in 0..80 {
             let error = try_to_register(&mut cluster, broker(1));
             assert_eq!(error, ErrorCode::DuplicateBrokerRegistration, "round {round}");
-            cluster.run_for(MOMENT / 2);
+            cluster.run_for(MOMENT * 3);
         }
     }
 }

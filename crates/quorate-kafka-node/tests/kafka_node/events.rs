@@ -76,7 +76,7 @@ fn the_fencing_event_distinguishes_a_crash_from_a_shutdown() {
     cluster.kill(leader);
     cluster.run_for(Duration::from_secs(15));
     let expected = [
-        format!("broker {leader} fenced"),
+        format!("broker {leader} fenced: its session has expired"),
         format!("orders-0 led by {other} (was {leader}), leader epoch 1"),
     ];
     assert_eq!(take_events(&mut cluster, active), expected);

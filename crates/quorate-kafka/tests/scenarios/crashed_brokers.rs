@@ -117,6 +117,19 @@ fn a_new_process_registers_when_the_next_heartbeat_is_overdue() {
 }
 
 #[test]
+fn an_earlier_pause_of_the_broker_does_not_delay_its_next_process() {
+    let mut cluster = Cluster::with_brokers(1);
+    for seconds in [8, 2, 2, 2, 2, 2] {
+        (0..seconds).for_each(|_| cluster.advance_time(1000));
+        cluster.send_heartbeat(cluster.heartbeat_request(1));
+    }
+
+    report_crash(&mut cluster, 1);
+    (0..3).for_each(|_| cluster.advance_time(1000));
+    assert!(can_register_new_process(&mut cluster, 1));
+}
+
+#[test]
 fn evidence_about_an_earlier_process_is_ignored() {
     let mut cluster = cluster_with_topic();
     let mut earlier = cluster.broker(1).clone();

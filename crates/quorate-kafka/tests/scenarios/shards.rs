@@ -523,3 +523,23 @@ fn the_shards_of_a_worker_that_leaves_go_to_the_new_one() {
     cluster.heartbeat(1, Vec::new(), |request| request.want_shut_down = true);
     assert!(cluster.indexes().all(|index| cluster.phase(index).target() == Some(NodeId(3))));
 }
+
+#[test]
+fn evidence_of_a_crash_does_not_shorten_a_lease() {
+    let mut cluster = Shards::new(1, 2);
+    let (worker, now) = (cluster.0.broker(1).clone(), cluster.0.node.now());
+    cluster.0.node.soft_state_mut().managers.sessions.on_broker_crashed(&worker, now);
+
+    cluster.run(SESSION - STEP, &[2]);
+    assert_eq!(cluster.phase(0), open(1));
+}
+
+#[test]
+fn a_worker_that_has_closed_its_connections_gets_no_shards() {
+    let mut cluster = Shards::new(8, 3);
+    cluster.run(SESSION - STEP, &[2, 3]);
+    cluster.0.node.soft_state_mut().managers.sessions.on_broker_disconnected(NodeId(2));
+
+    cluster.run(STEP * 3, &[3]);
+    assert!((0..8).all(|shard| cluster.phase(shard) == opening(3)));
+}

@@ -458,55 +458,71 @@ fn explain_planner_error(
     receivers: &[NodeId],
     error: &RebalanceError,
 ) -> (Vec<usize>, Vec<String>) {
-    // The planner names only the first partition for which a condition holds. Thousands may follow.
-    let all = |is_stuck: &dyn Fn(&Partition) -> bool| {
-        Vec::from_iter(
-            (0..cluster.partitions.len()).filter(|at| is_stuck(&cluster.partitions[*at])),
-        )
-    };
+    // For some errors the planner names only the first partition. Thousands may follow.
     match error {
         RebalanceError::TooFewBrokers { partition, brokers, .. } => {
             let name = cluster.partition_name(*partition);
             let reason = format!(
                 "cannot balance {name}: {error}. Add a broker, or lower the replication factor"
             );
-            (all(&|it| it.replicas.len() > *brokers), vec![reason])
+            (find_partitions(cluster, |it| it.replicas.len() > *brokers), vec![reason])
         }
         RebalanceError::NoReceiver { partition } => {
-            let replicas = &cluster.partitions[*partition].replicas;
-            let mut others = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
-            let other =
-                others.find(|id| !receivers.contains(&NodeId(**id)) && !replicas.contains(id));
-            let reason = format!(
-                "there is no broker for a replica of {}. {}",
-                cluster.partition_name(*partition),
-                other.map_or_else(String::new, |id| options.advice_for(cluster, *id))
-            );
-            let lacks_receivers = |it: &Partition| {
-                let leaving = it.replicas.iter().filter(|id| options.removed.contains(id)).count();
-                receivers.iter().filter(|id| !it.replicas.contains(&id.0)).take(leaving).count()
-                    < leaving
-            };
-            (all(&lacks_receivers), vec![reason])
+            let stuck = find_partitions(cluster, |it| lacks_receivers(it, options, receivers));
+            (stuck, vec![explain_missing_receiver(cluster, options, receivers, *partition)])
         }
         RebalanceError::Undrainable { partitions } => {
-            let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            for stuck in partitions {
-                by_reason
-                    .entry(&stuck.reason)
-                    .or_default()
-                    .push(cluster.partition_name(stuck.partition));
-            }
-            let reasons = by_reason.iter().map(|(reason, names)| {
-                format!(
-                    "the placement rules allow no other broker for {}: {reason}",
-                    name_partitions(names)
-                )
-            });
-            (partitions.iter().map(|it| it.partition).collect(), reasons.collect())
+            let stuck = partitions.iter().map(|it| (it.partition, it.reason.as_str()));
+            (partitions.iter().map(|it| it.partition).collect(), explain_rules(cluster, stuck))
         }
         _ => (Vec::new(), vec![format!("cannot balance the cluster: {error}")]),
     }
+}
+
+fn find_partitions(cluster: &ClusterLayout, matches: impl Fn(&Partition) -> bool) -> Vec<usize> {
+    (0..cluster.partitions.len()).filter(|at| matches(&cluster.partitions[*at])).collect()
+}
+
+/// Whether more replicas of the partition have to move than brokers can take.
+fn lacks_receivers(partition: &Partition, options: &PlanOptions<'_>, receivers: &[NodeId]) -> bool {
+    let leaving = partition.replicas.iter().filter(|id| options.removed.contains(id)).count();
+    let free = receivers.iter().filter(|id| !partition.replicas.contains(&id.0));
+    free.take(leaving).count() < leaving
+}
+
+fn explain_missing_receiver(
+    cluster: &ClusterLayout,
+    options: &PlanOptions<'_>,
+    receivers: &[NodeId],
+    partition: usize,
+) -> String {
+    let replicas = &cluster.partitions[partition].replicas;
+    let mut others = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
+    let other = others.find(|id| !receivers.contains(&NodeId(**id)) && !replicas.contains(id));
+    format!(
+        "there is no broker for a replica of {}. {}",
+        cluster.partition_name(partition),
+        other.map_or_else(String::new, |id| options.advice_for(cluster, *id))
+    )
+}
+
+/// A sentence for each placement rule that holds partitions back.
+fn explain_rules<'a>(
+    cluster: &ClusterLayout,
+    stuck: impl Iterator<Item = (usize, &'a str)>,
+) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (partition, reason) in stuck {
+        by_reason.entry(reason).or_default().push(cluster.partition_name(partition));
+    }
+
+    let explain = |(reason, names): (&&str, &Vec<String>)| {
+        format!(
+            "the placement rules allow no other broker for {}: {reason}",
+            name_partitions(names)
+        )
+    };
+    by_reason.iter().map(explain).collect()
 }
 
 /// Whether a partition that keeps its replicas should get its preferred leader.

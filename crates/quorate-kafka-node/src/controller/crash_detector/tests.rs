@@ -1,3 +1,5 @@
+//! The order of probes and closed connections, which a simulated cluster cannot choose.
+
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, MetadataVersion};
 use quorate_protocol::records::{Listener, RegisterBrokerRecord};
@@ -70,6 +72,7 @@ impl Watch {
                     self.detector.on_probed(self.now, probe, result);
                     self.probed.push(to.host);
                 }
+                Some(DetectorOutput::Suspected(_)) => {}
                 Some(output) => return output == DetectorOutput::Crashed(BROKER),
                 None => match self.detector.deadline() {
                     Some(deadline) => self.now = deadline,
@@ -123,6 +126,7 @@ fn a_refusal_that_arrives_after_the_broker_has_returned_is_ignored() {
     for has_sent_heartbeat in [true, false] {
         let mut watch = Watch::new(&["broker"]);
         watch.close(&[HEARTBEATS, FETCHES]);
+        assert_eq!(watch.detector.poll(), Some(DetectorOutput::Suspected(BROKER)));
         watch.detector.tick(watch.now);
         let Some(DetectorOutput::Probe { probe, .. }) = watch.detector.poll() else {
             panic!("the suspect is not probed");
@@ -150,6 +154,29 @@ fn all_listeners_on_the_machine_of_the_broker_have_to_refuse() {
         let mut watch = Watch::new(hosts);
         watch.close(&[HEARTBEATS, FETCHES]);
         assert_eq!(watch.finds_crash(|host| refusing.contains(&host)), is_crash, "{refusing:?}");
+    }
+}
+
+#[test]
+fn a_broker_that_keeps_changing_its_listeners_cannot_exhaust_the_sockets() {
+    let mut watch = Watch::new(&["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
+    for _ in 0..100 {
+        watch.detector.forget(BROKER);
+        watch.send_heartbeat(HEARTBEATS);
+    }
+    assert_eq!(std::iter::from_fn(|| watch.detector.poll()).count(), CONFIRMING_PROBES_MAX);
+}
+
+#[test]
+fn a_fencing_by_another_controller_excludes_a_broker_for_an_hour() {
+    for (minutes, is_watched) in [(59, false), (61, true)] {
+        let mut watch = Watch::new(&["broker"]);
+        watch.detector.on_leader_changed();
+        watch.detector.on_fenced_by_other_controller(watch.now, &watch.broker);
+
+        watch.now = watch.now + Duration::from_secs(minutes * 60);
+        watch.send_heartbeat(HEARTBEATS);
+        assert_eq!(watch.detector.is_watched_broker(BROKER), is_watched);
     }
 }
 

@@ -280,6 +280,7 @@ impl<R: Replication> DataSimulation<R> {
 struct DataRunJson<'a> {
     acknowledged: u64,
     consumed: u64,
+    crash_fencings: u64,
     crashes: u64,
     events: u64,
     history: String,
@@ -291,6 +292,7 @@ struct DataRunJson<'a> {
     unclean_elections: u64,
     violation: Option<&'a str>,
     virtual_ms: u64,
+    wrong_crash_fencings: u64,
 }
 
 impl DataRunReport {
@@ -300,6 +302,7 @@ impl DataRunReport {
         let report = DataRunJson {
             acknowledged: self.acknowledged,
             consumed: self.consumed,
+            crash_fencings: self.counts.crash_fencings,
             crashes: self.counts.crashes,
             events: self.counts.events,
             history: format!("{:016x}", self.history_hash),
@@ -311,6 +314,7 @@ impl DataRunReport {
             unclean_elections: self.unclean_elections,
             violation: violation.map(|violation| violation.detail.as_str()),
             virtual_ms: self.time.as_millis() as u64,
+            wrong_crash_fencings: self.counts.wrong_crash_fencings,
         };
         serde_json::to_string(&report).expect("numbers and strings can be written as JSON")
     }
