@@ -8,10 +8,10 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * A stock producer with default settings, which include acks=all. It writes a record every 10 ms, to all partitions in turn.
+ * A stock producer with default settings, which include acks=all. It writes to all partitions in turn.
  *
- * Arguments: the brokers, the topic, the number of its partitions. For each line on its input it waits until all earlier
- * records are acknowledged. Then it prints the longest time that one of them took, in ms, and how many have failed.
+ * Arguments: the brokers, the topic, the number of its partitions, the records a second. For each line on its input it waits until
+ * all earlier records are acknowledged. Then it prints the longest time that one of them took, in ms, and how many have failed.
  */
 public class PausedProducer {
     private static final ConcurrentSkipListSet<Long> pendingSince = new ConcurrentSkipListSet<>();
@@ -19,7 +19,7 @@ public class PausedProducer {
     private static final AtomicLong failures = new AtomicLong();
 
     public static void main(String[] args) throws Exception {
-        Thread writer = new Thread(() -> write(args[0], args[1], Integer.parseInt(args[2])));
+        Thread writer = new Thread(() -> write(args[0], args[1], Integer.parseInt(args[2]), Integer.parseInt(args[3])));
         writer.setDaemon(true);
         writer.start();
 
@@ -33,7 +33,7 @@ public class PausedProducer {
         }
     }
 
-    private static void write(String brokers, String topic, int partitions) {
+    private static void write(String brokers, String topic, int partitions, int recordsPerSecond) {
         var serializer = new ByteArraySerializer();
         try (var producer = new KafkaProducer<>(Map.of("bootstrap.servers", brokers), serializer, serializer)) {
             for (int count = 0; ; count++) {
@@ -44,7 +44,7 @@ public class PausedProducer {
                     failures.addAndGet(error == null ? 0 : 1);
                     pendingSince.remove(sent);
                 });
-                Thread.sleep(10);
+                Thread.sleep(1000 / recordsPerSecond);
             }
         } catch (InterruptedException stopped) {
             Thread.currentThread().interrupt();

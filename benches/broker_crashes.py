@@ -9,6 +9,7 @@ import time
 from harness import procs
 from harness.clusters import StockBroker
 from harness.controllers import Controllers, in_parallel
+from harness.stock import TOOL_FLAGS
 from harness.topic_admin import TopicAdmin
 from harness.wire import Connection, framed
 
@@ -16,6 +17,7 @@ PRODUCER = pathlib.Path(__file__).resolve().parent / "PausedProducer.java"
 TOPIC = "orders"
 BROKERS = (4, 5, 6)
 VICTIM = 6
+RECORDS_PER_SECOND = 50
 # The controller has to see the new process and its listener, and the brokers have to finish the last election.
 SETTLE_SECONDS = 4
 
@@ -26,9 +28,14 @@ def measure(context, partitions, kills):
     quorum = Controllers(context, entries=entries)
     brokers = {n: StockBroker(context, quorum, n) for n in BROKERS}
     in_parallel(quorum.format, *[broker.format for broker in brokers.values()])
-    for node in [*quorum.nodes.values(), *brokers.values()]:
+    for node in quorum.nodes.values():
         context.kafka.use_defaults(node.server)
         node.server.start()
+
+    # The brokers keep Java's quick compiler. The optimizing one would fill a core after each restart.
+    for broker in brokers.values():
+        context.kafka.use_default_heap(broker.server)
+        broker.server.start()
     for broker in brokers.values():
         broker.wait_until_started()
 
@@ -38,15 +45,17 @@ def measure(context, partitions, kills):
     admin.call("CreateTopics", 7, {"topics": [topic], "timeoutMs": 60000})
     wait_until_balanced(admin, partitions)
 
+    active = quorum.nodes[quorum.leader()].address
     with Producer(context.kafka, brokers, partitions) as producer:
-        # The first record of each partition takes longer, and so does cold Java code.
-        time.sleep(max(SETTLE_SECONDS, partitions / 80))
+        # The first record of each partition takes longer.
+        time.sleep(partitions / RECORDS_PER_SECOND)
         for _ in range(kills):
-            producer.longest_pause_ms()
             time.sleep(SETTLE_SECONDS)
+            producer.longest_pause_ms()
+            time.sleep(2)
             undisturbed_ms = producer.longest_pause_ms()
 
-            times = kill(admin.schemas, quorum.nodes[quorum.leader()].address, brokers[VICTIM], partitions)
+            times = kill(admin.schemas, active, brokers[VICTIM], partitions)
             time.sleep(1)
             yield {**times, "pause_ms": producer.longest_pause_ms(), "undisturbed_ms": undisturbed_ms}
 
@@ -67,8 +76,6 @@ def kill(schemas, controller, broker, partitions):
             quorum.send(request)
             return schemas.response("DescribeQuorum", 0, quorum.receive())[0]["topics"][0]["partitions"][0]["highWatermark"]
 
-        # The tool that has found the active controller has kept both cores busy.
-        time.sleep(1)
         before = high_watermark()
 
         # The kernel frees the memory of the process before it closes the sockets.
@@ -112,7 +119,7 @@ class Producer:
 
     def __init__(self, kafka, brokers, partitions):
         addresses = ",".join(broker.address for broker in brokers.values())
-        argv = [*kafka.java(str(PRODUCER), "ERROR", 256), addresses, TOPIC, str(partitions)]
+        argv = [*kafka.java(str(PRODUCER), "ERROR", 256, *TOOL_FLAGS), addresses, TOPIC, str(partitions), str(RECORDS_PER_SECOND)]
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 
     def __enter__(self):

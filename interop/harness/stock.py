@@ -184,10 +184,14 @@ class Kafka:
         return procs.Server(name, argv + [str(properties)], log, env=dict(os.environ))
 
     @staticmethod
-    def use_defaults(server):
-        """Gives a server a heap of 1 GB, and Java's compiler and collector. Those of the tests start fast and run slowly."""
-        argv = [word for word in server.argv if word not in ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")]
-        server.argv = ["-Xmx1g" if word.startswith("-Xmx") else word for word in argv]
+    def use_default_heap(server):
+        """Gives a server the 1 GB of Kafka's start script."""
+        server.argv = ["-Xmx1g" if word.startswith("-Xmx") else word for word in server.argv]
+
+    def use_defaults(self, server):
+        """Also gives it Java's default compiler and collector. Those of the tests start fast and run slowly."""
+        self.use_default_heap(server)
+        server.argv = [word for word in server.argv if word not in ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")]
 
 
 def _shared(archive):

@@ -195,10 +195,8 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.note(None, || "connections are reset");
     }
 
-    /// Makes a machine look as if its process had crashed, as a proxy beside it does when it restarts: its connections are
-    /// reset, and new ones are refused for some time.
-    pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
-        self.refusing_until.insert(id, self.now + time);
+    /// Resets all connections of a machine.
+    pub fn reset_connections_of(&mut self, id: NodeId) {
         for connection in self.net.connections() {
             let sides = [ConnectionSide::Initiator, ConnectionSide::Acceptor];
             if sides.iter().any(|side| self.net.machine(connection, *side) == Some(id)) {
@@ -206,6 +204,13 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.counts.connection_resets += 1;
             }
         }
+    }
+
+    /// Makes a machine look as if its process had crashed, as a proxy beside it does when it restarts: its connections are
+    /// reset, and new ones are refused for some time.
+    pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
+        self.refusing_until.insert(id, self.now + time);
+        self.reset_connections_of(id);
         self.note(Some(id), || format!("its connections are reset, and refused for {time:?}"));
     }
 

@@ -103,9 +103,10 @@ impl<R: Replication> DataSimulation<R> {
         }
         let has_missed_topic = self.has_topic(newest, "missed");
 
-        // The blocked responses must not arrive.
+        // The blocked responses must not arrive. A connection that only fell silent would outlast all faults: an idle one
+        // is given up 30 s after its next request.
         self.lose_controllers()?;
-        others.iter().for_each(|broker| self.nodes.net.forget_connections(*broker));
+        others.iter().for_each(|broker| self.nodes.reset_connections_of(*broker));
         self.nodes.heal_network();
 
         self.nodes.recover(self.disks_of(others))?;
