@@ -17,7 +17,7 @@ pub struct CpuCosts {
 }
 
 impl CpuCosts {
-    /// Measured in `docs/performance.md`: 81,500 heartbeats a second; 0.7 µs to create and apply a
+    /// Measured with `benches/compare` on a fast machine: 81,500 heartbeats a second; 0.7 µs to create and apply a
     /// partition change, 0.2 µs to encode it; 1 µs to compute the difference of two images after
     /// one change.
     pub const MEASURED: CpuCosts =
