@@ -133,6 +133,7 @@ impl<N: Node> EventLoop<N> {
                 self.senders.insert(conn, sender);
                 input
             }
+
             EventLoopMessage::Event(event) => {
                 (self.on_event)(event.into());
                 return Ok(());
@@ -149,9 +150,11 @@ impl<N: Node> EventLoop<N> {
                 (self.deliver_message)(&mut self.node, now, message);
                 return Ok(());
             }
+
             EventLoopMessage::Wake => return Ok(()),
             EventLoopMessage::Crash => return Err(CrashRequested),
         };
+
         self.accept_input(now, input);
         Ok(())
     }

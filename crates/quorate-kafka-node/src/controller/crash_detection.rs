@@ -10,6 +10,7 @@ use quorate_types::{MonoTime, NodeId};
 
 use super::ControllerNode;
 use super::crash_detector::DetectorOutput;
+use super::node_permissions::fetching_replica;
 use crate::events::KafkaEvent;
 
 impl ControllerNode {
@@ -47,9 +48,8 @@ impl ControllerNode {
         fetch: &FetchRequest,
         context: &RequestContext,
     ) -> Option<NodeId> {
-        // One of the two fields is −1, depending on the version. Both have been authorized.
-        let replica_id = fetch.replica_id.max(fetch.replica_state.replica_id);
-        if let Some(id) = NodeId::from_wire(replica_id) {
+        // A replica id has been authorized with the request.
+        if let Some(id) = fetching_replica(fetch) {
             return Some(id);
         }
 

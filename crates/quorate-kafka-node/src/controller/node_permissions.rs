@@ -81,7 +81,7 @@ impl ControllerNode {
         let worker = match request {
             Request::Fetch(fetch) => {
                 // Without a replica id the directory names no replica. A recovered quorum needs it to spare a newer log.
-                if fetch.replica_id.max(fetch.replica_state.replica_id) >= 0 {
+                if fetching_replica(fetch).is_some() {
                     let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
                     partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
                 }
@@ -143,6 +143,11 @@ impl ControllerNode {
         );
         Err(Denial { error: ErrorCode::UnknownLeaderEpoch.into(), reason })
     }
+}
+
+/// The replica that a fetch names, if any. One of its two fields is −1, depending on the version.
+pub(super) fn fetching_replica(fetch: &FetchRequest) -> Option<NodeId> {
+    NodeId::from_wire(fetch.replica_id.max(fetch.replica_state.replica_id))
 }
 
 fn authorize_worker(id: NodeId, authorizer: &ClientAuthorizer<'_>) -> Result<(), Denial> {

@@ -5,9 +5,10 @@
 //! and the next leaders are chosen by that.
 
 use quorate_protocol::messages::Request;
-use quorate_types::{NodeId, Offset};
+use quorate_types::Offset;
 
 use super::ControllerNode;
+use super::node_permissions::fetching_replica;
 
 impl ControllerNode {
     /// Whether a request comes from a broker's process that has registered before a recovery from a backup.
@@ -34,10 +35,9 @@ impl ControllerNode {
             return;
         }
 
-        // One of the two fields is −1, depending on the version.
-        let id = NodeId(fetch.replica_id.max(fetch.replica_state.replica_id));
-        if let Some(broker) = self.published_image.broker(id) {
-            self.replica.quorum.set_registration_offset(id, Offset(broker.epoch.0));
+        if let Some(broker) = fetching_replica(fetch).and_then(|id| self.published_image.broker(id))
+        {
+            self.replica.quorum.set_registration_offset(broker.id, Offset(broker.epoch.0));
         }
     }
 }
