@@ -281,12 +281,13 @@ async fn only_a_crashed_worker_without_a_lease_is_replaced_before_its_session_en
     create_topic(&cluster.client, "other", 1).await.unwrap();
     assert!(timeout(Duration::from_secs(2), b_listener.accept()).await.is_err());
 
+    // The listeners close first, because stopping a worker can take longer than the controller probes.
     let b_id = b.id();
-    drop((a, a_listener));
+    drop((a_listener, a));
     wait_until("b has all shards", || b.open_shards().len() == 21).await;
     assert_eq!(cluster.calls_for(7), ["a open", "b open"]);
 
-    drop((b, b_listener));
+    drop((b_listener, b));
     sleep(Duration::from_millis(500)).await;
     assert!(!cluster.routes.image().broker(b_id).unwrap().fenced);
 }
