@@ -1,8 +1,10 @@
 package quorate;
 
+import static net.bytebuddy.jar.asm.Opcodes.ALOAD;
 import static net.bytebuddy.jar.asm.Opcodes.ARETURN;
 import static net.bytebuddy.jar.asm.Opcodes.ASM9;
 import static net.bytebuddy.jar.asm.Opcodes.INVOKESTATIC;
+import static net.bytebuddy.jar.asm.Opcodes.INVOKEVIRTUAL;
 import static net.bytebuddy.jar.asm.Opcodes.NEW;
 
 import java.io.IOException;
@@ -16,16 +18,18 @@ import net.bytebuddy.jar.asm.ClassWriter;
 import net.bytebuddy.jar.asm.MethodVisitor;
 
 /**
- * Writes changed copies of five classes of Kafka. No test is among them.
+ * Writes changed copies of six classes of Kafka. No test is among them.
  *
  * <ul>
  *   <li>{@code for-quorate}: the two test harnesses create a {@link QuorateController} in place of Kafka's.
- *   <li>{@code for-both}: with either kind of controller, the shape of a cluster passes through {@link ClusterShape}.
+ *   <li>{@code for-both}: with either kind of controller, the shape of a cluster passes through {@link ClusterShape},
+ *       and the admin client loses no call when it closes.
  * </ul>
  */
 public final class HarnessRewriter {
     private static final String METADATA_VERSION = "org/apache/kafka/server/common/MetadataVersion";
     private static final String TEST_KIT = "org/apache/kafka/common/test/";
+    private static final String ADMIN_THREAD = "org/apache/kafka/clients/admin/KafkaAdminClient$AdminClientRunnable";
     private static final String KAFKA_CONTROLLER = "kafka/server/ControllerServer";
     private static final String QUORATE_CONTROLLER = "quorate/QuorateController";
 
@@ -46,6 +50,10 @@ public final class HarnessRewriter {
             default -> method;
         });
         rewrite(forBoth, TEST_KIT + "junit/ClusterTestExtensions", (name, method) -> filterAnnotatedTypes(method));
+        rewrite(forBoth, ADMIN_THREAD, (name, method) -> switch (name) {
+            case "threadShouldExit" -> takeNewCallsFirst(method);
+            default -> method;
+        });
     }
 
     private static void rewrite(Path directory, String className, BiFunction<String, MethodVisitor, MethodVisitor> change)
@@ -112,6 +120,24 @@ public final class HarnessRewriter {
                 if (name.equals("types")) {
                     callFilter(method, "separate", "[L" + TEST_KIT + "api/Type;");
                 }
+            }
+        };
+    }
+
+    /**
+     * Begins the method with {@code drainNewCalls()}.
+     *
+     * <p>The admin client's thread takes the new calls, then checks whether the client closes, and exits if it has no call.
+     * A call that is made between the two steps, just before {@code close()}, is never sent. Many tests close their client
+     * without reading the result, and would then wait in vain for their change.
+     */
+    private static MethodVisitor takeNewCallsFirst(MethodVisitor method) {
+        return new MethodVisitor(ASM9, method) {
+            @Override
+            public void visitCode() {
+                super.visitCode();
+                super.visitVarInsn(ALOAD, 0);
+                super.visitMethodInsn(INVOKEVIRTUAL, ADMIN_THREAD, "drainNewCalls", "()V", false);
             }
         };
     }
