@@ -38,14 +38,23 @@ class FullCluster(Controllers):
     ):
         super().__init__(context, release, controller_entries, **kwargs)
         self._streams = 0
-        self.brokers = {
-            n: (ExampleBroker if n in example_brokers else StockBroker)(
-                context, self, n, log_dirs=2, sasl=sasl, broker_rack=rack,
-                offsets_topic_replication_factor=3, transaction_state_log_replication_factor=3,
-                transaction_state_log_min_isr=2, **(broker_entries or {}),
-            )
-            for n, rack in zip(BROKERS, "abc")
-        }  # fmt: skip
+        self._sasl = sasl
+        self._broker_entries = broker_entries or {}
+        self.brokers = {}
+        for n, rack in zip(BROKERS, "abc"):
+            self.add_broker(n, rack, ExampleBroker if n in example_brokers else StockBroker)
+
+    def add_broker(self, node_id, rack, kind=StockBroker):
+        """Adds a broker that is not formatted yet, and returns it.
+
+        All brokers need the same settings: the one that a client happens to ask first creates the internal topics.
+        """
+        self.brokers[node_id] = kind(
+            self.context, self, node_id, log_dirs=2, sasl=self._sasl, broker_rack=rack,
+            offsets_topic_replication_factor=3, transaction_state_log_replication_factor=3,
+            transaction_state_log_min_isr=2, **self._broker_entries,
+        )  # fmt: skip
+        return self.brokers[node_id]
 
     # -- starting and stopping ----------------------------------------------------------------
     def format(self):

@@ -4,7 +4,6 @@ import json
 import re
 import shlex
 
-from harness.clusters import StockBroker
 from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.procs import Server, run, wait_for_value, wait_until
@@ -129,9 +128,7 @@ class RebalanceSuite(FullClusterSuite):
             "kafka-producer-perf-test", "--topic", "orders", "--num-records", 20000, "--record-size", 1000,
             "--throughput", -1, "--producer-props", f"bootstrap.servers={self.cluster.bootstrap}", "acks=all",
         )  # fmt: skip
-        broker = StockBroker(self.context, self.cluster, NEW_BROKER, log_dirs=2, sasl=True, broker_rack="d", **BROKERS)
-        self.cluster.brokers[NEW_BROKER] = broker
-        broker.format()
+        self.cluster.add_broker(NEW_BROKER, "d").format()
         self.cluster.start_brokers(NEW_BROKER)
         replicas, leaders = self.amounts()
         check(replicas[NEW_BROKER] == 0, replicas)
