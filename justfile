@@ -10,7 +10,7 @@ default:
 quick:
     .ci/run quick
 
-# Everything that CI runs, also against stock Kafka. It takes about 55 minutes on two cores.
+# Everything that CI runs, also against stock Kafka. It takes about an hour on two cores.
 full:
     .ci/run
 
