@@ -148,6 +148,12 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.note(Some(id), || "is isolated");
     }
 
+    /// Delays all frames to and from a machine.
+    pub fn slow_down_link(&mut self, id: NodeId, delay: Duration) {
+        self.net.set_link_delay(id, delay);
+        self.note(Some(id), || format!("its link delays frames by {delay:?}"));
+    }
+
     /// Ends all faults of the network, except its latency.
     pub fn heal_network(&mut self) {
         if self.net.has_blocked_directions() {

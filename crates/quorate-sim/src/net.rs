@@ -105,6 +105,8 @@ pub struct SimNetwork {
     blocked: BTreeSet<(NodeId, NodeId)>,
     latency: (Duration, Duration),
     latency_factor: u32,
+    /// The machines with a slow link, and what it adds to the latency in each direction.
+    link_delays: BTreeMap<NodeId, Duration>,
     last_accepted_id: u64,
     last_connection: u64,
 }
@@ -118,6 +120,7 @@ impl SimNetwork {
             blocked: BTreeSet::new(),
             latency,
             latency_factor: 1,
+            link_delays: BTreeMap::new(),
             last_accepted_id: 0,
             last_connection: 0,
         }
@@ -131,6 +134,17 @@ impl SimNetwork {
     /// Multiplies all latencies.
     pub fn set_latency_factor(&mut self, times: u32) {
         self.latency_factor = times;
+    }
+
+    /// Delays all frames to and from a machine.
+    pub fn set_link_delay(&mut self, machine: NodeId, delay: Duration) {
+        self.link_delays.insert(machine, delay);
+    }
+
+    /// Gives all frames their normal latency again.
+    pub fn reset_latencies(&mut self) {
+        self.latency_factor = 1;
+        self.link_delays.clear();
     }
 
     /// Blocks one direction between two machines.
@@ -206,6 +220,8 @@ impl SimNetwork {
         let (from_machine, to_machine) =
             (found.socket(to.other()).machine, found.socket(to).machine);
         let is_blocked = self.blocked.contains(&(from_machine, to_machine));
+        let delays = [from_machine, to_machine].map(|it| self.link_delays.get(&it));
+        let latency = latency + delays.into_iter().flatten().sum();
         let direction = found.towards(to);
         if is_blocked || !direction.stalled.is_empty() {
             direction.stalled.push_back(event);

@@ -5,6 +5,7 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_kafka::features::default_feature_levels;
 use quorate_kafka::{FenceReason, KafkaController};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
@@ -12,15 +13,15 @@ use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::BootstrapError;
 use quorate_metadata::MetadataVersion;
-use quorate_node::io::{AcceptedPeer, Address, ConnId, NodeInput, Now};
+use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_protocol::messages::{ApiRequest, Request, RequestHeader};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{FormatSpec, LogConfig, MetaProperties, RecoveredState, format};
 use quorate_types::{DirectoryId, IncarnationId, NodeId, ReplicaKey, Rng, VoterSet};
 
 use super::client::{ChangeOutcome, Client, ClientEvent, ClusterInfo};
+use super::direct_requests::DirectRequests;
 use super::invariants::KafkaInvariants;
 use super::node_configs;
 use super::operator_errors::OperatorErrors;
@@ -46,8 +47,7 @@ pub struct KafkaCluster {
     pub incarnations: BTreeMap<NodeId, IncarnationId>,
     /// The operator errors.
     pub operator_errors: OperatorErrors,
-    /// The number of requests that were passed to controllers directly.
-    direct_requests: u64,
+    pub(super) direct_requests: DirectRequests,
 }
 
 /// Statistics of the requests in a run.
@@ -77,7 +77,7 @@ impl Simulation<KafkaCluster> {
             requests: RequestCounts::default(),
             incarnations: BTreeMap::new(),
             operator_errors: OperatorErrors::default(),
-            direct_requests: 0,
+            direct_requests: DirectRequests::default(),
         };
         Simulation::new(cluster, timing, rng.fork(), history)
     }
@@ -97,27 +97,6 @@ impl Simulation<KafkaCluster> {
             self.add_replica(MachineRole::Observer, &directory)?;
         }
         spec.clients.iter().try_for_each(|id| self.add_client(*id))
-    }
-
-    /// Sends a request to the active controller, if there is one. Nobody reads the response.
-    pub(super) fn send_to_controller(&mut self, request: impl Into<Request>) -> CheckResult {
-        let Some(id) = self.active_controller() else {
-            return Ok(());
-        };
-        let request = request.into();
-        let header = RequestHeader {
-            api_key: request.key().code(),
-            api_version: request.key().versions().map_or(0, |versions| versions.max),
-            ..Default::default()
-        };
-        let frame = request.to_frame(&header).expect("the newest version has all fields");
-
-        // The network numbers its connections from zero.
-        self.cluster.direct_requests += 1;
-        let conn = ConnId::Accepted(u64::MAX - self.cluster.direct_requests);
-        let (pid, peer) = (self.machines[&id].pid, AcceptedPeer::with_address(vec![0; 4]));
-        self.send_input(id, pid, NodeInput::Accepted { conn, peer })?;
-        self.send_input(id, pid, NodeInput::Frame { conn, frame })
     }
 
     /// Formats the empty disk of a machine.
@@ -261,6 +240,10 @@ impl SimulatedCluster for KafkaCluster {
             simulation.on_client_event(id, event)?;
         }
         Ok(())
+    }
+
+    fn on_frame_to_cluster(&mut self, _: NodeId, conn: ConnId, frame: Bytes) {
+        self.direct_requests.on_response(conn, frame);
     }
 }
 

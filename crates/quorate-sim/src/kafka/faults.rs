@@ -54,7 +54,7 @@ impl Simulation<KafkaCluster> {
     /// Ends all faults and starts everything.
     pub fn heal_all(&mut self) -> CheckResult {
         self.note(None, || "all faults are healed");
-        self.net.set_latency_factor(1);
+        self.net.reset_latencies();
         self.heal_network();
         self.correct_addresses();
         for id in self.replicas() {

@@ -30,7 +30,7 @@ const ATTACKER: NodeId = NodeId(666);
 const STABLE_TIME: Duration = Duration::from_millis(100);
 
 /// The topic of the metadata log.
-const METADATA_TOPIC: &str = "__cluster_metadata";
+pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
 
 impl Simulation<KafkaCluster> {
     /// Runs for some time. If the spec has forged requests, all kinds of them are sent meanwhile.

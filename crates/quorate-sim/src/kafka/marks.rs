@@ -12,6 +12,10 @@ use super::KafkaCluster;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
 
+/// The settings of the balancer that the operator changes.
+const SETTINGS: [&str; 5] =
+    ["paused", "interval.ms", "fill.delay.ms", "leader.return.enable", "leader.return.delay.ms"];
+
 /// Whether the brokers of a run are demoted and restored. In the other runs the balancer has nothing to do, as in most
 /// clusters of brokers.
 pub(super) fn has_marks(seed: u64) -> bool {
@@ -36,26 +40,30 @@ impl Simulation<KafkaCluster> {
 /// faults, and sometimes pauses it.
 pub(super) fn random_request(rng: &mut Rng, broker: NodeId, mark: BrokerMark) -> (Request, String) {
     let (mark, is_paused) = (rng.one_in(2).then_some(mark.name()), rng.one_in(8));
-    let settings = [
-        ("paused", if is_paused { "true" } else { "false" }),
-        ("interval.ms", "50"),
-        ("fill.delay.ms", "200"),
-        ("leader.return.enable", "true"),
-        ("leader.return.delay.ms", "200"),
-    ];
-    let settings =
-        settings.map(|(name, value)| (format!("{BALANCER_CONFIG_PREFIX}{name}"), Some(value)));
+    let values = [if is_paused { "true" } else { "false" }, "50", "200", "true", "200"];
 
-    let resources = vec![resource(String::new(), settings), mark_resource(broker, mark)];
+    let resources = vec![settings_resource(values.map(Some)), mark_resource(broker, mark)];
     let line = format!("marks {broker} with {mark:?}; the balancer is paused: {is_paused}");
     (IncrementalAlterConfigsRequest { resources, ..Default::default() }.into(), line)
 }
 
-/// The request that removes a mark.
+/// The request that sets or removes a mark.
 #[cfg(feature = "shards")]
-pub(super) fn restore_request(broker: NodeId) -> Request {
-    let resources = vec![mark_resource(broker, None)];
+pub(super) fn mark_request(broker: NodeId, mark: Option<BrokerMark>) -> Request {
+    let resources = vec![mark_resource(broker, mark.map(BrokerMark::name))];
     IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
+}
+
+/// The request that gives the balancer its default settings again.
+#[cfg(feature = "shards")]
+pub(super) fn default_settings_request() -> Request {
+    let resources = vec![settings_resource([None; SETTINGS.len()])];
+    IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
+}
+
+fn settings_resource(values: [Option<&str>; SETTINGS.len()]) -> AlterConfigsResource {
+    let names = SETTINGS.map(|name| format!("{BALANCER_CONFIG_PREFIX}{name}"));
+    resource(String::new(), names.into_iter().zip(values))
 }
 
 fn mark_resource(broker: NodeId, mark: Option<&str>) -> AlterConfigsResource {

@@ -8,6 +8,7 @@
 mod client;
 mod cluster;
 pub mod data;
+mod direct_requests;
 mod false_crashes;
 mod faults;
 mod forged_requests;

@@ -39,6 +39,9 @@ pub struct RunArgs {
     /// Run workers with shards instead of brokers. Every fourth seed ends with a disaster recovery.
     #[arg(long, conflicts_with_all = ["brokers", "operator_errors", "interrupt_every_event", "interrupt"])]
     shards: bool,
+    /// End each run with shards with the liveness phase, in which faults last and no operator helps.
+    #[arg(long, requires = "shards")]
+    liveness: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -105,8 +108,11 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             let Some((seed, options)) = next else {
                 break;
             };
-            let run = if args.shards { run_workers } else { run_brokers };
-            let outcome = run(seed, options, args.json);
+            let outcome = if args.shards {
+                run_workers(seed, options, args.liveness, args.json)
+            } else {
+                run_brokers(seed, options, args.json)
+            };
 
             // Locked while a report is printed, so that its lines stay together.
             let mut totals = totals.lock();
@@ -167,13 +173,21 @@ fn run_brokers(seed: u64, options: RunOptions, as_json: bool) -> Outcome {
     Outcome { has_violation, events: report.counts.events, lines }
 }
 
-fn run_workers(seed: u64, RunOptions { steps, trace, .. }: RunOptions, as_json: bool) -> Outcome {
+fn run_workers(
+    seed: u64,
+    RunOptions { steps, trace, .. }: RunOptions,
+    liveness: bool,
+    as_json: bool,
+) -> Outcome {
     let mut options = ShardRunOptions::default();
     (options.steps, options.trace) = (steps, trace);
     options.reuses_topic_names = true;
     options.has_disaster = seed.is_multiple_of(4);
 
-    let mut report = shards::run(seed, options, Counters::default());
+    options.has_liveness_phase = liveness;
+
+    let counters = if seed % 8 == 5 { Counters::idle() } else { Counters::default() };
+    let mut report = shards::run(seed, options, counters);
     let has_violation = report.violation.is_some();
 
     let mut lines = std::mem::take(&mut report.lines);

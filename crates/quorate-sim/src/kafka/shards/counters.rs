@@ -1,6 +1,6 @@
 //! The workload of the binary: each shard is a counter, read from memory and written through to a fenced storage.
 //!
-//! Its calls are slow, fail and hang at random, and it gives up shards.
+//! Its calls are slow. Until the liveness phase they also fail and hang at random, and it gives up shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_broker::shards::{CloseReason, Grant, NotOwner, ShardError, ShardInfo, ShardOwner};
 use quorate_metadata::PartitionId;
-use quorate_types::{LeaderEpoch, Rng};
+use quorate_types::LeaderEpoch;
 use tokio::time::sleep;
 
 use super::{ShardWorkload, SimulatedWorker, WorkerContext};
@@ -21,12 +21,21 @@ type Storage = Arc<Mutex<BTreeMap<PartitionId, (LeaderEpoch, u64)>>>;
 #[derive(Debug, Default)]
 pub struct Counters {
     storage: Storage,
+    are_idle: bool,
+}
+
+impl Counters {
+    /// Counters that all report the load 0.
+    pub fn idle() -> Counters {
+        Counters { are_idle: true, ..Counters::default() }
+    }
 }
 
 /// The owner of [`Counters`].
 #[derive(Debug)]
 pub struct CounterOwner {
     storage: Storage,
+    are_idle: bool,
     context: WorkerContext,
 }
 
@@ -38,10 +47,12 @@ pub struct Counter {
 }
 
 /// Takes a random time, which can be for ever, and sometimes fails.
-async fn use_storage(mut rng: Rng) -> Result<(), ShardError> {
+async fn use_storage(context: &WorkerContext) -> Result<(), ShardError> {
+    let mut rng = context.rng();
     let most = Duration::from_millis([0, 5, 30, 300][rng.index(4)]);
     sleep(rng.duration(Duration::ZERO, most)).await;
     match rng.below(40) {
+        _ if context.is_liveness_phase() => Ok(()),
         0 => std::future::pending().await,
         1..=3 => Err("the storage has failed".into()),
         _ => Ok(()),
@@ -52,15 +63,16 @@ impl ShardOwner for CounterOwner {
     type Shard = Counter;
 
     fn load(&self, counter: &Counter) -> Option<u64> {
-        Some(1 + u64::from(counter.id.index.unsigned_abs() % 3))
+        let load = 1 + u64::from(counter.id.index.unsigned_abs() % 3);
+        Some(if self.are_idle { 0 } else { load })
     }
 
     async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
-        use_storage(self.context.rng()).await
+        use_storage(&self.context).await
     }
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Counter, ShardError> {
-        use_storage(self.context.rng()).await?;
+        use_storage(&self.context).await?;
 
         let id = PartitionId::new(shard.topic_id(), shard.index());
         let mut storage = self.storage.lock();
@@ -73,7 +85,7 @@ impl ShardOwner for CounterOwner {
     }
 
     async fn close(&self, _: Counter, _: CloseReason) -> Result<(), ShardError> {
-        use_storage(self.context.rng()).await
+        use_storage(&self.context).await
     }
 }
 
@@ -81,7 +93,7 @@ impl ShardWorkload for Counters {
     type Owner = CounterOwner;
 
     fn new_owner(&self, context: WorkerContext) -> CounterOwner {
-        CounterOwner { storage: self.storage.clone(), context }
+        CounterOwner { storage: self.storage.clone(), are_idle: self.are_idle, context }
     }
 
     async fn request(
@@ -98,7 +110,9 @@ impl ShardWorkload for Counters {
         let (epoch, stored) = storage.get_mut(&counter.id).ok_or("the counter is not stored")?;
         let mut value = counter.value.lock();
         match rng.below(400) {
-            0 => counter.grant().release("its memory is full"),
+            0 if !worker.context().is_liveness_phase() => {
+                counter.grant().release("its memory is full")
+            }
             1..200 if *epoch > counter.grant().epoch() => return Err(NotOwner::NotOpen.into()),
             1..200 => (*stored, *value) = (*value + 1, *value + 1),
             _ => {

@@ -8,6 +8,7 @@ use quorate_types::NodeId;
 use super::ShardWorkload;
 use super::operator::choose;
 use super::run::ShardSimulation;
+use super::storage_faults::StorageFault;
 use crate::faults::CrashKind;
 use crate::kafka::SourceDisk;
 use crate::violation::CheckResult;
@@ -52,7 +53,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
                 if self.nodes.rng.one_in(2) {
                     self.nodes.isolate(worker);
                 }
-                self.add_worker(Some(self.workers[&worker]))?;
+                self.add_worker(Some(self.workers[&worker].id))?;
             }
             13 | 14 if self.nodes.cluster.spec.has_idle_records => {
                 self.isolate_with_active_controller(&[worker]);
@@ -138,13 +139,18 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         if self.nodes.rng.one_in(2) { self.start_worker(worker) } else { Ok(()) }
     }
 
+    pub(super) fn set_storage_fault(&mut self, machine: NodeId, fault: StorageFault) {
+        self.nodes.note(Some(machine), || format!("its storage: {fault:?}"));
+        self.faults.lock().by_machine.insert(machine, fault);
+    }
+
     fn block_code(&mut self, worker: NodeId, time: Duration) {
         self.nodes.note(Some(worker), || format!("its code is blocked for {time:?}"));
         self.invariants.lock().on_code_stopped(worker);
         self.worker_process(worker).into_iter().for_each(|process| process.block_code(time));
     }
 
-    fn delay_responses(&mut self, worker: NodeId, api: ApiKey, time: Duration) {
+    pub(super) fn delay_responses(&mut self, worker: NodeId, api: ApiKey, time: Duration) {
         self.nodes.note(Some(worker), || format!("gets responses to {} {time:?} late", api.name()));
         self.worker_process(worker).into_iter().for_each(|it| it.set_delay(Some((api, time))));
     }
@@ -176,7 +182,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.run_for(UNNOTICED_LAG)
     }
 
-    fn set_heartbeat_loss(&mut self, workers: &[NodeId], is_lost: bool) {
+    pub(super) fn set_heartbeat_loss(&mut self, workers: &[NodeId], is_lost: bool) {
         for &worker in workers {
             self.nodes.note(Some(worker), || format!("loses its heartbeats: {is_lost}"));
             self.worker_process(worker).into_iter().for_each(|it| it.loses_heartbeats = is_lost);

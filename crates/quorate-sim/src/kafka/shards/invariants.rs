@@ -93,6 +93,13 @@ impl ShardInvariants {
         }
     }
 
+    /// A machine starts a new process. The last one will never close its shards.
+    pub(super) fn on_start(&mut self, machine: NodeId) {
+        for holders in self.holders.values_mut() {
+            holders.retain(|holder| holder.machine != machine);
+        }
+    }
+
     /// Checks all grants. Their clocks must show the current time.
     pub(super) fn check(&mut self, committed: &MetadataImage) -> CheckResult {
         if let Some(violation) = self.violation.take() {
@@ -127,13 +134,19 @@ impl ShardInvariants {
         Ok(())
     }
 
-    /// Whether `worker` has opened the shard with that epoch, and may serve it now.
-    pub(super) fn is_served(&self, id: PartitionId, worker: NodeId, epoch: LeaderEpoch) -> bool {
-        self.holders.get(&id).into_iter().flatten().any(|holder| {
+    /// The machine on which `worker` has opened the shard with that epoch, if it may serve it now.
+    pub(super) fn serving_machine(
+        &self,
+        id: PartitionId,
+        worker: NodeId,
+        epoch: LeaderEpoch,
+    ) -> Option<NodeId> {
+        let holder = self.holders.get(&id)?.iter().find(|holder| {
             (holder.worker, holder.grant.epoch(), holder.state)
                 == (worker, epoch, HolderState::Open)
                 && holder.grant.check().is_ok()
-        })
+        });
+        holder.map(|holder| holder.machine)
     }
 
     pub(super) fn open_count(&self) -> u64 {

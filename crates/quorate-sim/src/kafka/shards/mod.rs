@@ -30,13 +30,16 @@
 mod counters;
 mod faults;
 mod invariants;
+mod liveness;
 mod operator;
 mod run;
+mod storage_faults;
 mod worker;
 mod workload;
 
 #[doc(hidden)]
 pub use self::counters::Counters;
+pub use self::liveness::Availability;
 pub use self::run::{ShardRunOptions, ShardRunReport, run};
 pub(super) use self::worker::WorkerProcess;
 pub use self::workload::{ShardWorkload, SimulatedWorker, WorkerContext};

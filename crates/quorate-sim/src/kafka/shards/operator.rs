@@ -1,5 +1,7 @@
 //! The operator, who sends requests about shards, topics and workers at any time. Many of them must be refused.
 
+use std::fmt;
+
 use quorate_metadata::MetadataImage;
 use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::BrokerMark;
@@ -35,6 +37,12 @@ pub(super) struct Shard<'a> {
     pub(super) epoch: LeaderEpoch,
     pub(super) phase: ShardPhase,
     pub(super) is_set_aside: bool,
+}
+
+impl fmt::Display for Shard<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{} ({:?})", self.topic, self.id.index, self.phase)
+    }
 }
 
 /// The shards of all single-owner topics.
@@ -109,7 +117,7 @@ impl Operator {
 
         self.created_topic_count += u32::from(!self.reuses_topic_names);
         let name = format!("{TEMPORARY_TOPIC}{}", self.created_topic_count);
-        (create_request(&name, 1 + rng.index(3) as i32), format!("creates {name}"))
+        (create_request(&name, 1 + rng.index(3) as i32, None), format!("creates {name}"))
     }
 }
 
@@ -118,17 +126,23 @@ pub(super) fn choose<'a, T>(rng: &mut Rng, items: &'a [T]) -> Option<&'a T> {
     items.get(rng.index(items.len().max(1)))
 }
 
-pub(super) fn create_request(name: &str, shard_count: i32) -> Request {
-    let single_owner = CreatableTopicConfig {
-        name: SINGLE_OWNER_CONFIG.to_owned(),
-        value: Some("true".to_owned()),
+/// The request for a single-owner topic, perhaps with one more configuration.
+pub(super) fn create_request(
+    name: &str,
+    shard_count: i32,
+    config: Option<(&str, &str)>,
+) -> Request {
+    let configs = [(SINGLE_OWNER_CONFIG, "true")].into_iter().chain(config);
+    let configs = configs.map(|(name, value)| CreatableTopicConfig {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
         ..Default::default()
-    };
+    });
     let topics = vec![CreatableTopic {
         name: name.to_owned(),
         num_partitions: shard_count,
         replication_factor: 1,
-        configs: vec![single_owner],
+        configs: configs.collect(),
         ..Default::default()
     }];
     CreateTopicsRequest { topics, timeout_ms: REQUEST_TIMEOUT_MS, ..Default::default() }.into()

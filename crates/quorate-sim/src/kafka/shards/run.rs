@@ -8,19 +8,21 @@ use std::time::Duration;
 use quorate_broker::shards::WorkerConfig;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::messages::Request;
 use quorate_types::{MonoTime, NodeId, Offset, Rng, catch_panic};
 use serde::Serialize;
 
 use super::invariants::SharedInvariants;
 use super::operator::{Operator, TOPIC, all_shards, create_request, retry_request};
+use super::storage_faults::SharedFaults;
 use super::workload::start_workload;
-use super::{ShardWorkload, WorkerProcess};
+use super::{Availability, ShardWorkload, WorkerProcess, liveness};
 use crate::event_counts::EventCounts;
 use crate::history::{RunHistory, hash_bytes};
 use crate::kafka::KafkaCluster;
 use crate::kafka::cluster::node_address;
 use crate::kafka::false_crashes::fences_crashed_brokers;
-use crate::kafka::marks::restore_request;
+use crate::kafka::marks::mark_request;
 use crate::kafka::process::KafkaProcess;
 use crate::kafka::spec::ClusterSpec;
 use crate::machine::{ClockRate, Machine, MachineRole};
@@ -28,6 +30,12 @@ use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
 const FIRST_WORKER_MACHINE: i32 = 11;
+
+/// The ids that restarted workers draw begin here, far from those of the machines.
+const FIRST_DRAWN_ID: i32 = 1000;
+
+/// The label of workers that placement rules name.
+pub(super) const POOL_LABEL: &str = "pool";
 
 /// How long all shards may take to open after the last fault. It exceeds the longest pause after a failed `open`.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -56,6 +64,8 @@ pub struct ShardRunOptions {
     pub reuses_topic_names: bool,
     /// Whether the quorum is lost and recovered at the end, while a worker is cut off; off by default.
     pub has_disaster: bool,
+    /// Whether the run ends with the liveness phase; off by default.
+    pub has_liveness_phase: bool,
 }
 
 impl Default for ShardRunOptions {
@@ -67,6 +77,7 @@ impl Default for ShardRunOptions {
             call_timeout: Duration::from_secs(1),
             reuses_topic_names: false,
             has_disaster: false,
+            has_liveness_phase: false,
         }
     }
 }
@@ -91,6 +102,8 @@ pub struct ShardRunReport {
     pub requests: u64,
     /// The number of shards that the operator had to retry, because their owners had died while they opened them.
     pub set_aside: u64,
+    /// How well the shards were served in the liveness phase, if the run has reached it.
+    pub availability: Option<Availability>,
     /// What happened to the nodes, counted.
     pub counts: EventCounts,
     /// The trace, if it was kept.
@@ -108,6 +121,13 @@ pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) ->
         worker_count: 2 + rng.index(3),
         workers: BTreeMap::new(),
         invariants: SharedInvariants::default(),
+        faults: SharedFaults::default(),
+        drawn_id_count: 0,
+        required_topics: BTreeMap::from([(
+            TOPIC,
+            create_request(TOPIC, 1 + rng.index(8) as i32, None),
+        )]),
+        availability: None,
         checked_end: Offset::ZERO,
         operator: Operator {
             reuses_topic_names: options.reuses_topic_names,
@@ -125,7 +145,7 @@ pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) ->
     };
 
     // The tasks of the workers use the invariants when they are dropped.
-    let ShardSimulation { mut nodes, invariants, retried_shards, .. } = simulation;
+    let ShardSimulation { mut nodes, invariants, retried_shards, availability, .. } = simulation;
     nodes.machines.clear();
     let invariants = invariants.lock();
     ShardRunReport {
@@ -137,6 +157,7 @@ pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) ->
         planned_closes: invariants.planned_closes,
         requests: invariants.requests,
         set_aside: retried_shards.len() as u64,
+        availability,
         counts: nodes.counts,
         lines: nodes.history.into_lines(),
     }
@@ -175,15 +196,30 @@ fn random_clock_rate(rng: &mut Rng) -> ClockRate {
     ClockRate([950, 1050, 950 + rng.below(101)][rng.index(3)])
 }
 
+/// The settings of the worker on one machine.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WorkerMachine {
+    /// The id of its current or last process. Two machines can have the same.
+    pub(super) id: NodeId,
+    /// Whether each of its processes draws a new id.
+    is_ephemeral: bool,
+    pool: Option<&'static str>,
+}
+
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
     workload: Arc<W>,
-    options: ShardRunOptions,
+    pub(super) options: ShardRunOptions,
     /// The number of workers that run when there is no fault.
-    worker_count: usize,
-    /// The worker id of each machine that has had a worker. Two machines can have the same.
-    pub(super) workers: BTreeMap<NodeId, NodeId>,
+    pub(super) worker_count: usize,
+    /// The machines for workers.
+    pub(super) workers: BTreeMap<NodeId, WorkerMachine>,
+    drawn_id_count: i32,
     pub(super) invariants: SharedInvariants,
+    pub(super) faults: SharedFaults,
+    /// The topics that the operator creates if they are missing, with their requests.
+    pub(super) required_topics: BTreeMap<&'static str, Request>,
+    pub(super) availability: Option<Availability>,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
     operator: Operator,
@@ -218,10 +254,13 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             self.lose_and_recover_quorum()?;
             self.wait_until_shards_are_open("every shard is open after a recovery")?;
         }
+        if self.options.has_liveness_phase {
+            liveness::run(self)?;
+        }
         Ok(())
     }
 
-    fn image(&self) -> &MetadataImage {
+    pub(super) fn image(&self) -> &MetadataImage {
         self.nodes.cluster.invariants.committed_image()
     }
 
@@ -283,7 +322,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         nodes.send_to_controller(request)
     }
 
-    fn wait_until_shards_are_open(&mut self, invariant: &'static str) -> CheckResult {
+    pub(super) fn wait_until_shards_are_open(&mut self, invariant: &'static str) -> CheckResult {
         let start = self.nodes.now;
         loop {
             // A stop that was requested during the faults may end only now.
@@ -303,14 +342,15 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             }
 
             let image = self.image().clone();
-            if image.topics().by_name(TOPIC).is_none() {
-                let shard_count = 1 + self.nodes.rng.index(8) as i32;
-                self.nodes.send_to_controller(create_request(TOPIC, shard_count))?;
+            for (name, request) in &self.required_topics {
+                if image.topics().by_name(name).is_none() {
+                    self.nodes.send_to_controller(request.clone())?;
+                }
             }
             // The operator may have drained all workers.
             if waited > RESTORE_DELAY {
                 for (worker, _) in image.marked_brokers() {
-                    self.nodes.send_to_controller(restore_request(worker))?;
+                    self.nodes.send_to_controller(mark_request(worker, None))?;
                 }
             }
             for shard in all_shards(&image) {
@@ -325,13 +365,15 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     /// Describes a shard that is not open, or a deletion or a leave that has not ended.
     fn find_unfinished_work(&self) -> Option<String> {
         let (image, invariants) = (self.image(), self.invariants.lock());
-        if image.topics().by_name(TOPIC).is_none() {
-            return Some(format!("the topic {TOPIC} is not created"));
+        let mut required = self.required_topics.keys();
+        if let Some(name) = required.find(|name| image.topics().by_name(name).is_none()) {
+            return Some(format!("the topic {name} is not created"));
         }
 
         // A manager may move shards all the time, so one that is being prepared elsewhere counts as open.
         for shard in all_shards(image) {
-            let is_served = |owner| invariants.is_served(shard.id, owner, shard.epoch);
+            let is_served =
+                |owner| invariants.serving_machine(shard.id, owner, shard.epoch).is_some();
             let is_open = match shard.phase {
                 ShardPhase::Open { owner } => is_served(owner),
                 ShardPhase::Preparing { owner, .. } => is_served(owner) && self.has_manager(),
@@ -348,7 +390,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         Some(format!("worker {} has not left", leaving.id))
     }
 
-    fn has_manager(&self) -> bool {
+    pub(super) fn has_manager(&self) -> bool {
         self.nodes.cluster.spec.plugins.has_manager()
     }
 
@@ -366,30 +408,54 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     }
 
     pub(super) fn add_missing_workers(&mut self) -> CheckResult {
-        let ids = BTreeSet::from_iter(self.running_workers().iter().map(|it| self.workers[it]));
+        let ids = BTreeSet::from_iter(self.running_workers().iter().map(|it| self.workers[it].id));
         (ids.len()..self.worker_count).try_for_each(|_| self.add_worker(None))
     }
 
     /// Starts a worker on a new machine. Its id is that of the machine, unless one is given.
     pub(super) fn add_worker(&mut self, worker: Option<NodeId>) -> CheckResult {
+        let machine = self.add_machine(worker, None);
+        self.start_worker(machine)
+    }
+
+    /// Adds a machine for a worker, without a process.
+    pub(super) fn add_machine(
+        &mut self,
+        worker: Option<NodeId>,
+        pool: Option<&'static str>,
+    ) -> NodeId {
         let id = NodeId(FIRST_WORKER_MACHINE + self.workers.len() as i32);
         let mut machine = Machine::new(id, MachineRole::Client);
         machine.clock_rate = random_clock_rate(&mut self.nodes.rng);
-
         self.nodes.machines.insert(id, machine);
-        self.workers.insert(id, worker.unwrap_or(id));
-        self.start_worker(id)
+
+        let is_ephemeral = self.nodes.rng.one_in(2);
+        self.workers.insert(id, WorkerMachine { id: worker.unwrap_or(id), is_ephemeral, pool });
+        id
+    }
+
+    /// Starts the next process of a machine, as a supervisor does. It has the same address, and perhaps a new id.
+    pub(super) fn restart_worker(&mut self, machine: NodeId) -> CheckResult {
+        if let Some(worker) = self.workers.get_mut(&machine).filter(|it| it.is_ephemeral) {
+            worker.id = NodeId(FIRST_DRAWN_ID + self.drawn_id_count);
+            self.drawn_id_count += 1;
+        }
+        self.start_worker(machine)
     }
 
     /// Starts the process of a machine that has none.
     pub(super) fn start_worker(&mut self, id: NodeId) -> CheckResult {
-        let (nodes, worker) = (&mut self.nodes, self.workers[&id]);
+        let WorkerMachine { id: worker, is_ephemeral, pool } = self.workers[&id];
+        self.invariants.lock().on_start(id);
+
+        let nodes = &mut self.nodes;
         let mut config = WorkerConfig::default();
         config.address = node_address(id).to_string();
+        config.labels.extend(pool.map(|pool| (POOL_LABEL.to_owned(), pool.to_owned())));
         config.has_lease = self.options.has_lease;
         config.call_timeout = self.options.call_timeout;
         config.prepare_timeout = self.options.call_timeout;
-        config.is_ephemeral = nodes.rng.one_in(2);
+        config.is_ephemeral = is_ephemeral;
         config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
 
         let now = nodes.machines[&id].local_time(nodes.clock(id));
@@ -400,6 +466,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             config,
             nodes.rng.fork(),
             now,
+            self.faults.clone(),
             start_code,
         )
         .map_err(|error| InvariantViolation::new("workers start", error.to_string()))?;
@@ -463,6 +530,16 @@ impl fmt::Display for ShardRunReport {
             f,
             "; {:.1} s, {opens} opens, {planned_closes} planned closes, {requests} requests, {set_aside} set aside",
             self.time.as_secs_f64(),
-        )
+        )?;
+        match self.availability {
+            Some(it) => write!(
+                f,
+                ", longest gap {:.1?}, {:.2} % unserved, {} moves",
+                it.longest_gap,
+                it.unserved_share() * 100.0,
+                it.moves
+            ),
+            None => Ok(()),
+        }
     }
 }

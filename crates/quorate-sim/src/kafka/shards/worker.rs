@@ -30,6 +30,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
 use super::WorkerContext;
+use super::storage_faults::SharedFaults;
 use crate::kafka::cluster::bootstrap_addresses;
 use crate::kafka::node_configs::quorum_config;
 use crate::kafka::spec::ClusterSpec;
@@ -90,6 +91,7 @@ impl WorkerProcess {
         worker: WorkerConfig,
         mut rng: Rng,
         now: Now,
+        faults: SharedFaults,
         start_code: impl FnOnce(WorkerContext) -> CallSpawner,
     ) -> Result<WorkerProcess, Box<dyn Error>> {
         let (log, recovered) =
@@ -103,7 +105,7 @@ impl WorkerProcess {
         let node = BrokerNode::for_worker(config, worker, clock, state, rng.fork(), now)?;
 
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
-        let context = WorkerContext::new(id, rng);
+        let context = WorkerContext::new(id, rng, faults);
         let call_spawner = {
             let _entered = runtime.enter();
             start_code(context.clone())

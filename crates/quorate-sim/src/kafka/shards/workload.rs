@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::invariants::{CheckedOwner, SharedInvariants, run_checked};
+use super::storage_faults::{FaultyOwner, SharedFaults, StorageFault};
 use super::worker::CallSpawner;
 
 /// How long a call of the manager is retried, as by a real client.
@@ -63,7 +64,7 @@ pub trait ShardWorkload: Send + Sync + 'static {
 
 /// A worker as its request path sees it.
 pub struct SimulatedWorker<O: ShardOwner> {
-    runner: Arc<ShardRunner<CheckedOwner<O>>>,
+    runner: Arc<ShardRunner<CheckedOwner<FaultyOwner<O>>>>,
     context: WorkerContext,
 }
 
@@ -78,7 +79,7 @@ impl<O: ShardOwner> SimulatedWorker<O> {
 
     /// The owner that the worker was started with.
     pub fn owner(&self) -> &O {
-        &self.runner.owner().owner
+        &self.runner.owner().owner.owner
     }
 
     /// The context that its owner has got.
@@ -97,6 +98,7 @@ impl<O: ShardOwner> fmt::Debug for SimulatedWorker<O> {
 #[derive(Debug, Clone)]
 pub struct WorkerContext {
     id: NodeId,
+    faults: SharedFaults,
     pub(super) shared: Arc<Mutex<ContextState>>,
 }
 
@@ -112,14 +114,14 @@ pub(super) struct ContextState {
 }
 
 impl WorkerContext {
-    pub(super) fn new(id: NodeId, rng: Rng) -> WorkerContext {
+    pub(super) fn new(id: NodeId, rng: Rng, faults: SharedFaults) -> WorkerContext {
         let state = ContextState {
             rng,
             image: MetadataImage::default(),
             requests: Vec::new(),
             loads: None,
         };
-        WorkerContext { id, shared: Arc::new(Mutex::new(state)) }
+        WorkerContext { id, faults, shared: Arc::new(Mutex::new(state)) }
     }
 
     /// The worker's id.
@@ -130,6 +132,12 @@ impl WorkerContext {
     /// A new generator that follows from the seed.
     pub fn rng(&self) -> Rng {
         self.shared.lock().rng.fork()
+    }
+
+    /// Whether the liveness phase has begun. If your storage fails at random, it has to work from then on: the checks rely
+    /// on healthy workers, and the simulator itself breaks the others.
+    pub fn is_liveness_phase(&self) -> bool {
+        self.faults.lock().is_liveness_phase
     }
 
     /// The newest metadata that the worker has, with a manager's tables.
@@ -178,6 +186,7 @@ pub(super) fn start_workload<W: ShardWorkload>(
     invariants: &SharedInvariants,
 ) -> CallSpawner {
     let owner = workload.new_owner(context.clone());
+    let owner = FaultyOwner::new(owner, machine, context.faults.clone());
     let checked =
         CheckedOwner { owner, machine, worker: context.id, invariants: invariants.clone() };
     let runner = ShardRunner::new(checked);
@@ -224,6 +233,13 @@ async fn run_client<W: ShardWorkload>(
         }
 
         let (topic, index) = &shards[rng.index(shards.len())];
+        if worker.runner.owner().owner.fault() == Some(StorageFault::ReadOnly) {
+            if let Ok(shard) = worker.shard(topic, *index) {
+                shard.grant().release("a write has failed: the simulated storage is read-only");
+            }
+            continue;
+        }
+
         match workload.request(&worker, topic, *index).await {
             Ok(()) => worker.runner.owner().invariants.lock().requests += 1,
             Err(error) if error.is::<NotOwner>() => {}

@@ -1,0 +1,323 @@
+//! The liveness phase: faults last, no operator helps, and the shards must be served all the same.
+//!
+//! A check after all faults have ended cannot see an outage that lasts as long as its fault does. So this phase picks a
+//! healthy *core*: a majority of the controllers, and one to three workers. Up to four other workers misbehave until the
+//! run ends. The idea is that of TigerBeetle's liveness mode.
+//!
+//! 1. New workers replace the old ones, and the operator creates topics and sets marks ([`events`]).
+//! 2. The faults of the [`plan`] begin. The controller has [`SETTLE_TIME`] to learn which workers are bad.
+//! 3. For [`CONVERGED_TIME`] only trials may move shards.
+//! 4. A worker of the core stops, after `health --without` was asked about it.
+//!
+//! The gaps of all shards and the answers of [`health`] are checked from step 2 on. A violation does not end the phase,
+//! so that the report has all figures.
+
+mod availability;
+mod events;
+mod health;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_metadata::ConfigResource;
+use quorate_metadata::balancing::BrokerMark;
+use quorate_placement::{PlacementSpec, TopicDescription, UsableBroker};
+use quorate_types::{MonoTime, NodeId, Rng};
+
+pub use self::availability::Availability;
+use self::availability::{AvailabilityMeter, Sample};
+use self::events::RESTART_DELAY_MAX;
+use self::plan::{Event, Plan, PlannedWorker};
+use super::ShardWorkload;
+use super::operator::{Shard, all_shards};
+use super::run::{POOL_LABEL, ShardSimulation};
+use super::storage_faults::{POISON_TOPIC, StorageFault};
+use crate::violation::{CheckResult, InvariantViolation};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+
+const SETTLE_TIME: Duration = Duration::from_secs(60);
+
+/// An ejected worker gets a trial once a minute, so it can have two in this time.
+const CONVERGED_TIME: Duration = Duration::from_secs(65);
+const TRIALS_PER_WORKER_MAX: u32 = 2;
+
+/// A shard that kills its workers is quarantined after this many deaths.
+const POISON_DEATHS_MAX: u32 = 3;
+
+/// A worker with this many shards can spare one for an empty worker, whatever their loads are.
+const SPARE_SHARDS: usize = 4;
+
+/// A worker of the plan, on its machine.
+#[derive(Debug, Clone, Copy)]
+struct Worker {
+    planned: PlannedWorker,
+    machine: NodeId,
+    /// Whether it has not joined yet, or was stopped for good.
+    is_gone: bool,
+    /// Its calls of `prepare` and `open` before the active controller could see its fault; `None` until that begins.
+    attempts_before: Option<u64>,
+}
+
+impl Worker {
+    fn is_core(&self) -> bool {
+        self.planned.fault.is_none()
+    }
+}
+
+struct LivenessPhase<'a, W> {
+    sim: &'a mut ShardSimulation<W>,
+    plan: Plan,
+    /// The longest session that a worker can have.
+    session: Duration,
+    /// In the order of the plan.
+    workers: Vec<Worker>,
+    events: Vec<(MonoTime, Event)>,
+    meter: AvailabilityMeter,
+    next_health_check: MonoTime,
+    /// The crashes and lost sessions that faults have caused.
+    lost_session_count: u32,
+    /// When a worker of the core was last killed or asked to leave.
+    last_loss: MonoTime,
+    /// The workers of the core that each poison shard has killed.
+    poison_deaths: BTreeMap<i32, u32>,
+    /// The first violation of each invariant.
+    violations: Vec<InvariantViolation>,
+}
+
+/// Runs the phase in a cluster without faults. Its result names all invariants that were violated.
+pub(super) fn run<W: ShardWorkload>(sim: &mut ShardSimulation<W>) -> CheckResult {
+    let spec = &sim.nodes.cluster.spec;
+    let session = spec.other_session_timeouts.values().fold(spec.session_timeout, |a, b| a.max(*b));
+    let plan = Plan::random(&mut sim.nodes.rng, session, sim.options.call_timeout);
+    sim.nodes.note(None, || format!("the liveness phase is set up: {plan:?}"));
+
+    let mut phase = LivenessPhase {
+        sim,
+        plan,
+        session,
+        workers: Vec::new(),
+        events: Vec::new(),
+        meter: AvailabilityMeter::default(),
+        next_health_check: MonoTime::ZERO,
+        lost_session_count: 0,
+        last_loss: MonoTime::ZERO,
+        poison_deaths: BTreeMap::new(),
+        violations: Vec::new(),
+    };
+    let result = phase.run();
+    phase.sim.availability = Some(phase.meter.totals);
+    result?;
+
+    let mut violations = phase.violations.into_iter();
+    let Some(mut first) = violations.next() else {
+        return Ok(());
+    };
+    for later in violations {
+        first.detail += &format!("; later also {later}");
+    }
+    Err(first)
+}
+
+impl<W: ShardWorkload> LivenessPhase<'_, W> {
+    fn run(&mut self) -> CheckResult {
+        self.set_up()?;
+        self.sim.nodes.note(None, || "the lasting faults begin");
+        for (after, event) in self.plan.events.clone() {
+            self.schedule(after, event);
+        }
+        self.run_for(SETTLE_TIME)?;
+
+        // Each death costs a session and a restart, and the deaths can follow each other.
+        let deaths = self.plan.poison.map_or(0, |it| it.shard_count as u32 * POISON_DEATHS_MAX);
+        self.run_for((self.session + RESTART_DELAY_MAX) * deaths)?;
+
+        self.check_convergence()?;
+        self.check_health_without()
+    }
+
+    fn run_for(&mut self, time: Duration) -> CheckResult {
+        let until = self.sim.nodes.now + time;
+        while self.sim.nodes.now < until {
+            self.take_sample()?;
+            if self.next_health_check <= self.sim.nodes.now {
+                self.next_health_check = self.sim.nodes.now + HEALTH_INTERVAL;
+                self.check_health()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, invariant: &'static str, detail: String) {
+        if self.violations.iter().all(|known| known.invariant != invariant) {
+            let violation = InvariantViolation::new(invariant, detail);
+            self.sim.nodes.note(None, || format!("violated: {violation}"));
+            self.violations.push(violation);
+        }
+    }
+
+    /// Runs for one interval, and then looks at all shards.
+    fn take_sample(&mut self) -> CheckResult {
+        self.run_due_events()?;
+        self.sim.run_for(SAMPLE_INTERVAL)?;
+
+        let (now, image) = (self.sim.nodes.now, self.sim.image().clone());
+        let mut shards = all_shards(&image);
+        shards.retain(|shard| !image.is_being_deleted(shard.id.topic));
+        self.meter.shards.retain(|id, _| shards.iter().any(|shard| shard.id == *id));
+
+        for of_topic in shards.chunk_by(|one, other| one.id.topic == other.id.topic) {
+            let topic = of_topic[0].topic;
+            let is_required =
+                topic != POISON_TOPIC && self.allowed_workers(topic).any(Worker::is_core);
+
+            for shard in of_topic {
+                let sample = self.sample(shard, is_required);
+                let since = self.meter.add(now, SAMPLE_INTERVAL, shard.id, sample).last_available;
+
+                // Each loss of a healthy worker may interrupt a shard anew.
+                if since < now && now.since(since.max(self.last_loss)) > self.gap_max() {
+                    let failure = image.shard_failure(shard.id).map(|it| it.to_string());
+                    let gap = now.since(since);
+                    let detail = format!("{shard} after {gap:.1?}, with the failure {failure:?}");
+                    self.fail("a shard that a healthy worker may own is served", detail);
+                }
+                if shard.is_set_aside && topic != POISON_TOPIC {
+                    self.fail("only a shard that kills workers is quarantined", shard.to_string());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn sample(&self, shard: &Shard<'_>, is_required: bool) -> Sample {
+        let owner = shard.phase.serving_owner();
+        let machine = owner
+            .and_then(|it| self.sim.invariants.lock().serving_machine(shard.id, it, shard.epoch));
+        let fault = machine.and_then(|it| self.sim.faults.lock().by_machine.get(&it).copied());
+        Sample {
+            is_open: machine.is_some(),
+            is_served: machine.is_some() && fault != Some(StorageFault::ReadOnly),
+            is_required,
+            destination: shard.phase.target().or(shard.phase.owner()),
+        }
+    }
+
+    /// The workers that the rules of a topic allow, and that are not drained.
+    fn allowed_workers(&self, topic: &str) -> impl Iterator<Item = &Worker> {
+        let image = self.sim.image();
+        let mut described = TopicDescription::new(topic);
+        for (name, value) in image.configs().entries(&ConfigResource::topic(topic)) {
+            described = described.with_config(name, value);
+        }
+
+        self.workers.iter().filter(|worker| !worker.is_gone).filter(move |worker| {
+            let id = self.sim.workers[&worker.machine].id;
+            let usable = UsableBroker::new(id.0, None).with_label(POOL_LABEL, worker.planned.pool);
+            let spec = PlacementSpec { start_partition: 0, partitions: 1, replication_factor: 1 };
+            let placer = self.sim.nodes.cluster.spec.plugins.placer();
+            image.broker_mark(id) != Some(BrokerMark::Drain)
+                && placer.place(&mut Rng::new(0), &described, spec, &[usable]).is_ok()
+        })
+    }
+
+    /// The longest that one bad worker can hold a shard back: a call that hangs, and then the end of its session.
+    fn attempt_time_max(&self) -> Duration {
+        self.sim.options.call_timeout * 2 + self.session
+    }
+
+    /// The longest time for which a shard may be without service. Each faulty worker may fail it once, and so may a
+    /// failover of the controllers, before a healthy worker opens it.
+    fn gap_max(&self) -> Duration {
+        let faulty_count = self.workers.iter().filter(|worker| !worker.is_core()).count();
+
+        // A worker finds the concurrency that its disk allows only by exceeding it.
+        let shard_count = self.meter.shards.len() as u32;
+        let disk_time = self.plan.disk_time.map_or(Duration::ZERO, |it| it * shard_count * 3);
+        self.attempt_time_max() * (faulty_count as u32 + 2) + disk_time
+    }
+
+    fn attempts(&self, machine: NodeId) -> u64 {
+        self.sim.faults.lock().attempts.get(&machine).copied().unwrap_or(0)
+    }
+
+    /// Whether the active controller has given a shard to the worker since its fault began.
+    fn has_been_tried(&self, worker: &Worker) -> bool {
+        worker.attempts_before.is_some_and(|before| self.attempts(worker.machine) > before)
+    }
+
+    fn on_poisoned(&mut self, index: usize, shard: i32) {
+        // The death of a faulty worker proves nothing about the shard.
+        if !self.workers[index].is_core() {
+            self.lost_session_count += 1;
+            return;
+        }
+
+        self.last_loss = self.sim.nodes.now;
+        let deaths = self.poison_deaths.entry(shard).or_default();
+        *deaths += 1;
+        if *deaths > POISON_DEATHS_MAX {
+            let detail = format!("{POISON_TOPIC}-{shard} has killed {deaths} healthy workers");
+            self.fail("a shard that kills workers is quarantined", detail);
+        }
+    }
+
+    /// Runs for [`CONVERGED_TIME`], in which only trials may move shards or interrupt them.
+    fn check_convergence(&mut self) -> CheckResult {
+        self.sim.nodes.note(None, || "the cluster should have converged");
+        let (before, lost_sessions_before) = (self.meter.totals, self.lost_session_count);
+        self.run_for(CONVERGED_TIME)?;
+
+        // A manager may move shards all the time, or keep them where they are.
+        if self.sim.has_manager() {
+            return Ok(());
+        }
+
+        // A worker that returns may look like a new one, which gets a trial. Each trial is a move there and back.
+        let faulty_count = self.workers.iter().filter(|worker| !worker.is_core()).count() as u32;
+        let returns = self.lost_session_count - lost_sessions_before;
+        let trials = faulty_count * TRIALS_PER_WORKER_MAX + returns;
+
+        let moves = self.meter.totals.moves - before.moves;
+        let unserved = self.meter.totals.unserved_time - before.unserved_time;
+        if moves > u64::from(trials) * 2 || unserved > self.attempt_time_max() * trials {
+            let detail = format!(
+                "{moves} moves and {unserved:.1?} without service in {CONVERGED_TIME:?}, with at most {trials} trials"
+            );
+            self.fail("in the end only trials move shards", detail);
+        }
+
+        if let Some(detail) = self.find_unused_worker() {
+            self.fail("a healthy worker gets shards", detail);
+        }
+        Ok(())
+    }
+
+    /// Describes an empty worker of the core, beside one with many shards that it may own.
+    fn find_unused_worker(&self) -> Option<String> {
+        let image = self.sim.image();
+        let shards = all_shards(image);
+        let core = self.workers.iter().filter(|worker| worker.is_core() && !worker.is_gone);
+        let ids = Vec::from_iter(core.map(|it| (it.machine, self.sim.workers[&it.machine].id)));
+
+        let owned_by = |id| shards.iter().filter(move |shard| shard.phase.owner() == Some(id));
+        for &(machine, empty) in &ids {
+            if owned_by(empty).next().is_some() || image.broker_mark(empty).is_some() {
+                continue;
+            }
+
+            let may_own = |shard: &&Shard<'_>| {
+                self.allowed_workers(shard.topic).any(|worker| worker.machine == machine)
+            };
+            for &(_, full) in &ids {
+                let count = owned_by(full).filter(may_own).count();
+                if count >= SPARE_SHARDS {
+                    return Some(format!("{empty} has none, and may own {count} of {full}"));
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,129 @@
+//! What happens in the liveness phase of a seed: the core, the faulty workers and their faults, rules and marks.
+
+use std::time::Duration;
+
+use quorate_metadata::balancing::BrokerMark;
+use quorate_types::Rng;
+
+use crate::kafka::shards::storage_faults::StorageFault;
+
+/// The values of the label that placement rules name.
+pub(super) const POOLS: [&str; 2] = ["a", "b"];
+
+/// All faults and events begin within this time.
+pub(super) const LAST_EVENT: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) workers: Vec<PlannedWorker>,
+    /// Whether the new topics have placement rules.
+    pub(super) has_rules: bool,
+    /// The time that each `open` on the core needs of a shared disk.
+    pub(super) disk_time: Option<Duration>,
+    pub(super) poison: Option<Poison>,
+    /// The events, with their times after the start of the faults.
+    pub(super) events: Vec<(Duration, Event)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PlannedWorker {
+    /// `None` for a worker of the core.
+    pub(super) fault: Option<LastingFault>,
+    pub(super) pool: &'static str,
+    pub(super) mark: Option<BrokerMark>,
+    /// Whether it joins with its fault. Otherwise it has got its share of the shards before.
+    pub(super) is_new: bool,
+}
+
+/// A fault of a worker that never ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LastingFault {
+    Storage(StorageFault),
+    /// It is killed at this interval, and restarts at its address.
+    CrashLoop(Duration),
+    /// At this interval its heartbeats are lost for longer than a session.
+    LostSessions(Duration),
+    /// Its packets take this much longer in each direction.
+    SlowLink(Duration),
+    /// Its heartbeats arrive and keep its session, but their responses are too late for a lease.
+    LateRenewals,
+}
+
+/// The shards that kill their workers.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Poison {
+    pub(super) shard_count: i32,
+    /// How long after its `open` a shard does that; `None` for during the `open`.
+    pub(super) delay: Option<Duration>,
+}
+
+/// Workers are named by their index in the plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    BeginFault(usize),
+    /// The next crash or lost session of a faulty worker.
+    RepeatFault(usize),
+    DeliverHeartbeats(usize),
+    Restart(usize),
+    /// A worker of the core is gone for good.
+    Kill(usize),
+    Leave(usize),
+    CreatePoison,
+    /// The active controller gets a lasting fault, or is restarted if the quorum needs it.
+    FailController,
+}
+
+impl Plan {
+    pub(super) fn random(rng: &mut Rng, session: Duration, call_timeout: Duration) -> Plan {
+        let (core_count, faulty_count) = (1 + rng.index(3), rng.index(5));
+        let has_marks = rng.one_in(2);
+
+        // Faults often have a common cause, such as a bad release, and then begin together.
+        let common = rng.one_in(2).then(|| random_fault(rng, session, call_timeout));
+        let are_new = rng.one_in(2);
+
+        let (mut workers, mut events) = (Vec::new(), Vec::new());
+        for index in 0..core_count + faulty_count {
+            let fault = (index >= core_count)
+                .then(|| common.unwrap_or_else(|| random_fault(rng, session, call_timeout)));
+            let mark = [BrokerMark::Drain, BrokerMark::Demote][rng.index(2)];
+            workers.push(PlannedWorker {
+                fault,
+                // A topic can be created only if its pool has a worker.
+                pool: if index == 0 { POOLS[0] } else { POOLS[rng.index(2)] },
+                mark: (has_marks && rng.one_in(3)).then_some(mark),
+                is_new: fault.is_some() && if common.is_some() { are_new } else { rng.one_in(2) },
+            });
+
+            if fault.is_some() {
+                let latest = if common.is_some() { Duration::ZERO } else { LAST_EVENT / 2 };
+                events.push((rng.duration(Duration::ZERO, latest), Event::BeginFault(index)));
+            }
+        }
+
+        let poison = rng.one_in(5).then(|| Poison {
+            shard_count: [1, 1, 2, 3][rng.index(4)],
+            delay: rng.one_in(3).then(|| rng.duration(Duration::ZERO, Duration::from_secs(1))),
+        });
+        let lost = rng.index(core_count);
+        let loss = rng.one_in(2).then(|| [Event::Kill(lost), Event::Leave(lost)][rng.index(2)]);
+        let failover = rng.one_in(2).then_some(Event::FailController);
+        for event in [poison.map(|_| Event::CreatePoison), loss, failover].into_iter().flatten() {
+            events.push((rng.duration(Duration::ZERO, LAST_EVENT), event));
+        }
+
+        // More than six concurrent calls then all exceed their timeout.
+        let disk_time = rng.one_in(6).then(|| call_timeout / 6);
+        Plan { workers, has_rules: !rng.one_in(3), disk_time, poison, events }
+    }
+}
+
+fn random_fault(rng: &mut Rng, session: Duration, call_timeout: Duration) -> LastingFault {
+    match rng.below(12) {
+        0 | 1 => LastingFault::CrashLoop(rng.duration(session / 2, session * 5)),
+        2 => LastingFault::LostSessions(rng.duration(session * 3, session * 10)),
+        3 => LastingFault::SlowLink(rng.duration(session / 50, session / 3)),
+        4 => LastingFault::LateRenewals,
+        _ => LastingFault::Storage(StorageFault::random(rng, call_timeout)),
+    }
+}
