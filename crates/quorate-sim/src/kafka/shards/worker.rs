@@ -41,6 +41,9 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// The longest time between two runs of the tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The same while no call runs in the liveness phase, whose minutes would otherwise consist mostly of these runs.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A worker fetches the log without an id, and never gives up its registration.
 const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -67,6 +70,8 @@ pub struct WorkerProcess {
     next_poll: MonoTime,
     context: WorkerContext,
     call_spawner: CallSpawner,
+    running_call_count: usize,
+    is_blocked: bool,
     results: (mpsc::UnboundedSender<ShardCallResult>, mpsc::UnboundedReceiver<ShardCallResult>),
     callers: BTreeMap<u64, oneshot::Sender<Response>>,
     last_request_id: u64,
@@ -122,6 +127,8 @@ impl WorkerProcess {
             next_poll: now.mono + POLL_INTERVAL,
             context,
             call_spawner,
+            running_call_count: 0,
+            is_blocked: false,
             results: mpsc::unbounded_channel(),
             callers: BTreeMap::new(),
             last_request_id: 0,
@@ -141,6 +148,7 @@ impl WorkerProcess {
     /// Runs none of the user's code for some time, as if a call blocked its thread. The node goes on.
     pub(super) fn block_code(&mut self, time: Duration) {
         self.next_poll = self.next_poll + time;
+        self.is_blocked = true;
     }
 
     /// Delays all further responses of one API, or of none.
@@ -152,11 +160,14 @@ impl WorkerProcess {
     fn run_tasks(&mut self, now: Now) {
         let elapsed = Duration::from_millis(now.mono.since(self.runtime_time).as_millis() as u64);
         self.runtime_time = self.runtime_time + elapsed;
-        self.next_poll = now.mono + POLL_INTERVAL;
+
+        let is_idle = self.running_call_count == 0 && self.context.is_liveness_phase();
+        let interval = if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL };
+        (self.next_poll, self.is_blocked) = (now.mono + interval, false);
 
         // A paused clock moves to the next timer whenever all tasks wait. After a pause of the process it must jump instead,
         // so that the tasks see the time that they have missed.
-        let missed = elapsed.saturating_sub(POLL_INTERVAL * 2);
+        let missed = elapsed.saturating_sub(interval * 2);
         self.runtime.block_on(async {
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
@@ -165,6 +176,7 @@ impl WorkerProcess {
         });
 
         while let Ok(result) = self.results.1.try_recv() {
+            self.running_call_count -= 1;
             self.node.on_shard_call_done(result);
             self.has_inputs = true;
         }
@@ -239,8 +251,10 @@ impl WorkerProcess {
             let (call, results) = ((self.call_spawner)(call), self.results.0.clone());
             self.runtime.spawn(async move { results.send(call.await) });
 
+            self.running_call_count += 1;
+
             // The call starts as soon as it can, unless the code is blocked.
-            if self.next_poll <= now.mono + POLL_INTERVAL {
+            if !self.is_blocked {
                 self.next_poll = now.mono.max(self.runtime_time + TIMER_RESOLUTION);
             }
         }

@@ -32,6 +32,9 @@ const CLIENTS_PER_WORKER: usize = 2;
 /// The longest pause of a client between two requests.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_millis(60);
 
+/// The liveness phase is long, and checks the owners rather than the requests.
+const LIVENESS_CLIENT_PAUSE_MAX: Duration = Duration::from_millis(500);
+
 /// Your workers and their clients in one run.
 ///
 /// It outlives all workers. So it holds what they share, such as a storage in memory, and what the clients know, such as
@@ -226,7 +229,10 @@ async fn run_client<W: ShardWorkload>(
 ) -> ShardError {
     let mut rng = worker.context.rng();
     loop {
-        sleep(rng.duration(Duration::from_millis(1), CLIENT_PAUSE_MAX)).await;
+        let is_slow = worker.context.is_liveness_phase();
+        let pause_max = if is_slow { LIVENESS_CLIENT_PAUSE_MAX } else { CLIENT_PAUSE_MAX };
+        sleep(rng.duration(Duration::from_millis(1), pause_max)).await;
+
         let shards = worker.runner.open_shards();
         if shards.is_empty() {
             continue;

@@ -35,7 +35,7 @@ use super::run::{POOL_LABEL, ShardSimulation};
 use super::storage_faults::{POISON_TOPIC, StorageFault};
 use crate::violation::{CheckResult, InvariantViolation};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 
 const SETTLE_TIME: Duration = Duration::from_secs(60);
@@ -118,6 +118,7 @@ pub(super) fn run<W: ShardWorkload>(sim: &mut ShardSimulation<W>) -> CheckResult
     for later in violations {
         first.detail += &format!("; later also {later}");
     }
+    first.detail += &format!("; the faults: {}", phase.plan);
     Err(first)
 }
 

@@ -1,5 +1,6 @@
 //! What happens in the liveness phase of a seed: the core, the faulty workers and their faults, rules and marks.
 
+use std::fmt;
 use std::time::Duration;
 
 use quorate_metadata::balancing::BrokerMark;
@@ -115,6 +116,27 @@ impl Plan {
         // More than six concurrent calls then all exceed their timeout.
         let disk_time = rng.one_in(6).then(|| call_timeout / 6);
         Plan { workers, has_rules: !rng.one_in(3), disk_time, poison, events }
+    }
+}
+
+/// One line for the report of a violation.
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for PlannedWorker { fault, pool, mark, is_new } in &self.workers {
+            write!(f, "[{}in {pool}", if *is_new { "new " } else { "" })?;
+            mark.iter().try_for_each(|mark| write!(f, ", {mark}"))?;
+            fault.iter().try_for_each(|fault| write!(f, ", {fault:.1?}"))?;
+            f.write_str("] ")?;
+        }
+
+        f.write_str(if self.has_rules { "with rules" } else { "without rules" })?;
+        self.disk_time.iter().try_for_each(|_| f.write_str(", a shared disk"))?;
+        self.poison.iter().try_for_each(|poison| write!(f, ", {poison:.1?}"))?;
+
+        let is_listed =
+            |event: &Event| !matches!(event, Event::BeginFault(_) | Event::CreatePoison);
+        let mut events = self.events.iter().filter(|(_, event)| is_listed(event));
+        events.try_for_each(|(at, event)| write!(f, ", {event:?} at {at:.1?}"))
     }
 }
 
