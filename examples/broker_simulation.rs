@@ -19,11 +19,15 @@ use quorate::protocol::messages::{FetchRequest, FetchResponse};
 use quorate::storage::vfs::Vfs;
 use quorate::types::{ErrorCode, MonoTime, NodeId, Offset, TopicId};
 use quorate_examples::broker::{AppendedBatch, Replicas};
-use quorate_sim::kafka::data::{self, DataRunOptions, Disaster, Replication};
+use quorate_sim::kafka::data::{self, DataStats, Disaster, Replication};
+use quorate_sim::kafka::{RunOptions, RunReport};
 
 /// Optimized for many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The faults in each history, unless `--steps` names another number.
+const STEPS: u32 = 10;
 
 /// The same [`Replicas`] that the broker's tasks use.
 struct SimulatedReplicas(Replicas);
@@ -88,11 +92,14 @@ struct Args {
     #[arg(long, default_value_t = 1)]
     seeds: u64,
     /// The number of faults in each history.
-    #[arg(long, default_value_t = DataRunOptions::default().steps)]
+    #[arg(long, default_value_t = STEPS)]
     steps: u32,
     /// Also lose the quorum and recover it. The seed chooses the disaster.
     #[arg(long)]
     disasters: bool,
+    /// Let every third fault be an operator error.
+    #[arg(long)]
+    operator_errors: bool,
     /// Print the trace of each seed.
     #[arg(long)]
     trace: bool,
@@ -101,16 +108,17 @@ struct Args {
     json: bool,
 }
 
-fn run_with_disaster(seed: u64, options: DataRunOptions) -> data::DataRunReport {
+fn run_with_disaster(seed: u64, options: RunOptions) -> RunReport<DataStats> {
     let disaster = Disaster::ALL[seed as usize % Disaster::ALL.len()];
     data::run_with_disaster::<SimulatedReplicas>(seed, options, disaster)
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let mut options = DataRunOptions::default();
+    let mut options = RunOptions::default();
     options.steps = args.steps;
     options.trace = args.trace;
+    options.has_operator_errors = args.operator_errors;
 
     let (mut histories, mut violations, mut unclean, mut acknowledged) = (0, 0, 0, 0);
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
@@ -121,8 +129,8 @@ fn main() -> ExitCode {
         };
         histories += 1;
         violations += u64::from(report.violation.is_some());
-        unclean += u64::from(report.unclean_elections > 0);
-        acknowledged += report.acknowledged;
+        unclean += u64::from(report.stats.unclean_elections > 0);
+        acknowledged += report.stats.acknowledged;
 
         for line in &report.lines {
             println!("{line}");
@@ -131,7 +139,7 @@ fn main() -> ExitCode {
             println!("{}", report.json());
         } else if report.violation.is_some() {
             let disasters = if args.disasters { " --disasters" } else { "" };
-            println!("{report}\n  replay: --seed {seed} --steps {}{disasters} --trace", args.steps);
+            println!("{report}\n  replay: {}{disasters}", report.replay_arguments());
         }
         if histories % 2000 == 0 {
             eprintln!("{histories} histories, {violations} violations");

@@ -16,8 +16,11 @@ use quorate_sim::{CheckResult, InvariantViolation};
 
 use super::*;
 
-fn run(seed: u64) -> data::DataRunReport {
-    data::run::<SimulatedReplicas>(seed, DataRunOptions::default())
+fn run(seed: u64) -> RunReport<DataStats> {
+    let mut options = RunOptions::default();
+    options.steps = STEPS;
+    options.has_operator_errors = seed.is_multiple_of(5);
+    data::run::<SimulatedReplicas>(seed, options)
 }
 
 #[test]
@@ -26,9 +29,9 @@ fn histories_with_data_violate_no_invariant() {
     for seed in 1..=16 {
         let report = run(seed);
         assert!(report.violation.is_none(), "{report}");
-        acknowledged += report.acknowledged;
-        consumed += report.consumed;
-        leader_changes += report.leader_changes;
+        acknowledged += report.stats.acknowledged;
+        consumed += report.stats.consumed;
+        leader_changes += report.stats.leader_changes;
     }
 
     // Runs without any activity would prove nothing.
@@ -51,7 +54,7 @@ fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
 #[test]
 fn no_record_is_lost_in_a_disaster() {
     for seed in 1..=Disaster::ALL.len() as u64 {
-        let mut options = DataRunOptions::default();
+        let mut options = RunOptions::default();
         options.steps = 2;
         options.trace = false;
         let report = run_with_disaster(seed, options);
@@ -111,7 +114,7 @@ impl data::ManagerWorkload for Toggling {
 #[test]
 fn a_manager_runs_beside_the_records() {
     let run = |seed, schemas_max| {
-        let options = DataRunOptions::default();
+        let options = RunOptions::default();
         data::run_with_manager::<SimulatedReplicas>(seed, options, Toggling { schemas_max })
     };
     for seed in 1..=3 {

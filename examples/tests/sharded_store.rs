@@ -19,9 +19,8 @@ use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::manager::{ManagerHarness, Plugins};
 use quorate::shards::{ShardError, ShardPhase};
-use quorate_sim::kafka::shards::{
-    ShardRunOptions, ShardWorkload, SimulatedWorker, WorkerContext, run,
-};
+use quorate_sim::kafka::RunOptions;
+use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 use sharded_store::{Catalog, Request, Storage, Store};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -147,8 +146,10 @@ impl ShardWorkload for Workload {
 #[test]
 fn every_read_sees_the_acknowledged_writes_under_faults() {
     for seed in 0..3 {
-        let report = run(seed, ShardRunOptions::default(), Workload::default());
-        assert!(report.violation.is_none() && report.requests > 0, "{report}");
+        let mut options = RunOptions::default();
+        options.has_liveness_phase = seed == 0;
+        let report = run(seed, options, Workload::default());
+        assert!(report.violation.is_none() && report.stats.requests > 0, "{report}");
     }
 }
 

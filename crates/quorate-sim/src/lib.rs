@@ -24,7 +24,7 @@
 //! options.steps = 2;
 //! let report = run(7, options);
 //! assert_eq!(report.violation, None);
-//! assert!(report.acknowledged > 0);
+//! assert!(report.stats.acknowledged > 0);
 //! # }
 //! ```
 #![forbid(unsafe_code)]

@@ -41,8 +41,7 @@ fn the_trace_does_not_change_the_history() {
 fn a_report_as_json_has_the_seed() {
     let mut options = RunOptions::default();
     options.steps = 1;
-    let json: serde_json::Value =
-        serde_json::from_str(&run(906, options).json(options)).expect("JSON");
+    let json: serde_json::Value = serde_json::from_str(&run(906, options).json()).expect("JSON");
     assert_eq!(json["seed"], 906);
     assert_eq!(json["ok"], true);
     assert_eq!(json["replay"], serde_json::Value::Null);

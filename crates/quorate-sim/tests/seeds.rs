@@ -18,11 +18,11 @@ fn run_part(part: u64) {
     for seed in first..first + seeds {
         let report = run(seed, options);
         if report.violation.is_some() {
-            panic!("{report}\n  replay: {}", report.replay_command(options));
+            panic!("{report}\n  replay: quorate-sim run {}", report.replay_arguments());
         }
-        acknowledged += report.acknowledged;
+        acknowledged += report.stats.acknowledged;
         crashes += report.counts.crashes;
-        views += report.requests.metadata_responses;
+        views += report.stats.metadata_responses;
     }
     // Runs without any activity would prove nothing.
     assert!(
@@ -74,9 +74,10 @@ fn operator_errors_violate_no_invariant() {
     for seed in first..first + seeds {
         let report = run(seed, options);
         if report.violation.is_some() {
-            panic!("{report}\n  replay: {}", report.replay_command(options));
+            panic!("{report}\n  replay: quorate-sim run {}", report.replay_arguments());
         }
-        tolerated += u64::from(report.operator_errors > 0 && report.recovered_after.is_some());
+        tolerated +=
+            u64::from(report.operator_errors > 0 && report.stats.recovered_after.is_some());
         conflicts += report.counts.diverged_logs;
     }
     assert!(tolerated > 0 && conflicts > 0, "{tolerated} {conflicts}");

@@ -7,28 +7,27 @@ use std::time::Duration;
 use quorate_broker::shards::ShardError;
 use quorate_kafka::manager::{Manager, Tx};
 use quorate_kafka::{ApiError, Plugins};
-use quorate_sim::kafka::shards::{
-    Counters, ShardRunOptions, ShardWorkload, SimulatedWorker, WorkerContext, run,
-};
+use quorate_sim::kafka::RunOptions;
+use quorate_sim::kafka::shards::{Counters, ShardWorkload, SimulatedWorker, WorkerContext, run};
 use quorate_types::NodeId;
 
-fn few_faults() -> ShardRunOptions {
-    let mut options = ShardRunOptions::default();
+fn few_faults() -> RunOptions {
+    let mut options = RunOptions::default();
     options.steps = 3;
     options
 }
 
 #[test]
 fn workers_under_faults_violate_no_invariant() {
-    let mut options = ShardRunOptions::default();
+    let mut options = RunOptions::default();
     options.reuses_topic_names = true;
 
     let (mut planned_closes, mut requests) = (0, 0);
     for seed in 1..=3 {
         let report = run(seed, options, Counters::default());
         assert!(report.violation.is_none(), "{report}");
-        planned_closes += report.planned_closes;
-        requests += report.requests;
+        planned_closes += report.stats.planned_closes;
+        requests += report.stats.requests;
     }
 
     // Runs without any activity would prove nothing.
@@ -37,7 +36,7 @@ fn workers_under_faults_violate_no_invariant() {
 
 #[test]
 fn shards_open_after_a_disaster_recovery() {
-    let mut options = ShardRunOptions::default();
+    let mut options = RunOptions::default();
     (options.steps, options.has_disaster) = (1, true);
     let report = run(1, options, Counters::default());
     assert!(report.violation.is_none(), "{report}");
@@ -45,7 +44,7 @@ fn shards_open_after_a_disaster_recovery() {
 
 #[test]
 fn a_worker_without_a_lease_is_caught() {
-    let mut options = ShardRunOptions::default();
+    let mut options = RunOptions::default();
     options.has_lease = false;
 
     let violation = (1..20).find_map(|seed| run(seed, options, Counters::default()).violation);
@@ -58,7 +57,10 @@ fn a_seed_repeats_its_run() {
     options.trace = true;
 
     let [first, second] = [(); 2].map(|()| run(5, options, Counters::default()));
-    assert_eq!((first.history_hash, first.requests), (second.history_hash, second.requests));
+    assert_eq!(
+        (first.history_hash, first.stats.requests),
+        (second.history_hash, second.stats.requests)
+    );
     assert_eq!(first.lines, second.lines);
 }
 

@@ -33,19 +33,6 @@ const STABLE_TIME: Duration = Duration::from_millis(100);
 pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
 
 impl Simulation<KafkaCluster> {
-    /// Runs for some time. If the spec has forged requests, all kinds of them are sent meanwhile.
-    pub fn run_with_forged_requests(&mut self, time: Duration) -> CheckResult {
-        let until = self.now + time;
-        while self.cluster.spec.has_forged_requests && self.now < until {
-            let only_votes = !self.rng.one_in(20);
-            self.send_forged_requests(only_votes)?;
-            let most = [2, 50, 1000][self.rng.index(3)];
-            let pause = Duration::from_millis(1 + self.rng.below(most));
-            self.run_until((self.now + pause).min(until))?;
-        }
-        self.run_until(until)
-    }
-
     /// Runs until all controllers have followed the same active leader for some time, and it responds to all
     /// of them. Before that, forged requests can depose it.
     ///
@@ -114,7 +101,7 @@ impl Simulation<KafkaCluster> {
     }
 
     /// Sends a controller a few requests in the name of another one.
-    fn send_forged_requests(&mut self, only_votes: bool) -> CheckResult {
+    pub(super) fn send_forged_requests(&mut self, only_votes: bool) -> CheckResult {
         let controllers = self.cluster.spec.controllers.clone();
         let (to, directory) = controllers[self.rng.index(controllers.len())];
         let Some(machine) = self.machines.get(&to).filter(|m| m.process.is_some()) else {

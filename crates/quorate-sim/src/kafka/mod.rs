@@ -4,22 +4,25 @@
 //! In a [`test_cluster`] a test chooses both.
 //! In [`data`] the brokers also replicate records, with your code.
 //! In `shards`, which needs the feature of that name, workers run your `ShardOwner`.
+//!
+//! The three kinds of random runs share their driver, their faults, their [`RunOptions`] and their [`RunReport`].
 
 mod client;
 mod cluster;
 pub mod data;
 mod direct_requests;
+mod driver;
 mod false_crashes;
 mod faults;
 mod forged_requests;
 mod invariants;
 mod marks;
+mod metadata;
 mod node_configs;
 mod operator_errors;
 mod process;
 mod recovered_disk;
 mod report;
-mod run;
 #[cfg(feature = "shards")]
 pub mod shards;
 #[doc(hidden)]
@@ -28,5 +31,7 @@ pub mod test_cluster;
 
 #[doc(hidden)]
 pub use self::cluster::KafkaCluster;
+pub use self::driver::RunOptions;
+pub use self::metadata::{MetadataStats, run};
 pub use self::recovered_disk::SourceDisk;
-pub use self::run::{RunOptions, RunReport, run};
+pub use self::report::RunReport;

@@ -50,7 +50,10 @@ impl Simulation<KafkaCluster> {
     pub fn make_random_operator_error(&mut self) -> CheckResult {
         let spec = &self.cluster.spec;
         let controllers: Vec<NodeId> = spec.controllers.iter().map(|(id, _)| *id).collect();
-        let (broker, _) = spec.brokers[self.rng.index(spec.brokers.len())];
+
+        // A broker with records would lose the mark of its clean shutdown, and a worker has no disk.
+        let broker = spec.brokers.get(self.rng.index(spec.brokers.len())).map(|(id, _)| *id);
+        let broker = broker.filter(|id| !spec.storages.contains_key(id));
         let one = controllers[self.rng.index(controllers.len())];
         let other = controllers[self.rng.index(controllers.len())];
         let all_but_one: Vec<NodeId> = controllers.into_iter().filter(|id| *id != one).collect();
@@ -60,8 +63,8 @@ impl Simulation<KafkaCluster> {
         match self.rng.below(kinds) {
             0 | 1 => self.swap_addresses(one, other),
             2 | 3 => self.empty_dynamic_voter(one)?,
-            4 => self.format_again(broker)?,
-            5 => self.restore_old_copy(broker)?,
+            4 => broker.map_or(Ok(()), |id| self.format_again(id))?,
+            5 => broker.map_or(Ok(()), |id| self.restore_old_copy(id))?,
             6 => self.format_again(one)?,
             7 => self.format_as_only_voter(one)?,
             8 | 9 => all_but_one.into_iter().try_for_each(|id| self.format_again(id))?,
@@ -87,7 +90,14 @@ impl Simulation<KafkaCluster> {
         if !self.cluster.spec.dynamic || self.cluster.operator_errors.emptied_voter.is_some() {
             return Ok(());
         }
-        let old = ReplicaKey::new(id, Some(self.cluster.spec.directory(id)));
+
+        // Only the metadata workload, which has the clients, accepts a quorum that never recovers.
+        let spec = &self.cluster.spec;
+        let voters = self.cluster.invariants.committed_voters().map(|voters| voters.len());
+        if spec.clients.is_empty() && voters.is_none_or(|count| count < 3) {
+            return Ok(());
+        }
+        let old = ReplicaKey::new(id, Some(spec.directory(id)));
         self.cluster.operator_errors.emptied_voter = Some(old);
 
         self.note(Some(id), || "gets an empty disk and a new directory id");

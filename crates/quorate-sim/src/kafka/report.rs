@@ -1,77 +1,106 @@
-//! Reports of a run as text and as JSON.
+//! The report of a run, as text and as JSON.
 
 use std::fmt;
+use std::time::Duration;
 
-use serde::Serialize;
+use quorate_types::Offset;
+use serde::{Serialize, Serializer};
 
-use super::run::{RunOptions, RunReport};
+use super::RunOptions;
+use crate::event_counts::EventCounts;
+use crate::violation::InvariantViolation;
+
+/// The result of a run. `S` has the statistics of its workload.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RunReport<S> {
+    /// The seed.
+    pub seed: u64,
+    /// The options.
+    pub options: RunOptions,
+    /// The violated invariant, if any.
+    pub violation: Option<InvariantViolation>,
+    /// The hash of the history.
+    pub history_hash: u64,
+    /// The virtual time that passed.
+    pub time: Duration,
+    /// The end of the committed log.
+    pub committed_end: Offset,
+    /// The number of epochs that had a leader.
+    pub epochs: usize,
+    /// What happened to the nodes, counted.
+    pub counts: EventCounts,
+    /// How often forged requests were sent.
+    pub forged_requests: u64,
+    /// The number of operator errors.
+    pub operator_errors: u64,
+    /// What the workload has done.
+    pub stats: S,
+    /// The trace, if it was kept.
+    pub lines: Vec<String>,
+}
 
 /// A [`RunReport`] in JSON.
 #[derive(Serialize)]
-struct RunJson {
-    acknowledged: usize,
-    clock_jumps: u64,
+struct RunJson<'a, S> {
+    seed: u64,
+    ok: bool,
+    invariant: Option<&'static str>,
+    violation: Option<&'a str>,
+    replay: Option<String>,
+    history: String,
+    virtual_ms: u64,
     committed: i64,
-    crashes: u64,
-    disk_failures: u64,
     epochs: usize,
     events: u64,
-    fetched_snapshots: u64,
-    forged: u64,
-    history: String,
-    diverged_logs: u64,
-    invariant: Option<&'static str>,
-    metadata_responses: u64,
-    operator_errors: u64,
-    network_partitions: u64,
-    ok: bool,
-    raft_exceeded: bool,
-    recovered_ms: Option<u64>,
-    replay: Option<String>,
-    resets: u64,
-    seed: u64,
+    crashes: u64,
+    disk_failures: u64,
     shutdowns: u64,
-    slow_disks: u64,
+    network_partitions: u64,
+    resets: u64,
     snapshots: u64,
-    unknown_outcomes: u64,
-    violation: Option<String>,
-    virtual_ms: u64,
-    voter_changes: u64,
+    fetched_snapshots: u64,
+    slow_disks: u64,
+    clock_jumps: u64,
+    diverged_logs: u64,
+    crash_fencings: u64,
+    wrong_crash_fencings: u64,
+    forged: u64,
+    operator_errors: u64,
+    #[serde(flatten)]
+    stats: &'a S,
 }
 
-impl RunReport {
-    /// The command that repeats this run and prints its trace.
-    pub fn replay_command(&self, options: RunOptions) -> String {
-        let brokers = options.broker_count.map(|brokers| format!(" --brokers {brokers}"));
-        let interruption = options.interruption.map(|one| format!(" --interrupt {one}"));
-        let operator_errors = if options.has_operator_errors { " --operator-errors" } else { "" };
-        let (seed, steps) = (self.seed, options.steps);
-        format!(
-            "cargo run -p quorate-sim -F cli -- run --seed {seed} --steps {steps}{operator_errors}{}{} --trace",
-            brokers.unwrap_or_default(),
-            interruption.unwrap_or_default()
-        )
+impl<S> RunReport<S> {
+    /// The arguments with which the program that has made this run repeats it, and prints its trace.
+    pub fn replay_arguments(&self) -> String {
+        let options = &self.options;
+        let arguments = [
+            Some(format!("--seed {} --steps {}", self.seed, options.steps)),
+            options.has_operator_errors.then(|| "--operator-errors".to_owned()),
+            options.has_liveness_phase.then(|| "--liveness".to_owned()),
+            options.broker_count.map(|count| format!("--brokers {count}")),
+            options.interruption.map(|interruption| format!("--interrupt {interruption}")),
+            Some("--trace".to_owned()),
+        ];
+        Vec::from_iter(arguments.into_iter().flatten()).join(" ")
     }
+}
 
+impl<S: Serialize> RunReport<S> {
     /// The report as a JSON object.
-    pub fn json(&self, options: RunOptions) -> String {
-        let counts = self.counts;
-        let violation = self.violation.as_ref();
+    pub fn json(&self) -> String {
+        let (counts, violation) = (self.counts, self.violation.as_ref());
         let report = RunJson {
             seed: self.seed,
             ok: violation.is_none(),
             invariant: violation.map(|violation| violation.invariant),
-            violation: violation.map(|violation| violation.detail.clone()),
-            replay: violation.map(|_| self.replay_command(options)),
+            violation: violation.map(|violation| violation.detail.as_str()),
+            replay: violation.map(|_| self.replay_arguments()),
             history: format!("{:016x}", self.history_hash),
             virtual_ms: self.time.as_millis() as u64,
-            recovered_ms: self.recovered_after.map(|time| time.as_millis() as u64),
             committed: self.committed_end.0,
             epochs: self.epochs,
-            acknowledged: self.acknowledged,
-            voter_changes: self.requests.voter_changes,
-            metadata_responses: self.requests.metadata_responses,
-            unknown_outcomes: self.requests.unknown_outcomes,
             events: counts.events,
             crashes: counts.crashes,
             disk_failures: counts.disk_failures,
@@ -82,44 +111,39 @@ impl RunReport {
             fetched_snapshots: counts.fetched_snapshots,
             slow_disks: counts.slow_disks,
             clock_jumps: counts.clock_jumps,
-            forged: self.requests.forged,
-            operator_errors: self.operator_errors,
-            raft_exceeded: self.is_raft_exceeded,
             diverged_logs: counts.diverged_logs,
+            crash_fencings: counts.crash_fencings,
+            wrong_crash_fencings: counts.wrong_crash_fencings,
+            forged: self.forged_requests,
+            operator_errors: self.operator_errors,
+            stats: &self.stats,
         };
-
         serde_json::to_string(&report).expect("it contains only numbers and text")
     }
 }
 
-impl fmt::Display for RunReport {
+impl<S: fmt::Display> fmt::Display for RunReport<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = self.counts;
-        write!(f, "seed {}: ", self.seed)?;
         match &self.violation {
-            None => f.write_str("ok")?,
-            Some(violation) => write!(f, "FAILED {violation}")?,
+            None => write!(f, "seed {}: ok", self.seed)?,
+            Some(violation) => write!(f, "seed {}: FAILED {violation}", self.seed)?,
         }
 
+        let RunReport { committed_end, epochs, stats, .. } = self;
+        let EventCounts { crashes, network_partitions, .. } = self.counts;
         write!(
             f,
-            "; {:.1} s, {} records, {} epochs, {} acknowledged, {} unknown, {} crashes, {} network partitions, \
-             {} failed disks, {} snapshots, {} fetched",
-            self.time.as_secs_f64(),
-            self.committed_end,
-            self.epochs,
-            self.acknowledged,
-            self.requests.unknown_outcomes,
-            counts.crashes,
-            counts.network_partitions,
-            counts.disk_failures,
-            counts.snapshots,
-            counts.fetched_snapshots,
+            "; {:.1} s, {committed_end} records, {epochs} epochs, ",
+            self.time.as_secs_f64()
         )?;
-
-        match self.recovered_after {
-            Some(time) => write!(f, ", recovered after {:.1} s", time.as_secs_f64()),
-            None => Ok(()),
-        }
+        write!(f, "{crashes} crashes, {network_partitions} network partitions, {stats}")
     }
+}
+
+/// Writes a duration as whole milliseconds.
+pub(super) fn serialize_ms<S: Serializer>(
+    time: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    time.map(|time| time.as_millis() as u64).serialize(serializer)
 }

@@ -1,5 +1,6 @@
 //! `quorate-sim run`: runs seeds on all cores, a given number of them or for a given time.
 
+use std::fmt::Display;
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::thread;
@@ -7,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use parking_lot::Mutex;
+use quorate_sim::EventCounts;
 use quorate_sim::interruption::{Interruption, InterruptionKind};
-use quorate_sim::kafka::shards::{self, Counters, ShardRunOptions};
-use quorate_sim::kafka::{RunOptions, run as run_seed};
+use quorate_sim::kafka::shards::{self, Counters};
+use quorate_sim::kafka::{self, RunOptions, RunReport};
 use serde::Serialize;
 
 /// The number of histories between two lines of progress.
@@ -33,11 +35,11 @@ pub struct RunArgs {
     #[arg(long)]
     brokers: Option<usize>,
     /// Let every third fault be an operator error: an emptied disk, an old copy of a directory, or
-    /// swapped addresses. Voters are removed at any time.
+    /// swapped addresses. Without --shards, voters are removed at any time.
     #[arg(long)]
     operator_errors: bool,
     /// Run workers with shards instead of brokers. Every fourth seed ends with a disaster recovery.
-    #[arg(long, conflicts_with_all = ["brokers", "operator_errors", "interrupt_every_event", "interrupt"])]
+    #[arg(long, conflicts_with = "brokers")]
     shards: bool,
     /// End each run with shards with the liveness phase, in which faults last and no operator helps.
     #[arg(long, requires = "shards")]
@@ -63,7 +65,7 @@ pub struct RunArgs {
 /// The result of one seed.
 struct Outcome {
     has_violation: bool,
-    events: u64,
+    counts: EventCounts,
     /// The trace, and the report in the requested format.
     lines: Vec<String>,
 }
@@ -84,6 +86,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
     options.broker_count = args.brokers;
     options.interruption = args.interrupt;
     options.has_operator_errors = args.operator_errors;
+    options.has_liveness_phase = args.liveness;
 
     let start = Instant::now();
     let (end, until) = match args.seconds {
@@ -92,12 +95,12 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
     };
 
     let seeds = args.seed..end;
-    let planned: Box<dyn Iterator<Item = (u64, RunOptions)> + Send> = if args.interrupt_every_event
-    {
-        Box::new(seeds.flat_map(move |seed| interrupted_runs(seed, options)))
-    } else {
-        Box::new(seeds.map(move |seed| (seed, options)))
-    };
+    let planned: Box<dyn Iterator<Item = (u64, RunOptions)> + Send + '_> =
+        if args.interrupt_every_event {
+            Box::new(seeds.flat_map(move |seed| interrupted_runs(args, seed, options)))
+        } else {
+            Box::new(seeds.map(move |seed| (seed, options)))
+        };
     let runs = Mutex::new(planned);
 
     let only_failures = args.seconds.is_some() || args.interrupt_every_event;
@@ -108,17 +111,13 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
             let Some((seed, options)) = next else {
                 break;
             };
-            let outcome = if args.shards {
-                run_workers(seed, options, args.liveness, args.json)
-            } else {
-                run_brokers(seed, options, args.json)
-            };
+            let outcome = run_seed(args, seed, options);
 
             // Locked while a report is printed, so that its lines stay together.
             let mut totals = totals.lock();
             totals.histories += 1;
             totals.violations += u64::from(outcome.has_violation);
-            totals.events += outcome.events;
+            totals.events += outcome.counts.events;
             if !only_failures || outcome.has_violation {
                 outcome.lines.iter().for_each(|line| println!("{line}"));
             }
@@ -146,12 +145,13 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
 
 /// The history of a seed with each interruption at each of its events.
 fn interrupted_runs(
+    args: &RunArgs,
     seed: u64,
     options: RunOptions,
 ) -> impl Iterator<Item = (u64, RunOptions)> + Send {
     let mut untraced = options;
     untraced.trace = false;
-    let events = run_seed(seed, untraced).counts.events_before_recovery;
+    let events = run_seed(args, seed, untraced).counts.events_before_recovery;
     let interruptions = (0..events)
         .flat_map(|event| InterruptionKind::ALL.map(|kind| Interruption { event, kind }));
     interruptions.map(move |one| {
@@ -161,42 +161,28 @@ fn interrupted_runs(
     })
 }
 
-fn run_brokers(seed: u64, options: RunOptions, as_json: bool) -> Outcome {
-    let mut report = run_seed(seed, options);
-    let has_violation = report.violation.is_some();
-
-    let mut lines = std::mem::take(&mut report.lines);
-    lines.push(if as_json { report.json(options) } else { report.to_string() });
-    if has_violation && !options.trace && !as_json {
-        lines.push(format!("  replay: {}", report.replay_command(options)));
+fn run_seed(args: &RunArgs, seed: u64, mut options: RunOptions) -> Outcome {
+    if !args.shards {
+        return describe(args, kafka::run(seed, options));
     }
-    Outcome { has_violation, events: report.counts.events, lines }
-}
 
-fn run_workers(
-    seed: u64,
-    RunOptions { steps, trace, .. }: RunOptions,
-    liveness: bool,
-    as_json: bool,
-) -> Outcome {
-    let mut options = ShardRunOptions::default();
-    (options.steps, options.trace) = (steps, trace);
     options.reuses_topic_names = true;
     options.has_disaster = seed.is_multiple_of(4);
-
-    options.has_liveness_phase = liveness;
-
     let counters = if seed % 8 == 5 { Counters::idle() } else { Counters::default() };
-    let mut report = shards::run(seed, options, counters);
+    describe(args, shards::run(seed, options, counters))
+}
+
+fn describe(args: &RunArgs, mut report: RunReport<impl Display + Serialize>) -> Outcome {
     let has_violation = report.violation.is_some();
 
     let mut lines = std::mem::take(&mut report.lines);
-    lines.push(if as_json { report.json() } else { report.to_string() });
-    if has_violation && !trace && !as_json {
-        let command = "cargo run -p quorate-sim -F cli -- run --shards";
-        lines.push(format!("  replay: {command} --seed {seed} --steps {steps} --trace"));
+    lines.push(if args.json { report.json() } else { report.to_string() });
+    if has_violation && !args.trace && !args.json {
+        let command = "cargo run -p quorate-sim -F cli -- run";
+        let workload = if args.shards { " --shards" } else { "" };
+        lines.push(format!("  replay: {command}{workload} {}", report.replay_arguments()));
     }
-    Outcome { has_violation, events: report.counts.events, lines }
+    Outcome { has_violation, counts: report.counts, lines }
 }
 
 /// The CPU time of this process in user mode. Only Linux has this file.

@@ -205,7 +205,7 @@ impl<R: Replication> DataSimulation<R> {
         let has_storage_fault = process.has_storage_fault;
         self.nodes.note(Some(id), || format!("storage: {text}"));
 
-        let now = self.nodes.clock(id);
+        let now = self.clock(id);
         if let Some((node, _)) = broker_node(&mut self.nodes, id) {
             let failed = node.broker().replicas().directories().find(|it| !it.is_intact());
             if let Some(directory) = failed.filter(|_| !has_storage_fault) {
@@ -247,7 +247,7 @@ impl<R: Replication> DataSimulation<R> {
         fetcher: Option<Fetcher>,
     ) {
         let is_blocked = self.nodes.net.is_blocked(from, to);
-        let now = self.nodes.now;
+        let now = self.clock(to).mono;
         let Some(leader) = self.process(to).filter(|_| !is_blocked) else {
             if let Some(fetcher) = fetcher {
                 self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));

@@ -232,7 +232,7 @@ impl<R: Replication> DataSimulation<R> {
         let request =
             FetchRequest { topics: vec![topic], max_bytes: 1 << 20, ..Default::default() };
 
-        let now = self.nodes.now;
+        let now = self.clock(broker).mono;
         let Some(process) = self.process(broker) else {
             return Ok(());
         };

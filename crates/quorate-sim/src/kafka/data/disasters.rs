@@ -13,6 +13,7 @@ use super::brokers::broker_node;
 use super::run::create_topic_request;
 use super::simulation::DataSimulation;
 use crate::cluster::Process;
+use crate::kafka::driver::Workload;
 use crate::kafka::recovered_disk::SourceDisk;
 use crate::machine::{Machine, MachineRole};
 use crate::violation::{CheckResult, InvariantViolation};
@@ -52,7 +53,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Loses the quorum of a healthy cluster, and recovers it.
     pub(super) fn run_disaster(&mut self, disaster: Disaster) -> CheckResult {
         let brokers: Vec<NodeId> = self.brokers.keys().copied().collect();
-        let controllers = self.controllers();
+        let controllers = self.nodes.controllers();
         self.wait_until_metadata_is_settled()?;
         self.nodes.note(None, || format!("disaster: {disaster:?}"));
 
@@ -91,7 +92,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Only the first broker gets the last committed topic, and the first recovery misses it.
     fn recover_twice(&mut self, brokers: &[NodeId]) -> CheckResult {
         let (newest, others) = (brokers[0], &brokers[1..]);
-        for controller in self.controllers() {
+        for controller in self.nodes.controllers() {
             others.iter().for_each(|broker| self.nodes.net.block(controller, *broker));
         }
         self.nodes.send_to_controller(create_topic_request("missed", 1))?;
@@ -113,7 +114,7 @@ impl<R: Replication> DataSimulation<R> {
         self.request_topic_until("between-the-recoveries", others)?;
         self.run_for(self.nodes.cluster.spec.session_timeout * 2)?;
 
-        let controllers = self.controllers();
+        let controllers = self.nodes.controllers();
         self.lose_controllers()?;
         self.nodes.recover(self.disks_of(&[brokers, &controllers].concat()))?;
 
@@ -128,7 +129,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     fn move_controllers(&mut self, brokers: &[NodeId]) -> CheckResult {
-        let old = self.controllers();
+        let old = self.nodes.controllers();
         self.lose_controllers()?;
         let sources = self.disks_of(&[&old[..], brokers].concat());
         self.stop_brokers(brokers)?;
@@ -140,7 +141,7 @@ impl<R: Replication> DataSimulation<R> {
             self.nodes.machines.insert(*id, Machine::new(*id, MachineRole::Controller));
         }
         self.nodes.recover(sources)?;
-        self.start_all()
+        self.nodes.start_all()
     }
 
     fn recover_from_backup(&mut self, brokers: &[NodeId]) -> CheckResult {
@@ -162,7 +163,7 @@ impl<R: Replication> DataSimulation<R> {
             self.nodes.remove_metadata_log(*id)?;
         }
         self.nodes.recover(backup)?;
-        self.start_all()
+        self.nodes.start_all()
     }
 
     /// Waits until all replicas are in the ISR, and all brokers have the committed log.
@@ -181,7 +182,7 @@ impl<R: Replication> DataSimulation<R> {
 
     /// Kills all controllers. The brokers serve their clients without them for a while.
     fn lose_controllers(&mut self) -> CheckResult {
-        self.controllers().into_iter().for_each(|id| self.nodes.kill(id));
+        self.nodes.controllers().into_iter().for_each(|id| self.nodes.kill(id));
         let session_timeout = self.nodes.cluster.spec.session_timeout;
         let outage = self.nodes.rng.duration(session_timeout / 2, session_timeout * 2);
         self.run_for(outage)

@@ -37,4 +37,4 @@ mod simulation;
 pub use self::disasters::Disaster;
 pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::Replication;
-pub use self::run::{DataRunOptions, DataRunReport, run, run_with_disaster, run_with_manager};
+pub use self::run::{DataStats, run, run_with_disaster, run_with_manager};

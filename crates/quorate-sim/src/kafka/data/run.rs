@@ -1,4 +1,4 @@
-//! Runs one seed with data: the start, the faults, the recovery, and the final checks.
+//! The data workload: its start, the recovery, and the final checks.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,17 +8,16 @@ use quorate_kafka::Plugins;
 use quorate_metadata::PartitionId;
 use quorate_protocol::messages::CreateTopicsRequest;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_types::{DirectoryId, MonoTime, Rng, catch_panic};
+use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
 use serde::Serialize;
 
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::simulation::{DataEvent, DataSimulation};
 use super::{Disaster, Replication};
-use crate::event_counts::EventCounts;
-use crate::history::RunHistory;
-use crate::kafka::false_crashes::fences_crashed_brokers;
-use crate::kafka::marks::has_marks;
+use crate::kafka::driver::{Run, Workload};
+use crate::kafka::faults::{BrokerFault, FaultMix};
 use crate::kafka::spec::ClusterSpec;
+use crate::kafka::{KafkaCluster, RunOptions, RunReport};
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
@@ -28,34 +27,10 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often that is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The options of a run with data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What has happened to the records of a run.
+#[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
-pub struct DataRunOptions {
-    /// The number of faults.
-    pub steps: u32,
-    /// Whether to keep the trace.
-    pub trace: bool,
-}
-
-impl Default for DataRunOptions {
-    fn default() -> DataRunOptions {
-        DataRunOptions { steps: 10, trace: false }
-    }
-}
-
-/// The result of a run with data.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct DataRunReport {
-    /// The seed.
-    pub seed: u64,
-    /// The violated invariant, if any.
-    pub violation: Option<InvariantViolation>,
-    /// The hash of the history.
-    pub history_hash: u64,
-    /// The virtual time that passed.
-    pub time: Duration,
+pub struct DataStats {
     /// The number of batches that leaders have acknowledged.
     pub acknowledged: u64,
     /// The number of batches that consumers have read.
@@ -64,14 +39,18 @@ pub struct DataRunReport {
     pub leader_changes: u64,
     /// The number of unclean elections. Each may have cost acknowledged records.
     pub unclean_elections: u64,
-    /// What happened to the nodes, counted.
-    pub counts: EventCounts,
-    /// The trace, if it was kept.
-    pub lines: Vec<String>,
+}
+
+impl fmt::Display for DataStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let DataStats { acknowledged, leader_changes, unclean_elections, .. } = self;
+        write!(f, "{acknowledged} acknowledged, {leader_changes} leader changes, ")?;
+        write!(f, "{unclean_elections} unclean elections")
+    }
 }
 
 /// Runs one seed with brokers whose records `R` replicates.
-pub fn run<R: Replication>(seed: u64, options: DataRunOptions) -> DataRunReport {
+pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStats> {
     run_seed::<R>(seed, options, Plugins::default(), None, None)
 }
 
@@ -79,54 +58,35 @@ pub fn run<R: Replication>(seed: u64, options: DataRunOptions) -> DataRunReport 
 /// controller is also killed and cut off. A panic of the manager, or a tick that exceeds a batch, is a violation.
 pub fn run_with_manager<R: Replication>(
     seed: u64,
-    options: DataRunOptions,
+    options: RunOptions,
     workload: impl ManagerWorkload + 'static,
-) -> DataRunReport {
+) -> RunReport<DataStats> {
     run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)), None)
 }
 
 /// Like [`run`]. After the faults the quorum is lost and recovered, and then as many faults follow.
 pub fn run_with_disaster<R: Replication>(
     seed: u64,
-    options: DataRunOptions,
+    options: RunOptions,
     disaster: Disaster,
-) -> DataRunReport {
+) -> RunReport<DataStats> {
     run_seed::<R>(seed, options, Plugins::default(), None, Some(disaster))
 }
 
 fn run_seed<R: Replication>(
     seed: u64,
-    options: DataRunOptions,
+    options: RunOptions,
     plugins: Plugins,
     workload: Option<Box<dyn AnyWorkload>>,
     disaster: Option<Disaster>,
-) -> DataRunReport {
-    let mut rng = Rng::new(seed);
-    let fences_crashed_brokers = fences_crashed_brokers(seed);
-    let spec = ClusterSpec { plugins, fences_crashed_brokers, ..random_spec(&mut rng) };
-    let nodes = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
-    let mut simulation = DataSimulation::<R>::new(nodes);
-    simulation.workload = workload;
+) -> RunReport<DataStats> {
+    let (run, mut rng) = (Run { seed, options }, Rng::new(seed));
+    let mut spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
+    spec.has_forged_requests &= run.has_all_faults();
 
-    let violation =
-        match catch_panic(|| simulation.run_history(options.steps, has_marks(seed), disaster)) {
-            Ok(result) => result.err(),
-            Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
-        };
-
-    let DataSimulation { nodes, invariants, .. } = simulation;
-    DataRunReport {
-        seed,
-        violation,
-        history_hash: nodes.history.hash(),
-        time: nodes.now.since(MonoTime::ZERO),
-        acknowledged: invariants.acknowledged,
-        consumed: invariants.consumed,
-        leader_changes: invariants.leader_changes,
-        unclean_elections: invariants.unclean_elections(),
-        counts: nodes.counts,
-        lines: nodes.history.into_lines(),
-    }
+    let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng));
+    (simulation.workload, simulation.disaster) = (workload, disaster);
+    run.drive(simulation)
 }
 
 fn random_spec(rng: &mut Rng) -> ClusterSpec {
@@ -163,23 +123,29 @@ pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTop
     CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
 }
 
-impl<R: Replication> DataSimulation<R> {
-    fn run_history(
-        &mut self,
-        steps: u32,
-        has_marks: bool,
-        disaster: Option<Disaster>,
-    ) -> CheckResult {
-        self.nodes.start_cluster()?;
+impl<R: Replication> Workload for DataSimulation<R> {
+    type Stats = DataStats;
+
+    fn nodes(&mut self) -> &mut Simulation<KafkaCluster> {
+        &mut self.nodes
+    }
+
+    fn start(&mut self) -> CheckResult {
         self.create_topic()?;
         self.start_clients();
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
         self.call_manager()?;
 
-        self.run_faults(steps, has_marks)?;
-        if let Some(disaster) = disaster {
+        let time = self.fault_time();
+        self.run_for(time)
+    }
+
+    fn finish(&mut self, run: Run) -> CheckResult {
+        self.wait_until_writable()?;
+        if let Some(disaster) = self.disaster {
             self.run_disaster(disaster)?;
-            self.run_faults(steps, has_marks)?;
+            run.inject_faults(self)?;
+            self.wait_until_writable()?;
         }
 
         self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
@@ -187,34 +153,79 @@ impl<R: Replication> DataSimulation<R> {
         self.check_all_logs()
     }
 
-    /// Injects faults, ends them, and waits until the producers can write again.
-    fn run_faults(&mut self, steps: u32, has_marks: bool) -> CheckResult {
-        // Some faults overlap, and others last until sessions have expired. Faults that pile up leave no
-        // partition writable, so most runs end them now and then.
-        let repair_one_in = [2, 3, 0][self.nodes.rng.index(3)];
-        for _ in 0..steps {
-            let session_timeout = self.nodes.cluster.spec.session_timeout;
-            let most = session_timeout * [1, 5, 10, 20][self.nodes.rng.index(4)] / 10;
-            let pause = self.nodes.rng.duration(Duration::from_millis(1), most);
-            self.run_for(pause)?;
-            self.check_all_logs()?;
+    fn into_stats(self) -> (Simulation<KafkaCluster>, DataStats) {
+        let stats = DataStats {
+            acknowledged: self.invariants.acknowledged,
+            consumed: self.invariants.consumed,
+            leader_changes: self.invariants.leader_changes,
+            unclean_elections: self.invariants.unclean_elections(),
+        };
+        (self.nodes, stats)
+    }
 
-            if self.nodes.rng.one_in(repair_one_in) {
-                self.nodes.heal_network();
-                self.start_all()?;
-                let pause = self.nodes.rng.duration(Duration::from_millis(1), session_timeout);
-                self.run_for(pause)?;
-            }
-            if has_marks {
-                self.nodes.change_random_mark()?;
-            }
-            self.inject_manager_fault();
-            self.nodes.inject_false_crash(&Vec::from_iter(self.brokers.keys().copied()));
-            self.inject_random_fault()?;
+    fn next_event_time(&self) -> Option<MonoTime> {
+        self.queue.keys().next().map(|(at, _)| *at)
+    }
+
+    fn process_event(&mut self) -> CheckResult {
+        self.queue.pop_first().map_or(Ok(()), |(_, event)| self.handle_event(event))
+    }
+
+    fn check(&mut self) -> CheckResult {
+        self.react_to_nodes()
+    }
+
+    fn fault_mix(&self) -> FaultMix {
+        FaultMix::Data
+    }
+
+    fn brokers(&self) -> Vec<NodeId> {
+        self.brokers.keys().copied().collect()
+    }
+
+    /// Some faults overlap, and others last until sessions have expired.
+    fn fault_time(&mut self) -> Duration {
+        let session_timeout = self.nodes.cluster.spec.session_timeout;
+        let most = session_timeout * [1, 5, 10, 20][self.nodes.rng.index(4)] / 10;
+        self.nodes.rng.duration(Duration::from_millis(1), most)
+    }
+
+    /// Faults that pile up leave no partition writable, so most runs end them now and then.
+    fn repair_time(&mut self) -> Option<Duration> {
+        let (rng, most) = (&mut self.nodes.rng, self.nodes.cluster.spec.session_timeout);
+        rng.one_in(self.repair_one_in).then(|| rng.duration(Duration::from_millis(1), most))
+    }
+
+    fn before_fault(&mut self) -> CheckResult {
+        self.check_all_logs()?;
+        self.inject_manager_fault();
+        Ok(())
+    }
+
+    fn after_fault(&mut self, target: NodeId) -> CheckResult {
+        self.react_to_nodes()?;
+        if self.nodes.rng.one_in(2) {
+            self.nodes.start_if_stopped(target)?;
+            let controllers = self.nodes.controllers();
+            let controller = controllers[self.nodes.rng.index(controllers.len())];
+            self.nodes.start_if_stopped(controller)?;
         }
-        self.run_for(self.nodes.cluster.spec.session_timeout)?;
+        self.react_to_nodes()
+    }
 
-        self.heal_all()?;
+    fn on_power_loss(&mut self, id: NodeId) {
+        self.lose_unsynced_records(id);
+    }
+
+    fn inject_broker_fault(&mut self, fault: BrokerFault, broker: NodeId) -> CheckResult {
+        self.inject(fault, broker)
+    }
+}
+
+impl<R: Replication> DataSimulation<R> {
+    /// Ends the faults of the storage, which outlast all others, and waits until the producers can write again.
+    fn wait_until_writable(&mut self) -> CheckResult {
+        self.repair_storage()?;
         self.producers.iter_mut().for_each(|producer| producer.acknowledged = 0);
         self.wait_until("each producer gets an acknowledgement after the faults", |this| {
             Ok(this.producers.iter().all(|producer| producer.acknowledged > 0))
@@ -234,7 +245,7 @@ impl<R: Replication> DataSimulation<R> {
             }
 
             // A shutdown that was requested during the faults may end only now.
-            self.start_all()?;
+            self.nodes.start_all()?;
         }
 
         let partitions =
@@ -272,68 +283,5 @@ impl<R: Replication> DataSimulation<R> {
                     log.batches == logs[0].batches && log.high_watermark > last_committed
                 })
         })
-    }
-}
-
-/// A [`DataRunReport`] in JSON.
-#[derive(Serialize)]
-struct DataRunJson<'a> {
-    acknowledged: u64,
-    consumed: u64,
-    crash_fencings: u64,
-    crashes: u64,
-    events: u64,
-    history: String,
-    invariant: Option<&'a str>,
-    leader_changes: u64,
-    ok: bool,
-    seed: u64,
-    shutdowns: u64,
-    unclean_elections: u64,
-    violation: Option<&'a str>,
-    virtual_ms: u64,
-    wrong_crash_fencings: u64,
-}
-
-impl DataRunReport {
-    /// The report as a JSON object.
-    pub fn json(&self) -> String {
-        let violation = self.violation.as_ref();
-        let report = DataRunJson {
-            acknowledged: self.acknowledged,
-            consumed: self.consumed,
-            crash_fencings: self.counts.crash_fencings,
-            crashes: self.counts.crashes,
-            events: self.counts.events,
-            history: format!("{:016x}", self.history_hash),
-            invariant: violation.map(|violation| violation.invariant),
-            leader_changes: self.leader_changes,
-            ok: violation.is_none(),
-            seed: self.seed,
-            shutdowns: self.counts.shutdowns,
-            unclean_elections: self.unclean_elections,
-            violation: violation.map(|violation| violation.detail.as_str()),
-            virtual_ms: self.time.as_millis() as u64,
-            wrong_crash_fencings: self.counts.wrong_crash_fencings,
-        };
-        serde_json::to_string(&report).expect("numbers and strings can be written as JSON")
-    }
-}
-
-impl fmt::Display for DataRunReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.violation {
-            None => write!(f, "seed {}: ok", self.seed)?,
-            Some(violation) => write!(f, "seed {}: FAILED {violation}", self.seed)?,
-        }
-        write!(
-            f,
-            "; {:.1} s, {} acknowledged, {} crashes, {} leader changes, {} unclean elections",
-            self.time.as_secs_f64(),
-            self.acknowledged,
-            self.counts.crashes,
-            self.leader_changes,
-            self.unclean_elections,
-        )
     }
 }

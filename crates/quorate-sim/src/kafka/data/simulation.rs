@@ -1,4 +1,4 @@
-//! The event loop: the simulation of the nodes, and between its steps the events of records.
+//! The events of records, which happen between the steps of the nodes.
 //!
 //! Produce and Fetch are passed as values, without connections. They take the latency of the simulated
 //! network, and cannot pass where that is blocked.
@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_node::io::Now;
 use quorate_protocol::batch::UserBatch;
 use quorate_protocol::messages::{CallManagerRequest, FetchRequest, FetchResponse};
 use quorate_types::{MonoTime, NodeId, Offset};
 
-use super::Replication;
 use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
 use super::invariants::{DataInvariants, ReplicaLog};
 use super::manager_workload::AnyWorkload;
+use super::{Disaster, Replication};
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
@@ -68,11 +69,14 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) pause_max: Duration,
     pub(super) invariants: DataInvariants,
     pub(super) workload: Option<Box<dyn AnyWorkload>>,
+    pub(super) disaster: Option<Disaster>,
+    /// The faults are ended after one in this many; never if it is zero.
+    pub(super) repair_one_in: u64,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
     pub(super) is_expansion_hidden: bool,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
-    queue: BTreeMap<(MonoTime, u64), DataEvent>,
+    pub(super) queue: BTreeMap<(MonoTime, u64), DataEvent>,
     pub(super) event_count: u64,
 }
 
@@ -87,6 +91,8 @@ impl<R: Replication> DataSimulation<R> {
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
             invariants: DataInvariants::default(),
             workload: None,
+            disaster: None,
+            repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
             checked_end: Offset::ZERO,
             queue: BTreeMap::new(),
@@ -105,30 +111,17 @@ impl<R: Replication> DataSimulation<R> {
         self.queue.insert((self.nodes.now + after, self.event_count), event);
     }
 
+    /// The time that the process of a broker sees.
+    pub(super) fn clock(&self, broker: NodeId) -> Now {
+        self.nodes.machines[&broker].local_time(self.nodes.clock(broker))
+    }
+
     pub(super) fn latency(&mut self) -> Duration {
         self.nodes.net.latency(&mut self.nodes.rng)
     }
 
     pub(super) fn pause(&mut self) -> Duration {
         self.nodes.rng.duration(Duration::from_millis(1), self.pause_max)
-    }
-
-    pub(super) fn run_for(&mut self, time: Duration) -> CheckResult {
-        let until = self.nodes.now + time;
-        loop {
-            self.react_to_nodes()?;
-
-            let next = self.queue.keys().next().map(|(at, _)| *at).filter(|at| *at <= until);
-            if self.nodes.step(next.unwrap_or(until))? {
-                continue;
-            }
-
-            self.nodes.now = next.unwrap_or(until);
-            let Some((_, event)) = next.and_then(|_| self.queue.pop_first()) else {
-                return Ok(());
-            };
-            self.process_event(event)?;
-        }
     }
 
     /// Handles what the last step or fault has changed.
@@ -164,7 +157,7 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    fn process_event(&mut self, event: DataEvent) -> CheckResult {
+    pub(super) fn handle_event(&mut self, event: DataEvent) -> CheckResult {
         match event {
             DataEvent::JobEnds { broker, pid } => return self.finish_job(broker, pid),
             DataEvent::SendFetch(fetcher) => self.send_fetch(fetcher),

@@ -1,4 +1,4 @@
-//! The faults of a run with shards. Some are sequences, because a lease fails only if several things go wrong in order.
+//! The faults of workers.
 
 use std::time::Duration;
 
@@ -9,8 +9,9 @@ use super::ShardWorkload;
 use super::operator::choose;
 use super::run::ShardSimulation;
 use super::storage_faults::StorageFault;
-use crate::faults::CrashKind;
 use crate::kafka::SourceDisk;
+use crate::kafka::driver::Workload;
+use crate::kafka::faults::WorkerFault;
 use crate::violation::CheckResult;
 
 /// The longest delay of a heartbeat's response. After a second the worker would no longer accept it.
@@ -22,79 +23,44 @@ const ENDLESS_LAG: Duration = Duration::from_secs(3);
 /// A delay of the log at which a worker still knows the active controller.
 const UNNOTICED_LAG: Duration = Duration::from_millis(1400);
 
-impl<W: ShardWorkload> ShardSimulation<W> {
-    /// Injects a random fault, and lets it last for a while.
-    pub(super) fn inject_fault(&mut self) -> CheckResult {
-        let workers = self.running_workers();
-        let Some(&worker) = choose(&mut self.nodes.rng, &workers) else {
-            return self.add_worker(None);
-        };
-        let time = self.random_time();
+/// The crashes of a crash loop outside the liveness phase.
+const CRASH_LOOP_LENGTH: usize = 3;
 
-        self.nodes.inject_false_crash(&workers);
-        match self.nodes.rng.below(24) {
-            0 | 1 => self.crash_worker(worker)?,
-            2 | 3 => {
-                self.invariants.lock().on_code_stopped(worker);
-                self.nodes.pause(worker, time);
+impl<W: ShardWorkload> ShardSimulation<W> {
+    pub(super) fn inject(&mut self, fault: WorkerFault, worker: NodeId) -> CheckResult {
+        let time = self.fault_time();
+        match fault {
+            WorkerFault::BreakStorage => {
+                let fault = StorageFault::random(&mut self.nodes.rng, self.options.call_timeout);
+                self.set_storage_fault(worker, fault);
             }
-            4 => self.block_code(worker, time),
-            5 => self.nodes.isolate(worker),
-            6 => {
-                let controller = self.active_or_first_controller();
-                self.nodes.block_packets(worker, controller);
+            WorkerFault::CrashLoop => {
+                for _ in 0..CRASH_LOOP_LENGTH {
+                    self.nodes.kill(worker);
+                    self.restart_worker(worker)?;
+                    self.run_for(time)?;
+                }
             }
-            7 | 8 => self.delay_heartbeats(worker)?,
-            9 => self.delay_responses(worker, ApiKey::Fetch, time),
-            10 => self.nodes.shut_down(worker)?,
-            11 => self.replace_workers()?,
-            12 => {
+            WorkerFault::BlockCode => self.block_code(worker, time),
+            WorkerFault::DelayHeartbeats => self.delay_heartbeats(worker)?,
+            WorkerFault::DelayLog => self.delay_responses(worker, ApiKey::Fetch, time),
+            WorkerFault::ReplaceAll => self.replace_workers()?,
+            WorkerFault::StartTwice => {
                 // An orchestrator that cannot reach a worker starts it again elsewhere.
                 if self.nodes.rng.one_in(2) {
                     self.nodes.isolate(worker);
                 }
                 self.add_worker(Some(self.workers[&worker].id))?;
             }
-            13 | 14 if self.nodes.cluster.spec.has_idle_records => {
-                self.isolate_with_active_controller(&[worker]);
+            WorkerFault::DeposeController if self.nodes.cluster.spec.has_idle_records => {
+                self.nodes.isolate_with_active_controller(&[worker]);
             }
-            13 | 14 => self.isolate_idle_controller()?,
-            15 => {
-                let controller = self.active_or_first_controller();
-                self.nodes.pause(controller, time);
-            }
-            16 => {
-                // The successor starts the session of a worker that it never hears from.
-                let controller = self.active_or_first_controller();
-                self.nodes.isolate(worker);
-                self.nodes.kill(controller);
-                self.nodes.start(controller)?;
-            }
-            17 => self.fence_unnoticed(&[worker])?,
-            18 => self.fence_unnoticed(&workers)?,
-            19 | 20 => self.deliver_old_heartbeats(worker)?,
-            _ => self.nodes.inject_random_fault()?,
+            WorkerFault::DeposeController => self.isolate_idle_controller()?,
+            WorkerFault::FenceUnnoticed => self.fence_unnoticed(&[worker])?,
+            WorkerFault::FenceAllUnnoticed => self.fence_unnoticed(&self.running_workers())?,
+            WorkerFault::DeliverOldHeartbeats => self.deliver_old_heartbeats(worker)?,
         }
-
-        let time = self.random_time();
-        self.run_for(time)?;
-
-        // Faults that pile up would leave no shard open for the rest of the run.
-        if self.nodes.rng.one_in(3) {
-            return Ok(());
-        }
-        self.heal()?;
-        let time = self.random_time();
-        self.run_for(time / 2)
-    }
-
-    /// Ends all faults but pauses, which end by themselves.
-    pub(super) fn heal(&mut self) -> CheckResult {
-        self.nodes.heal_all()?;
-        for worker in self.running_workers() {
-            self.worker_process(worker).into_iter().for_each(|process| process.set_delay(None));
-        }
-        self.add_missing_workers()
+        Ok(())
     }
 
     /// Lets a random worker send heartbeats, but get no more records.
@@ -120,23 +86,6 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.invariants.lock().on_disaster();
         self.nodes.recover(sources)?;
         self.add_worker(None)
-    }
-
-    /// From a moment to more than two sessions.
-    fn random_time(&mut self) -> Duration {
-        let most =
-            self.nodes.cluster.spec.session_timeout * [1, 5, 15, 25][self.nodes.rng.index(4)];
-        self.nodes.rng.duration(most / 40, most / 10)
-    }
-
-    fn active_or_first_controller(&self) -> NodeId {
-        self.nodes.active_controller().unwrap_or(self.nodes.cluster.spec.controllers[0].0)
-    }
-
-    fn crash_worker(&mut self, worker: NodeId) -> CheckResult {
-        let kind = if self.nodes.rng.one_in(2) { CrashKind::Killed } else { CrashKind::PowerLoss };
-        self.nodes.crash(worker, kind);
-        if self.nodes.rng.one_in(2) { self.start_worker(worker) } else { Ok(()) }
     }
 
     pub(super) fn set_storage_fault(&mut self, machine: NodeId, fault: StorageFault) {
@@ -201,24 +150,10 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         for worker in self.running_workers() {
             self.add_worker(None)?;
             self.nodes.shut_down(worker)?;
-            let time = self.random_time();
+            let time = self.fault_time();
             self.run_for(time / 2)?;
         }
         Ok(())
-    }
-
-    /// The others elect a new controller, while these workers still reach the old one.
-    fn isolate_with_active_controller(&mut self, workers: &[NodeId]) {
-        let controller = self.active_or_first_controller();
-        let minority = [workers, &[controller]].concat();
-        for other in Vec::from_iter(self.nodes.machines.keys().copied()) {
-            for &id in minority.iter().filter(|_| !minority.contains(&other)) {
-                self.nodes.net.block(id, other);
-                self.nodes.net.block(other, id);
-            }
-        }
-        self.nodes.counts.network_partitions += 1;
-        self.nodes.note(Some(controller), || format!("is isolated with {workers:?}"));
     }
 
     /// The old controller has no reason to write. A record that it cannot commit would end all renewals at once.
@@ -230,7 +165,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.pause_operator(time * 2);
         self.run_for(time)?;
 
-        self.isolate_with_active_controller(&self.running_workers());
+        self.nodes.isolate_with_active_controller(&self.running_workers());
         self.run_for(time)
     }
 }

@@ -2,7 +2,8 @@
 //! requests, under faults. Implement [`ShardWorkload`], and [`run`] it. `docs/simulation.md` has an example.
 //!
 //! Workers are killed, paused, cut off, replaced, and started twice with one id. Their responses are delayed, they lag
-//! behind the log, and their code is blocked while their heartbeats go on. Controllers fail over, and differ in their
+//! behind the log, and their code is blocked while their heartbeats go on. Their calls fail, hang or are slow, and their
+//! storage is read-only. Controllers fail over, and differ in their
 //! session timeouts. The clock of each machine is up to 5 % fast or slow. Meanwhile an operator moves shards, cancels
 //! moves, creates and deletes topics, and tries to unregister workers.
 //!
@@ -18,10 +19,15 @@
 //!
 //! The invariants of Raft and of the metadata hold too.
 //!
+//! With [`has_liveness_phase`](super::RunOptions::has_liveness_phase) the run ends with a phase in which some workers stay
+//! broken and no operator helps. It checks that shards are served, that `health` and `health --without` give true answers,
+//! and that the cluster converges, and it reports the [`Availability`]. `docs/testing.md` lists its faults and bounds.
+//!
 //! # Your code
 //!
 //! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and `tokio::sync` work. A pause
-//! stops polling its tasks, and a kill drops them. Timers are up to 10 ms late.
+//! stops polling its tasks, and a kill drops them. Timers are up to 10 ms late, and in the liveness phase up to 100 ms
+//! while no call of the owner runs.
 //!
 //! A seed repeats its run only if your code uses no real clocks, threads, sockets or files, and no other randomness than
 //! [`WorkerContext::rng`]. So give `tokio::select!` the option `biased`, and do not rely on the order of a `HashMap` or
@@ -40,6 +46,6 @@ mod workload;
 #[doc(hidden)]
 pub use self::counters::Counters;
 pub use self::liveness::Availability;
-pub use self::run::{ShardRunOptions, ShardRunReport, run};
+pub use self::run::{ShardStats, run};
 pub(super) use self::worker::WorkerProcess;
 pub use self::workload::{ShardWorkload, SimulatedWorker, WorkerContext};

@@ -1,4 +1,4 @@
-//! Runs one seed with shards: the start, the faults, and the wait until all shards are open.
+//! The shard workload: its workers, its operator, and the wait until all shards are open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +9,7 @@ use quorate_broker::shards::WorkerConfig;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::messages::Request;
-use quorate_types::{MonoTime, NodeId, Offset, Rng, catch_panic};
+use quorate_types::{MonoTime, NodeId, Offset, Rng};
 use serde::Serialize;
 
 use super::invariants::SharedInvariants;
@@ -17,15 +17,15 @@ use super::operator::{Operator, TOPIC, all_shards, create_request, retry_request
 use super::storage_faults::SharedFaults;
 use super::workload::start_workload;
 use super::{Availability, ShardWorkload, WorkerProcess, liveness};
-use crate::event_counts::EventCounts;
-use crate::history::{RunHistory, hash_bytes};
-use crate::kafka::KafkaCluster;
+use crate::history::hash_bytes;
 use crate::kafka::cluster::node_address;
-use crate::kafka::false_crashes::fences_crashed_brokers;
+use crate::kafka::driver::{Run, Workload, random_clock_rate};
+use crate::kafka::faults::{FaultMix, WorkerFault};
 use crate::kafka::marks::mark_request;
 use crate::kafka::process::KafkaProcess;
 use crate::kafka::spec::ClusterSpec;
-use crate::machine::{ClockRate, Machine, MachineRole};
+use crate::kafka::{KafkaCluster, RunOptions, RunReport};
+use crate::machine::{Machine, MachineRole};
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
@@ -48,52 +48,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long marks stay after the faults while a shard is not open.
 const RESTORE_DELAY: Duration = Duration::from_secs(1);
 
-/// The options of a run with shards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What has happened to the shards of a run.
+#[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
-pub struct ShardRunOptions {
-    /// The number of faults.
-    pub steps: u32,
-    /// Whether to keep the trace.
-    pub trace: bool,
-    /// Whether the workers have a lease; on by default. Without one, a run with a pause or a partition fails.
-    pub has_lease: bool,
-    /// How long each call of the owner may take; one second by default. Sessions last for one to three seconds.
-    pub call_timeout: Duration,
-    /// Whether a deleted topic is created again with the same name; off by default. A workload then needs the ids of topics.
-    pub reuses_topic_names: bool,
-    /// Whether the quorum is lost and recovered at the end, while a worker is cut off; off by default.
-    pub has_disaster: bool,
-    /// Whether the run ends with the liveness phase; off by default.
-    pub has_liveness_phase: bool,
-}
-
-impl Default for ShardRunOptions {
-    fn default() -> ShardRunOptions {
-        ShardRunOptions {
-            steps: 8,
-            trace: false,
-            has_lease: true,
-            call_timeout: Duration::from_secs(1),
-            reuses_topic_names: false,
-            has_disaster: false,
-            has_liveness_phase: false,
-        }
-    }
-}
-
-/// The result of a run with shards.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct ShardRunReport {
-    /// The seed.
-    pub seed: u64,
-    /// The violated invariant, if any.
-    pub violation: Option<InvariantViolation>,
-    /// The hash of the history.
-    pub history_hash: u64,
-    /// The virtual time that passed.
-    pub time: Duration,
+pub struct ShardStats {
     /// The number of calls of `open`.
     pub opens: u64,
     /// The number of calls of `close` for a shard that was not lost.
@@ -104,18 +62,23 @@ pub struct ShardRunReport {
     pub set_aside: u64,
     /// How well the shards were served in the liveness phase, if the run has reached it.
     pub availability: Option<Availability>,
-    /// What happened to the nodes, counted.
-    pub counts: EventCounts,
-    /// The trace, if it was kept.
-    pub lines: Vec<String>,
+}
+
+impl fmt::Display for ShardStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ShardStats { opens, planned_closes, requests, .. } = self;
+        write!(f, "{opens} opens, {planned_closes} planned closes, {requests} requests")?;
+        self.availability.iter().try_for_each(|availability| write!(f, ", {availability}"))
+    }
 }
 
 /// Runs one seed with two to four workers of `workload`. Call it outside of a tokio runtime, in a plain `#[test]`.
-pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) -> ShardRunReport {
-    let mut rng = Rng::new(seed);
-    let (plugins, fences_crashed_brokers) = (workload.plugins(), fences_crashed_brokers(seed));
-    let spec = ClusterSpec { plugins, fences_crashed_brokers, ..random_spec(&mut rng, options) };
-    let mut simulation = ShardSimulation {
+pub fn run(seed: u64, options: RunOptions, workload: impl ShardWorkload) -> RunReport<ShardStats> {
+    let (run, mut rng) = (Run { seed, options }, Rng::new(seed));
+    let mut spec = ClusterSpec { plugins: workload.plugins(), ..random_spec(&mut rng, options) };
+    spec.has_forged_requests &= run.has_all_faults();
+
+    run.drive(ShardSimulation {
         workload: Arc::new(workload),
         options,
         worker_count: 2 + rng.index(3),
@@ -136,34 +99,11 @@ pub fn run(seed: u64, options: ShardRunOptions, workload: impl ShardWorkload) ->
         operator_pause_max: Duration::from_millis([40, 150, 600][rng.index(3)]),
         next_request_at: None,
         retried_shards: BTreeSet::new(),
-        nodes: Simulation::of_cluster(spec, rng, RunHistory::new(options.trace)),
-    };
-
-    let violation = match catch_panic(|| simulation.run_history()) {
-        Ok(result) => result.err(),
-        Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
-    };
-
-    // The tasks of the workers use the invariants when they are dropped.
-    let ShardSimulation { mut nodes, invariants, retried_shards, availability, .. } = simulation;
-    nodes.machines.clear();
-    let invariants = invariants.lock();
-    ShardRunReport {
-        seed,
-        violation,
-        history_hash: nodes.history.hash(),
-        time: nodes.now.since(MonoTime::ZERO),
-        opens: invariants.open_count(),
-        planned_closes: invariants.planned_closes,
-        requests: invariants.requests,
-        set_aside: retried_shards.len() as u64,
-        availability,
-        counts: nodes.counts,
-        lines: nodes.history.into_lines(),
-    }
+        nodes: run.new_nodes(spec, rng),
+    })
 }
 
-fn random_spec(rng: &mut Rng, options: ShardRunOptions) -> ClusterSpec {
+fn random_spec(rng: &mut Rng, options: RunOptions) -> ClusterSpec {
     let mut spec = ClusterSpec::random(rng, Some(0));
     spec.clients.clear();
     spec.controllers.truncate(spec.initial_voter_count);
@@ -191,11 +131,6 @@ fn random_spec(rng: &mut Rng, options: ShardRunOptions) -> ClusterSpec {
     spec
 }
 
-/// The fastest clock gains 10.5 % on the slowest. A lease that is a tenth shorter than its session allows 11.1 %.
-fn random_clock_rate(rng: &mut Rng) -> ClockRate {
-    ClockRate([950, 1050, 950 + rng.below(101)][rng.index(3)])
-}
-
 /// The settings of the worker on one machine.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WorkerMachine {
@@ -209,7 +144,7 @@ pub(super) struct WorkerMachine {
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
     workload: Arc<W>,
-    pub(super) options: ShardRunOptions,
+    pub(super) options: RunOptions,
     /// The number of workers that run when there is no fault.
     pub(super) worker_count: usize,
     /// The machines for workers.
@@ -229,18 +164,22 @@ pub(super) struct ShardSimulation<W> {
     retried_shards: BTreeSet<PartitionId>,
 }
 
-impl<W: ShardWorkload> ShardSimulation<W> {
-    fn run_history(&mut self) -> CheckResult {
+impl<W: ShardWorkload> Workload for ShardSimulation<W> {
+    type Stats = ShardStats;
+
+    fn nodes(&mut self) -> &mut Simulation<KafkaCluster> {
+        &mut self.nodes
+    }
+
+    fn start(&mut self) -> CheckResult {
         self.invariants.lock().has_leases = self.options.has_lease;
-        self.nodes.start_cluster()?;
         self.wait_until_shards_are_open("all shards open in a new cluster")?;
 
         self.next_request_at = Some(self.nodes.now);
-        for _ in 0..self.options.steps {
-            self.inject_fault()?;
-        }
-        self.heal()?;
+        Ok(())
+    }
 
+    fn finish(&mut self, _: Run) -> CheckResult {
         // A worker that never learns of its shards must lose them.
         if self.nodes.rng.one_in(3) && !self.options.has_disaster {
             self.stop_log_of_one_worker();
@@ -260,33 +199,26 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         Ok(())
     }
 
-    pub(super) fn image(&self) -> &MetadataImage {
-        self.nodes.cluster.invariants.committed_image()
+    fn into_stats(self) -> (Simulation<KafkaCluster>, ShardStats) {
+        // The tasks of the workers use the invariants when they are dropped.
+        let ShardSimulation { mut nodes, invariants, retried_shards, availability, .. } = self;
+        nodes.machines.clear();
+
+        let invariants = invariants.lock();
+        let stats = ShardStats {
+            opens: invariants.open_count(),
+            planned_closes: invariants.planned_closes,
+            requests: invariants.requests,
+            set_aside: retried_shards.len() as u64,
+            availability,
+        };
+        (nodes, stats)
     }
 
-    pub(super) fn run_for(&mut self, time: Duration) -> CheckResult {
-        let until = self.nodes.now + time;
-        loop {
-            let request_at = self.next_request_at.filter(|at| *at <= until);
-            self.check()?;
-            while self.nodes.step(request_at.unwrap_or(until))? {
-                self.check()?;
-            }
-
-            self.nodes.now = request_at.unwrap_or(until);
-            if request_at.is_none() {
-                return Ok(());
-            }
-            self.send_random_request()?;
-        }
+    fn next_event_time(&self) -> Option<MonoTime> {
+        self.next_request_at
     }
 
-    /// Delays the operator's next request.
-    pub(super) fn pause_operator(&mut self, time: Duration) {
-        self.next_request_at = self.next_request_at.map(|at| at + time);
-    }
-
-    /// Checks what the last event or fault has changed.
     fn check(&mut self) -> CheckResult {
         let nodes = &mut self.nodes;
         for machine in nodes.machines.values() {
@@ -309,7 +241,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         invariants.check(image)
     }
 
-    fn send_random_request(&mut self) -> CheckResult {
+    /// Sends the operator's next request.
+    fn process_event(&mut self) -> CheckResult {
         let nodes = &mut self.nodes;
         let pause = nodes.rng.duration(Duration::from_millis(1), self.operator_pause_max);
         self.next_request_at = Some(nodes.now + pause);
@@ -322,13 +255,74 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         nodes.send_to_controller(request)
     }
 
+    fn fault_mix(&self) -> FaultMix {
+        FaultMix::Shards
+    }
+
+    fn brokers(&self) -> Vec<NodeId> {
+        self.running_workers()
+    }
+
+    /// From a moment to more than two sessions.
+    fn fault_time(&mut self) -> Duration {
+        let most =
+            self.nodes.cluster.spec.session_timeout * [1, 5, 15, 25][self.nodes.rng.index(4)];
+        self.nodes.rng.duration(most / 40, most / 10)
+    }
+
+    /// Faults that pile up would leave no shard open for the rest of the run.
+    fn repair_time(&mut self) -> Option<Duration> {
+        (!self.nodes.rng.one_in(3)).then(|| self.fault_time() / 2)
+    }
+
+    fn before_fault(&mut self) -> CheckResult {
+        if self.running_workers().is_empty() { self.add_worker(None) } else { Ok(()) }
+    }
+
+    fn after_fault(&mut self, target: NodeId) -> CheckResult {
+        if self.nodes.rng.one_in(2) {
+            return Ok(());
+        }
+
+        if self.workers.contains_key(&target) && self.worker_process(target).is_none() {
+            return self.restart_worker(target);
+        }
+        self.nodes.restart_random()
+    }
+
+    fn on_pause(&mut self, machine: NodeId) {
+        self.invariants.lock().on_code_stopped(machine);
+    }
+
+    fn inject_worker_fault(&mut self, fault: WorkerFault, worker: NodeId) -> CheckResult {
+        self.inject(fault, worker)
+    }
+
+    fn heal(&mut self) -> CheckResult {
+        self.nodes.heal_all()?;
+        self.faults.lock().by_machine.clear();
+        for worker in self.running_workers() {
+            self.worker_process(worker).into_iter().for_each(|process| process.set_delay(None));
+        }
+        self.add_missing_workers()
+    }
+}
+
+impl<W: ShardWorkload> ShardSimulation<W> {
+    pub(super) fn image(&self) -> &MetadataImage {
+        self.nodes.cluster.invariants.committed_image()
+    }
+
+    /// Delays the operator's next request.
+    pub(super) fn pause_operator(&mut self, time: Duration) {
+        self.next_request_at = self.next_request_at.map(|at| at + time);
+    }
+
     pub(super) fn wait_until_shards_are_open(&mut self, invariant: &'static str) -> CheckResult {
         let start = self.nodes.now;
         loop {
             // A stop that was requested during the faults may end only now.
-            for id in self.nodes.replicas() {
-                self.nodes.start_if_stopped(id)?;
-            }
+            self.nodes.start_all()?;
             self.add_missing_workers()?;
             self.run_for(POLL_INTERVAL)?;
 
@@ -478,68 +472,5 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             machine.process = Some(KafkaProcess::Worker(Box::new(process)));
         }
         nodes.drive(id)
-    }
-}
-
-/// A [`ShardRunReport`] in JSON.
-#[derive(Serialize)]
-struct ShardRunJson<'a> {
-    events: u64,
-    history: String,
-    invariant: Option<&'a str>,
-    ok: bool,
-    opens: u64,
-    planned_closes: u64,
-    requests: u64,
-    seed: u64,
-    set_aside: u64,
-    violation: Option<&'a str>,
-    virtual_ms: u64,
-}
-
-impl ShardRunReport {
-    /// The report as a JSON object.
-    pub fn json(&self) -> String {
-        let violation = self.violation.as_ref();
-        let report = ShardRunJson {
-            events: self.counts.events,
-            history: format!("{:016x}", self.history_hash),
-            invariant: violation.map(|violation| violation.invariant),
-            ok: violation.is_none(),
-            opens: self.opens,
-            planned_closes: self.planned_closes,
-            requests: self.requests,
-            seed: self.seed,
-            set_aside: self.set_aside,
-            violation: violation.map(|violation| violation.detail.as_str()),
-            virtual_ms: self.time.as_millis() as u64,
-        };
-        serde_json::to_string(&report).expect("numbers and strings can be written as JSON")
-    }
-}
-
-impl fmt::Display for ShardRunReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.violation {
-            None => write!(f, "seed {}: ok", self.seed)?,
-            Some(violation) => write!(f, "seed {}: FAILED {violation}", self.seed)?,
-        }
-
-        let ShardRunReport { opens, planned_closes, requests, set_aside, .. } = self;
-        write!(
-            f,
-            "; {:.1} s, {opens} opens, {planned_closes} planned closes, {requests} requests, {set_aside} set aside",
-            self.time.as_secs_f64(),
-        )?;
-        match self.availability {
-            Some(it) => write!(
-                f,
-                ", longest gap {:.1?}, {:.2} % unserved, {} moves",
-                it.longest_gap,
-                it.unserved_share() * 100.0,
-                it.moves
-            ),
-            None => Ok(()),
-        }
     }
 }

@@ -1,10 +1,12 @@
 //! Measures for how long each shard is not served, and how often it moves.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, NodeId};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 /// How well the shards were served while the faults lasted. A shard counts while a worker of the core may own it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,6 +29,23 @@ impl Availability {
             return 0.0;
         }
         self.unserved_time.div_duration_f64(self.total_time)
+    }
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (gap, percent) = (self.longest_gap.as_secs_f64(), self.unserved_share() * 100.0);
+        write!(f, "longest gap {gap:.1} s, {percent:.2} % unserved, {} moves", self.moves)
+    }
+}
+
+impl Serialize for Availability {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_struct("Availability", 3)?;
+        object.serialize_field("longest_gap_ms", &(self.longest_gap.as_millis() as u64))?;
+        object.serialize_field("unserved_share", &self.unserved_share())?;
+        object.serialize_field("moves", &self.moves)?;
+        object.end()
     }
 }
 

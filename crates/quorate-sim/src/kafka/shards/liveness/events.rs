@@ -8,6 +8,7 @@ use quorate_types::NodeId;
 
 use super::plan::{Event, LastingFault, POOLS};
 use super::{LivenessPhase, Worker};
+use crate::kafka::driver::Workload;
 use crate::kafka::marks::{default_settings_request, mark_request};
 use crate::kafka::shards::ShardWorkload;
 use crate::kafka::shards::operator::create_request;

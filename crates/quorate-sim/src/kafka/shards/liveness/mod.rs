@@ -33,6 +33,7 @@ use super::ShardWorkload;
 use super::operator::{Shard, all_shards};
 use super::run::{POOL_LABEL, ShardSimulation};
 use super::storage_faults::{POISON_TOPIC, StorageFault};
+use crate::kafka::driver::Workload;
 use crate::violation::{CheckResult, InvariantViolation};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);

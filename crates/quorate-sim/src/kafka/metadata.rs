@@ -1,18 +1,17 @@
-//! Runs one seed: faults, recovery, and the final checks.
+//! The metadata workload: clients change topics and voters. After the faults the cluster must recover.
 
+use std::fmt;
 use std::time::Duration;
 
-use quorate_types::{NodeId, Offset, Rng, catch_panic};
+use quorate_types::{NodeId, Offset, Rng};
+use serde::Serialize;
 
-use super::KafkaCluster;
-use super::cluster::RequestCounts;
-use super::false_crashes::fences_crashed_brokers;
-use super::faults::fault_interval;
+use super::driver::{Run, Workload};
+use super::faults::FaultMix;
 use super::invariants::NotRecovered;
+use super::report::serialize_ms;
 use super::spec::ClusterSpec;
-use crate::event_counts::EventCounts;
-use crate::history::RunHistory;
-use crate::interruption::Interruption;
+use super::{KafkaCluster, RunOptions, RunReport};
 use crate::machine::MachineRole;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
@@ -32,130 +31,123 @@ const RECOVERS: &str = "the cluster recovers after the faults";
 /// How often recovery is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The options of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What the clients of a run with metadata have done.
+#[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
-pub struct RunOptions {
-    /// The number of faults.
-    pub steps: u32,
-    /// Whether to keep the trace.
-    pub trace: bool,
-    /// The number of brokers. `None` lets the seed decide.
-    pub broker_count: Option<usize>,
-    /// One more fault, at one of the events before the faults end.
-    pub interruption: Option<Interruption>,
-    /// Whether some of the faults are operator errors.
-    pub has_operator_errors: bool,
-}
-
-impl Default for RunOptions {
-    fn default() -> RunOptions {
-        RunOptions {
-            steps: 8,
-            trace: false,
-            broker_count: None,
-            interruption: None,
-            has_operator_errors: false,
-        }
-    }
-}
-
-/// The result of a run.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct RunReport {
-    /// The seed.
-    pub seed: u64,
-    /// The violated invariant, if any.
-    pub violation: Option<InvariantViolation>,
-    /// The hash of the history.
-    pub history_hash: u64,
-    /// The virtual time that passed.
-    pub time: Duration,
-    /// How long the recovery took.
-    pub recovered_after: Option<Duration>,
-    /// The end of the committed log.
-    pub committed_end: Offset,
-    /// The number of epochs that had a leader.
-    pub epochs: usize,
+pub struct MetadataStats {
     /// The number of acknowledged changes.
     pub acknowledged: usize,
-    /// What happened, counted.
-    pub counts: EventCounts,
-    /// The requests, counted.
-    pub requests: RequestCounts,
-    /// The number of operator errors.
-    pub operator_errors: u64,
+    /// The responses after which a client did not know the outcome of its request.
+    pub unknown_outcomes: u64,
+    /// The voters that were added or removed.
+    pub voter_changes: u64,
+    /// The Metadata responses that clients got from brokers.
+    pub metadata_responses: u64,
+    /// How long the recovery took.
+    #[serde(rename = "recovered_ms", serialize_with = "serialize_ms")]
+    pub recovered_after: Option<Duration>,
     /// Whether an operator error has exceeded Raft, so that acknowledged changes may be lost.
+    #[serde(rename = "raft_exceeded")]
     pub is_raft_exceeded: bool,
-    /// The trace, if it was kept.
-    pub lines: Vec<String>,
 }
 
-/// Runs one seed.
-pub fn run(seed: u64, options: RunOptions) -> RunReport {
-    let mut rng = Rng::new(seed);
-    let mut spec = ClusterSpec::random(&mut rng, options.broker_count);
-    spec.has_operator_errors = options.has_operator_errors;
-    spec.fences_crashed_brokers = fences_crashed_brokers(seed);
-    let mut simulation = Simulation::of_cluster(spec, rng, RunHistory::new(options.trace));
-    simulation.interruption = options.interruption;
-
-    let mut recovered_after = None;
-    let result = catch_panic(|| {
-        inject_faults_and_recover(&mut simulation, seed, options, &mut recovered_after)
-    });
-    let violation = match result {
-        Ok(verdict) => verdict.err(),
-        Err(panic) => Some(InvariantViolation::new("nothing panics", panic.to_string())),
-    };
-
-    RunReport {
-        seed,
-        violation,
-        history_hash: simulation.history.hash(),
-        time: simulation.now.since(quorate_types::MonoTime::ZERO),
-        recovered_after,
-        committed_end: simulation.invariants.committed_log().end(),
-        epochs: simulation.invariants.led_epoch_count(),
-        acknowledged: simulation.cluster.invariants.acknowledged(),
-        counts: simulation.counts,
-        requests: simulation.cluster.requests,
-        operator_errors: simulation.cluster.operator_errors.count,
-        is_raft_exceeded: simulation.invariants.is_raft_exceeded(),
-        lines: simulation.history.into_lines(),
+impl fmt::Display for MetadataStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} acknowledged, {} unknown", self.acknowledged, self.unknown_outcomes)?;
+        match self.recovered_after {
+            Some(time) => write!(f, ", recovered after {:.1} s", time.as_secs_f64()),
+            None => Ok(()),
+        }
     }
 }
 
-/// Starts the cluster, injects the faults, and then waits for the recovery.
-fn inject_faults_and_recover(
+/// Runs one seed with controllers, brokers without records, and clients that change the metadata.
+pub fn run(seed: u64, options: RunOptions) -> RunReport<MetadataStats> {
+    let (run, mut rng) = (Run { seed, options }, Rng::new(seed));
+    let spec = ClusterSpec::random(&mut rng, options.broker_count);
+    let fault_mix = if run.has_all_faults() { FaultMix::Metadata } else { FaultMix::Consensus };
+    run.drive(MetadataWorkload {
+        nodes: run.new_nodes(spec, rng),
+        fault_mix,
+        recovered_after: None,
+    })
+}
+
+/// Its clients are machines of the cluster, so it has no events of its own.
+struct MetadataWorkload {
+    nodes: Simulation<KafkaCluster>,
+    fault_mix: FaultMix,
+    recovered_after: Option<Duration>,
+}
+
+impl Workload for MetadataWorkload {
+    type Stats = MetadataStats;
+
+    fn nodes(&mut self) -> &mut Simulation<KafkaCluster> {
+        &mut self.nodes
+    }
+
+    fn start(&mut self) -> CheckResult {
+        // Most runs begin with a working cluster. In others the faults begin during its start.
+        let nodes = &mut self.nodes;
+        if !nodes.rng.one_in(3) {
+            wait_until_recovered(nodes, START_TIMEOUT)?;
+        }
+
+        nodes.cluster.operator_errors.can_exceed_raft =
+            nodes.cluster.spec.has_operator_errors && nodes.rng.one_in(2);
+        Ok(())
+    }
+
+    fn finish(&mut self, _: Run) -> CheckResult {
+        check_recovery(&mut self.nodes, &mut self.recovered_after)
+    }
+
+    fn into_stats(self) -> (Simulation<KafkaCluster>, MetadataStats) {
+        let requests = self.nodes.cluster.requests;
+        let stats = MetadataStats {
+            acknowledged: self.nodes.cluster.invariants.acknowledged(),
+            unknown_outcomes: requests.unknown_outcomes,
+            voter_changes: requests.voter_changes,
+            metadata_responses: requests.metadata_responses,
+            recovered_after: self.recovered_after,
+            is_raft_exceeded: self.nodes.invariants.is_raft_exceeded(),
+        };
+        (self.nodes, stats)
+    }
+
+    fn fault_mix(&self) -> FaultMix {
+        self.fault_mix
+    }
+
+    fn brokers(&self) -> Vec<NodeId> {
+        self.nodes.cluster.incarnations.keys().copied().collect()
+    }
+
+    fn fault_targets(&self) -> Vec<NodeId> {
+        self.nodes.replicas()
+    }
+
+    /// From 1 ms to a few of the short timeouts.
+    fn fault_time(&mut self) -> Duration {
+        let most = [15, 75, 300, 900][self.nodes.rng.index(4)];
+        self.nodes.rng.duration(Duration::from_millis(1), Duration::from_millis(most))
+    }
+
+    fn after_fault(&mut self, _: NodeId) -> CheckResult {
+        let nodes = &mut self.nodes;
+        if nodes.net.has_blocked_directions() && nodes.rng.one_in(4) {
+            nodes.heal_network();
+        }
+        if nodes.rng.one_in(2) { nodes.restart_random() } else { Ok(()) }
+    }
+}
+
+/// Waits for the recovery, and makes the checks that need a working cluster.
+fn check_recovery(
     simulation: &mut Simulation<KafkaCluster>,
-    seed: u64,
-    options: RunOptions,
     recovered_after: &mut Option<Duration>,
 ) -> CheckResult {
-    simulation.start_cluster()?;
-    // Most runs begin with a working cluster. In others the faults begin during its start.
-    if !simulation.rng.one_in(3) {
-        wait_until_recovered(simulation, START_TIMEOUT)?;
-    }
-
-    simulation.cluster.operator_errors.can_exceed_raft =
-        options.has_operator_errors && simulation.rng.one_in(2);
-    for _ in 0..options.steps {
-        if super::marks::has_marks(seed) {
-            simulation.change_random_mark()?;
-        }
-        let brokers = Vec::from_iter(simulation.cluster.incarnations.keys().copied());
-        simulation.inject_false_crash(&brokers);
-        inject_fault_or_operator_error(simulation)?;
-        let pause = fault_interval(&mut simulation.rng);
-        simulation.run_with_forged_requests(pause)?;
-    }
-    simulation.interruption = None;
-    simulation.counts.events_before_recovery = simulation.counts.events;
-    simulation.heal_all()?;
-
     // Without a majority or after a loss the cluster does not have to recover.
     let settle_time = simulation.cluster.spec.fetch_timeout * 8;
     if simulation.invariants.is_raft_exceeded() {
@@ -178,27 +170,12 @@ fn inject_faults_and_recover(
         simulation.wait_until_leader_is_stable(RECOVERY_TIMEOUT)?;
         simulation.check_forged_votes(FORGED_VOTES_TIME)?;
     }
-    if options.has_operator_errors {
+    if simulation.cluster.spec.has_operator_errors {
         check_voter_changes_keep_the_quorum(simulation)?;
     } else if simulation.rng.one_in(4) {
         check_fencing(simulation)?;
     }
     simulation.cluster.invariants.check_acknowledged()
-}
-
-/// In a run with operator errors, every third fault is one.
-fn inject_fault_or_operator_error(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
-    if !simulation.cluster.spec.has_operator_errors {
-        return simulation.inject_random_fault();
-    }
-
-    if simulation.rng.one_in(3) {
-        simulation.make_random_operator_error()?;
-    } else {
-        simulation.inject_random_fault()?;
-    }
-    simulation.copy_random_directories();
-    Ok(())
 }
 
 /// While a voter is dead, clients request any voter changes. The others must still acknowledge a create.
