@@ -86,6 +86,7 @@ pub fn run(seed: u64, options: RunOptions, workload: impl ShardWorkload) -> RunR
         invariants: SharedInvariants::default(),
         faults: SharedFaults::default(),
         drawn_id_count: 0,
+        has_default_concurrency: false,
         required_topics: BTreeMap::from([(
             TOPIC,
             create_request(TOPIC, 1 + rng.index(8) as i32, None),
@@ -150,6 +151,8 @@ pub(super) struct ShardSimulation<W> {
     /// The machines for workers.
     pub(super) workers: BTreeMap<NodeId, WorkerMachine>,
     drawn_id_count: i32,
+    /// Whether new workers keep the default limit of concurrent calls, instead of a random one.
+    pub(super) has_default_concurrency: bool,
     pub(super) invariants: SharedInvariants,
     pub(super) faults: SharedFaults,
     /// The topics that the operator creates if they are missing, with their requests.
@@ -450,7 +453,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         config.call_timeout = self.options.call_timeout;
         config.prepare_timeout = self.options.call_timeout;
         config.is_ephemeral = is_ephemeral;
-        config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
+        if !self.has_default_concurrency {
+            config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
+        }
 
         let now = nodes.machines[&id].local_time(nodes.clock(id));
         let start_code = |context| start_workload(&self.workload, context, id, &self.invariants);

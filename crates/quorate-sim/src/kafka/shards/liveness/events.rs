@@ -26,6 +26,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
     /// Replaces all workers, so that the controller holds nothing against the core, and creates topics and marks.
     pub(super) fn set_up(&mut self) -> CheckResult {
         self.sim.faults.lock().is_liveness_phase = true;
+        self.sim.has_default_concurrency = self.plan.disk_time.is_some();
         self.sim.heal()?;
         let old_workers = self.sim.running_workers();
 
@@ -91,7 +92,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
     fn run_event(&mut self, event: Event) -> CheckResult {
         let machine = |index: usize| self.workers[index].machine;
         match event {
-            Event::BeginFault(index) => return self.begin_fault(index),
+            Event::Begin(index) => return self.begin(index),
             Event::RepeatFault(index) => self.repeat_fault(index),
             Event::DeliverHeartbeats(index) => {
                 self.sim.set_heartbeat_loss(&[machine(index)], false);
@@ -112,7 +113,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         Ok(())
     }
 
-    fn begin_fault(&mut self, index: usize) -> CheckResult {
+    fn begin(&mut self, index: usize) -> CheckResult {
         let Worker { planned, machine, .. } = self.workers[index];
         if planned.is_new {
             self.workers[index].is_gone = false;

@@ -32,7 +32,7 @@ pub(super) struct PlannedWorker {
     pub(super) fault: Option<LastingFault>,
     pub(super) pool: &'static str,
     pub(super) mark: Option<BrokerMark>,
-    /// Whether it joins with its fault. Otherwise it has got its share of the shards before.
+    /// Whether it joins during the phase. Otherwise it has got its share of the shards before.
     pub(super) is_new: bool,
 }
 
@@ -61,7 +61,8 @@ pub(super) struct Poison {
 /// Workers are named by their index in the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
-    BeginFault(usize),
+    /// A new worker joins, and a faulty one gets its fault.
+    Begin(usize),
     /// The next crash or lost session of a faulty worker.
     RepeatFault(usize),
     DeliverHeartbeats(usize),
@@ -88,17 +89,22 @@ impl Plan {
             let fault = (index >= core_count)
                 .then(|| common.unwrap_or_else(|| random_fault(rng, session, call_timeout)));
             let mark = [BrokerMark::Drain, BrokerMark::Demote][rng.index(2)];
+            let is_new = match fault {
+                None => index > 0 && rng.one_in(4),
+                Some(_) if common.is_some() => are_new,
+                Some(_) => rng.one_in(2),
+            };
             workers.push(PlannedWorker {
                 fault,
                 // A topic can be created only if its pool has a worker.
                 pool: if index == 0 { POOLS[0] } else { POOLS[rng.index(2)] },
                 mark: (has_marks && rng.one_in(3)).then_some(mark),
-                is_new: fault.is_some() && if common.is_some() { are_new } else { rng.one_in(2) },
+                is_new,
             });
 
-            if fault.is_some() {
+            if fault.is_some() || is_new {
                 let latest = if common.is_some() { Duration::ZERO } else { LAST_EVENT / 2 };
-                events.push((rng.duration(Duration::ZERO, latest), Event::BeginFault(index)));
+                events.push((rng.duration(Duration::ZERO, latest), Event::Begin(index)));
             }
         }
 
@@ -106,15 +112,20 @@ impl Plan {
             shard_count: [1, 1, 2, 3][rng.index(4)],
             delay: rng.one_in(3).then(|| rng.duration(Duration::ZERO, Duration::from_secs(1))),
         });
-        let lost = rng.index(core_count);
-        let loss = rng.one_in(2).then(|| [Event::Kill(lost), Event::Leave(lost)][rng.index(2)]);
+
+        // More than four concurrent calls all exceed their timeout. They come when a worker is killed.
+        let disk_time = rng.one_in(6).then(|| call_timeout / 4);
+        let loss = match rng.below(4) {
+            _ if disk_time.is_some() && core_count > 1 => Some(Event::Kill(0)),
+            0 => Some(Event::Kill(0)),
+            1 => Some(Event::Leave(0)),
+            _ => None,
+        };
         let failover = rng.one_in(2).then_some(Event::FailController);
         for event in [poison.map(|_| Event::CreatePoison), loss, failover].into_iter().flatten() {
             events.push((rng.duration(Duration::ZERO, LAST_EVENT), event));
         }
 
-        // More than six concurrent calls then all exceed their timeout.
-        let disk_time = rng.one_in(6).then(|| call_timeout / 6);
         Plan { workers, has_rules: !rng.one_in(3), disk_time, poison, events }
     }
 }
@@ -133,8 +144,7 @@ impl fmt::Display for Plan {
         self.disk_time.iter().try_for_each(|_| f.write_str(", a shared disk"))?;
         self.poison.iter().try_for_each(|poison| write!(f, ", {poison:.1?}"))?;
 
-        let is_listed =
-            |event: &Event| !matches!(event, Event::BeginFault(_) | Event::CreatePoison);
+        let is_listed = |event: &Event| !matches!(event, Event::Begin(_) | Event::CreatePoison);
         let mut events = self.events.iter().filter(|(_, event)| is_listed(event));
         events.try_for_each(|(at, event)| write!(f, ", {event:?} at {at:.1?}"))
     }
