@@ -38,11 +38,15 @@ fn histories_with_data_violate_no_invariant() {
     assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
 }
 
-/// The seeds are among those whose controllers fence crashed brokers.
+/// The seeds are among those whose controllers fence crashed brokers. They run until both live and dead brokers were fenced.
 #[test]
 fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
     let (mut fencings, mut wrong_fencings) = (0, 0);
-    for seed in (19..).step_by(3).take(8) {
+    for (count, seed) in (19..).step_by(3).take(40).enumerate() {
+        if count >= 6 && 0 < wrong_fencings && wrong_fencings < fencings {
+            break;
+        }
+
         let report = run(seed);
         assert!(report.violation.is_none(), "{report}");
         fencings += report.counts.crash_fencings;
