@@ -141,15 +141,21 @@ tests:
     interval: 5s
     input_series:
       - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x24}
-      - {series: 'quorate_shards_failing{job="quorate", instance="a"}', values: 0 1 1 0x8 3x12}
+      - {series: 'quorate_shards_unserved{job="quorate", instance="a"}', values: 0 1 1 0x8 3x12}
       - {series: 'quorate_shards_stuck{job="quorate", instance="a"}', values: 0x11 2x12}
+      - {series: 'quorate_worker_ejected{job="quorate", instance="a", worker="7", cause="failed_shards"}', values: _x11 1x12}
     alert_rule_test:
-      - {eval_time: 10s, alertname: QuorateShardsFailing, exp_alerts: []}
+      - {eval_time: 10s, alertname: QuorateShardsUnserved, exp_alerts: []}
       - eval_time: 80s
-        alertname: QuorateShardsFailing
+        alertname: QuorateShardsUnserved
         exp_alerts:
           - exp_labels: {job: quorate, severity: critical}
-            exp_annotations: {summary: "Shards that do not open: 3."}
+            exp_annotations: {summary: "Shards that are not served: 3."}
+      - eval_time: 80s
+        alertname: QuorateWorkerEjected
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning, worker: "7", cause: failed_shards}
+            exp_annotations: {summary: "Worker 7 is ejected: failed_shards."}
       - eval_time: 80s
         alertname: QuorateShardsStuck
         exp_alerts:

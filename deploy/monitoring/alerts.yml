@@ -123,16 +123,27 @@ groups:
         annotations:
           summary: "Partitions below their minimum ISR, which refuse writes with acks=all: {{ $value }}."
 
-      - alert: QuorateShardsFailing
+      - alert: QuorateShardsUnserved
         expr: |
           max by (job) (
-            quorate_shards_failing{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
+            quorate_shards_unserved{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
           )
         for: 15s
         labels:
           severity: critical
         annotations:
-          summary: "Shards that do not open: {{ $value }}."
+          summary: "Shards that are not served: {{ $value }}."
+
+      - alert: QuorateWorkerEjected
+        expr: |
+          max by (job, worker, cause) (
+            quorate_worker_ejected{job="quorate"} and on (job, instance) quorate_ready == 1
+          )
+        for: 15s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Worker {{ $labels.worker }} is ejected: {{ $labels.cause }}."
 
       - alert: QuorateShardsStuck
         expr: |

@@ -8,7 +8,7 @@ use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
-use crate::replication::{IsrRemovals, ReportedLoads, ShardLeaderState};
+use crate::replication::{IsrRemovals, ReportedLoads, ShardLeaderState, WorkerRank};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,8 +30,33 @@ impl ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
             loads: ReportedLoads::default(),
-            shards: ShardLeaderState::new(now),
+            shards: ShardLeaderState::new(image, now),
         }
+    }
+
+    /// What this controller has seen of a worker. Its ejection is not part of that, because it is in the image.
+    pub fn worker_rank(&self, id: NodeId, now: MonoTime) -> WorkerRank {
+        self.shards.worker_rank(id, now)
+    }
+
+    /// Whether a balancer may move a shard to the worker now: it is proven, or has no trial yet.
+    pub fn accepts_shard_moves(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
+        let has_room = match self.worker_rank(id, now) {
+            WorkerRank::Proven => true,
+            WorkerRank::Unproven => image.topics().broker_counts(id).replicas == 0,
+            WorkerRank::Failing | WorkerRank::Ejected => false,
+        };
+
+        // A worker that may be dead would hold up each move until its session ends.
+        has_room
+            && image.worker_ejection(id).is_none()
+            && !self.sessions.is_overdue(id, now)
+            && !self.shards.has_suspect(image, id)
+    }
+
+    /// Whether unowned shards wait for more workers, because the first one has just started. That takes up to three seconds.
+    pub fn is_waiting_for_workers(&self) -> bool {
+        self.shards.is_cold_start()
     }
 
     /// Call it for each of Kafka's records that this controller has appended. It is not done when
@@ -45,6 +70,11 @@ impl ManagerState {
                     self.sessions.set_timeout(id, WorkerInfo::from(worker).session_timeout);
                 }
                 self.isr_removals.on_registration_replaced(id);
+
+                // A new process always starts fenced.
+                if record.fenced {
+                    self.shards.forget_worker(id);
+                }
             }
             MetadataRecord::UnregisterBroker(record) => {
                 self.sessions.on_broker_unregistered(NodeId(record.broker_id));

@@ -1,6 +1,6 @@
 //! Events and election counts from the difference between two published images.
 
-use quorate_metadata::{Delta, ImageSection, PartitionLeaderChange};
+use quorate_metadata::{Delta, ImageSection, MetadataImage, PartitionLeaderChange};
 use quorate_types::Offset;
 
 use crate::events::KafkaEvent;
@@ -46,6 +46,9 @@ pub fn delta_events(delta: &Delta) -> DeltaEvents {
     if delta.has_changed(ImageSection::Cluster) {
         broker_events(delta, &mut changes.events);
     }
+    if delta.has_changed(ImageSection::Tables) {
+        ejection_events(delta, &mut changes.events);
+    }
     if delta.has_changed(ImageSection::Topics) {
         topic_events(delta, &mut changes.events);
         leader_events(delta, &mut changes);
@@ -71,6 +74,24 @@ fn broker_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
         if !was_fenced && after.fenced {
             let shutting_down = after.in_controlled_shutdown;
             events.push(KafkaEvent::BrokerFenced { broker, shutting_down, reason: None });
+        }
+    }
+}
+
+fn ejection_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
+    let (before, after) = (delta.before(), delta.after());
+    for worker in after.ejected_workers() {
+        let ejection = after.worker_ejection(worker);
+        if let Some(new) = ejection.filter(|it| before.worker_ejection(worker).as_ref() != Some(it))
+        {
+            events.push(KafkaEvent::WorkerEjected { worker, cause: new.cause });
+        }
+    }
+
+    for worker in before.ejected_workers().filter(|id| before.worker_ejection(*id).is_some()) {
+        let epoch_in = |image: &MetadataImage| image.broker(worker).map(|it| it.epoch);
+        if after.worker_ejection(worker).is_none() && epoch_in(before) == epoch_in(after) {
+            events.push(KafkaEvent::WorkerReadmitted { worker });
         }
     }
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use quorate_kafka::FenceReason;
 use quorate_kafka::balancer::BalancerEvent;
 use quorate_metadata::MetadataImage;
+use quorate_metadata::shards::EjectionCause;
 use quorate_node::events::NodeEvent;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
 
@@ -41,6 +42,18 @@ pub enum KafkaEvent {
         shutting_down: bool,
         /// Why. The log does not have that, so only the controller that has fenced the broker knows it.
         reason: Option<FenceReason>,
+    },
+    /// The controller keeps shards away from a worker.
+    WorkerEjected {
+        /// The worker.
+        worker: NodeId,
+        /// Why.
+        cause: EjectionCause,
+    },
+    /// The ejection of a worker has ended.
+    WorkerReadmitted {
+        /// The worker.
+        worker: NodeId,
     },
     /// A broker's registration was removed.
     BrokerRemoved {
@@ -132,6 +145,12 @@ impl fmt::Display for KafkaEvent {
                 write!(f, "broker {broker} fenced: {reason}")
             }
             KafkaEvent::BrokerFenced { broker, .. } => write!(f, "broker {broker} fenced"),
+            KafkaEvent::WorkerEjected { worker, cause } => {
+                write!(f, "worker {worker} ejected: {cause}")
+            }
+            KafkaEvent::WorkerReadmitted { worker } => {
+                write!(f, "worker {worker} is no longer ejected")
+            }
             KafkaEvent::BrokerRemoved { broker } => write!(f, "broker {broker} unregistered"),
 
             KafkaEvent::TopicCreated { topic, partitions, .. } => {

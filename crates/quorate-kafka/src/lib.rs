@@ -75,6 +75,7 @@ mod producer_ids;
 mod record_builders;
 mod security;
 mod soft_state;
+pub mod successors;
 mod topics;
 
 pub use command::{

@@ -5,7 +5,7 @@
 //! | prepare | nothing | `prepare` | prepared, or prepare failed |
 //! | own | nothing, or has prepared | `open` | opened, or failed |
 //! | close | opened it | `close` | closed, deleted, or failed |
-//! | anything | opened it, with a grant that has ended | `close` as lost | failed, if the grant was released |
+//! | anything | opened it, with a grant that has ended | `close` as lost | failed, before the call, if the grant was released |
 //! | nothing | prepared | `discard` | |
 //!
 //! A grant always ends before the report that lets the controller give the shard to another worker.
@@ -70,10 +70,23 @@ pub(super) enum Step {
     Close(CloseReason),
 }
 
+/// The queue in which a call waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Closes, discards, and the opens of shards that have not failed.
+    Regular,
+    /// The opens of shards that have failed. If they hang, they must not take all places of a lowered limit.
+    Retry,
+    Prepare,
+}
+
 /// A call that has not returned.
 #[derive(Debug)]
 pub(super) struct RunningCall {
     pub(super) step: Step,
+    pub(super) lane: Lane,
+    /// By the clock of the lease.
+    pub(super) started_at: MonoTime,
     pub(super) deadline: MonoTime,
     pub(super) has_timed_out: bool,
     pub(super) cancellation: Cancellation,
@@ -88,8 +101,8 @@ pub(super) struct LocalShard {
     duty: Duty,
     /// From the start of `open` until it has failed, or `close` has returned.
     grant: Option<Grant>,
-    /// Why the holder has given up the grant.
-    release_reason: Option<String>,
+    /// The grant whose report `OPENING` the controller has acknowledged.
+    pub(super) announced: Option<LeaderEpoch>,
     /// The move for which `prepare` was called, until `open` or `discard` is.
     prepared_for: Option<PartitionEpoch>,
     /// The duty whose last report is made. The metadata shows it until the controller has acted on that.
@@ -103,7 +116,7 @@ impl LocalShard {
             topic,
             duty: Duty::None,
             grant: None,
-            release_reason: None,
+            announced: None,
             prepared_for: None,
             finished: None,
             call: None,
@@ -160,11 +173,19 @@ impl LocalShard {
         }
     }
 
-    /// The holder has given up the grant with that epoch.
-    pub(super) fn on_released(&mut self, epoch: LeaderEpoch, reason: String) {
-        if self.grant.as_ref().is_some_and(|grant| grant.epoch() == epoch) {
-            self.release_reason = Some(reason);
+    /// The holder has given up the grant with that epoch. Returns what to report.
+    pub(super) fn on_released(&mut self, epoch: LeaderEpoch, reason: String) -> Option<Outcome> {
+        self.grant.as_ref().filter(|grant| grant.epoch() == epoch)?;
+
+        // A flush that has begun may still succeed, so the successor waits for it. Otherwise the report does not wait for
+        // `close`, which is likely to hang on the storage that has failed.
+        let is_flushing = self.call.as_ref().is_some_and(
+            |call| matches!(call.step, Step::Close(reason) if reason != CloseReason::Lost),
+        );
+        if is_flushing || self.duty.grant_epoch() != Some(epoch) {
+            return None;
         }
+        self.fail(reason)
     }
 
     /// The next call, unless one is running.
@@ -195,6 +216,8 @@ impl LocalShard {
     pub(super) fn start_step(
         &mut self,
         step: Step,
+        lane: Lane,
+        started_at: MonoTime,
         deadline: MonoTime,
         new_grant: impl FnOnce(LeaderEpoch) -> Grant,
     ) -> (Method, Cancellation) {
@@ -212,6 +235,8 @@ impl LocalShard {
         let cancellation = Cancellation::default();
         self.call = Some(RunningCall {
             step,
+            lane,
+            started_at,
             deadline,
             has_timed_out: false,
             cancellation: cancellation.clone(),
@@ -239,14 +264,12 @@ impl LocalShard {
                 let grant = self.grant.take()?;
                 grant.end();
 
-                let release_reason = self.release_reason.take();
                 if self.duty.grant_epoch() != Some(grant.epoch()) {
                     return None;
                 }
                 match (step, result) {
-                    (Step::Close(CloseReason::Lost), _) => {
-                        self.fail(release_reason.unwrap_or_default())
-                    }
+                    // The release or the timeout that has ended the grant is reported already.
+                    (Step::Close(CloseReason::Lost), _) => self.fail(String::new()),
                     (_, Err(reason)) => self.fail(reason),
                     (Step::Close(CloseReason::Deleted), Ok(())) => {
                         self.finish(ShardReport::DELETED, String::new())

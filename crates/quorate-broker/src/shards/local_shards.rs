@@ -10,15 +10,16 @@ use std::time::Duration;
 use quorate_metadata::{Delta, ImageSection, MetadataImage, Partition, PartitionId};
 use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReport, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, Response};
-use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, Offset, TopicId};
 
+use super::concurrency_limit::ConcurrencyLimit;
 use super::lease::Lease;
 use super::loads::MeasuredLoads;
-use super::local_shard::{Duty, LocalShard, Outcome, Step};
+use super::local_shard::{Duty, Lane, LocalShard, Outcome, RunningCall, Step};
 use super::{CloseReason, LeaseClock, ShardCall, ShardCallResult, ShardInfo, WorkerConfig};
 use crate::outbound_requests::RequestNumber;
 
-/// The calls that share a limit.
+/// The calls of one lane.
 #[derive(Debug, Default)]
 struct CallQueue {
     /// A shard can be here twice, or no longer need a call.
@@ -46,7 +47,11 @@ pub(crate) struct LocalShards {
     lease: Lease,
     shards: BTreeMap<PartitionId, LocalShard>,
     prepares: CallQueue,
+    retries: CallQueue,
     other_calls: CallQueue,
+    prepare_limit: ConcurrencyLimit,
+    /// The limit of the retries, and that of the other calls. Its maximum holds for both together.
+    call_limit: ConcurrencyLimit,
     /// The shards that are not opened while the lease has expired. They may have moved on long ago.
     waiting_for_lease: Vec<PartitionId>,
     deadlines: BTreeSet<(MonoTime, PartitionId)>,
@@ -63,12 +68,15 @@ impl LocalShards {
         LocalShards {
             worker,
             lease: Lease::new(clock, config.has_lease),
+            prepare_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
+            call_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
             config,
             epoch: None,
             image: MetadataImage::default(),
             image_end: Offset::ZERO,
             shards: BTreeMap::new(),
             prepares: CallQueue::default(),
+            retries: CallQueue::default(),
             other_calls: CallQueue::default(),
             waiting_for_lease: Vec::new(),
             deadlines: BTreeSet::new(),
@@ -138,7 +146,9 @@ impl LocalShards {
             Some(SentHeartbeat { id, sent_at: self.lease.now(), report_count: reports.len() });
         self.has_new_reports = false;
 
-        ShardReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
+        let lacks_lease = !self.lease.is_valid();
+        ShardReports { reports, lacks_lease, ..Default::default() }
+            .add_to(&mut request.unknown_tags);
         self.loads.add_to_heartbeat(request);
     }
 
@@ -158,7 +168,9 @@ impl LocalShards {
             return;
         }
 
-        self.reports.drain(..sent.report_count);
+        for report in Vec::from_iter(self.reports.drain(..sent.report_count)) {
+            self.on_acknowledged(&report);
+        }
         self.has_new_reports = !self.reports.is_empty();
 
         if let Some(renewal) = LeaseRenewal::find_in(&response.unknown_tags) {
@@ -179,20 +191,16 @@ impl LocalShards {
     /// The next call that the limits allow.
     pub(crate) fn poll_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         loop {
-            // A worker that falls behind with opening prepares no further shards, so that their owners keep serving.
-            let limit = self.config.concurrent_calls_max.max(1);
-            let is_prepare = self.other_calls.waiting.is_empty();
-            let queue = if is_prepare { &mut self.prepares } else { &mut self.other_calls };
-            if queue.running_count >= limit {
-                return None;
-            }
-
-            let id = queue.waiting.pop_front()?;
+            let lane = self.next_lane()?;
+            let id = self.queue_of(lane).waiting.pop_front()?;
             match self.shards.get(&id).and_then(LocalShard::next_step) {
-                // The other queue has it too.
-                Some(step) if is_prepare != matches!(step, Step::Prepare(_)) => {}
+                // Another queue has it too.
+                Some(step) if (lane == Lane::Prepare) != matches!(step, Step::Prepare(_)) => {}
                 Some(Step::Open(_)) if !self.lease.is_valid() => self.waiting_for_lease.push(id),
-                Some(step) => return self.start_call(now, id, step),
+                Some(Step::Open(epoch)) if self.needs_announcement(id, epoch) => {
+                    self.report(id, Some((ShardReport::OPENING, epoch.0, String::new())));
+                }
+                Some(step) => return self.start_call(now, id, step, lane),
                 None => {}
             }
         }
@@ -207,7 +215,12 @@ impl LocalShards {
 
         self.deadlines.remove(&(call.deadline, id));
         if !call.has_timed_out {
-            self.queue_of(call.step).running_count -= 1;
+            self.queue_of(call.lane).running_count -= 1;
+        }
+        if result.is_ok() {
+            let elapsed = self.lease.now().since(call.started_at);
+            let timeout = self.timeout_of(call.step);
+            self.limit_of(call.lane).on_success(elapsed, timeout);
         }
 
         let result =
@@ -236,7 +249,8 @@ impl LocalShards {
 
     /// The latest time for the next [`tick`](Self::tick).
     pub(crate) fn deadline(&self) -> Option<MonoTime> {
-        if self.lease.has_releases() {
+        // A report can also be made after the last tick, when the calls are taken.
+        if self.lease.has_releases() || self.has_new_reports {
             return Some(MonoTime::ZERO);
         }
         self.deadlines.first().map(|(deadline, _)| *deadline)
@@ -254,7 +268,7 @@ impl LocalShards {
     /// Whether the owner has closed all shards, or has taken too long for that.
     pub(crate) fn is_closed(&self) -> bool {
         // The counts come first, because this is asked after each call.
-        self.prepares.running_count + self.other_calls.running_count == 0
+        self.running_count(Lane::Prepare) + self.running_count(Lane::Regular) == 0
             && self.shards.values().all(LocalShard::is_closed)
     }
 
@@ -310,14 +324,18 @@ impl LocalShards {
 
         self.lease.apply_renewals(self.image_end, session_timeout);
         if !self.waiting_for_lease.is_empty() && self.lease.is_valid() {
-            self.other_calls.waiting.extend(self.waiting_for_lease.drain(..));
+            for id in std::mem::take(&mut self.waiting_for_lease) {
+                self.schedule(id);
+            }
         }
     }
 
     fn handle_releases(&mut self) {
         for release in self.lease.take_releases() {
             if let Some(shard) = self.shards.get_mut(&release.shard) {
-                shard.on_released(release.epoch, format!("it was released: {}", release.reason));
+                let reason = format!("it was released: {}", release.reason);
+                let outcome = shard.on_released(release.epoch, reason);
+                self.report(release.shard, outcome);
                 self.schedule(release.shard);
             }
         }
@@ -332,18 +350,30 @@ impl LocalShards {
         if shard.is_unused() {
             self.shards.remove(&id);
         } else if let Some(step) = shard.next_step() {
-            self.queue_of(step).waiting.push_back(id);
+            let lane = match step {
+                Step::Prepare(_) => Lane::Prepare,
+                Step::Open(_) if self.image.shard_failure(id).is_some() => Lane::Retry,
+                _ => Lane::Regular,
+            };
+            self.queue_of(lane).waiting.push_back(id);
         }
     }
 
-    fn start_call(&mut self, now: MonoTime, id: PartitionId, step: Step) -> Option<ShardCall> {
+    fn start_call(
+        &mut self,
+        now: MonoTime,
+        id: PartitionId,
+        step: Step,
+        lane: Lane,
+    ) -> Option<ShardCall> {
         let deadline = now + self.timeout_of(step);
         self.deadlines.insert((deadline, id));
-        self.queue_of(step).running_count += 1;
+        self.queue_of(lane).running_count += 1;
 
         let shard = self.shards.get_mut(&id)?;
-        let (method, cancellation) =
-            shard.start_step(step, deadline, |epoch| self.lease.new_grant(id, epoch));
+        let started_at = self.lease.now();
+        let (method, cancellation) = shard
+            .start_step(step, lane, started_at, deadline, |epoch| self.lease.new_grant(id, epoch));
         let shard = ShardInfo { id, topic: shard.topic.clone(), image: self.image.clone() };
         Some(ShardCall { shard, method, cancellation })
     }
@@ -356,9 +386,12 @@ impl LocalShards {
         call.deadline = now + self.config.call_timeout.max(Duration::from_millis(1));
         self.deadlines.insert((call.deadline, id));
 
-        let step = call.step;
+        let RunningCall { step, lane, started_at, .. } = *call;
         if !std::mem::replace(&mut call.has_timed_out, true) {
-            self.queue_of(step).running_count -= 1;
+            let timed_out_at = self.lease.now();
+            let running_count = self.running_count(lane);
+            self.limit_of(lane).on_timeout(timed_out_at, started_at, running_count);
+            self.queue_of(lane).running_count -= 1;
         }
 
         let reason =
@@ -392,10 +425,65 @@ impl LocalShards {
         }
     }
 
-    fn queue_of(&mut self, step: Step) -> &mut CallQueue {
-        match step {
-            Step::Prepare(_) => &mut self.prepares,
-            _ => &mut self.other_calls,
+    /// The lane that has a waiting call, and room for it.
+    fn next_lane(&self) -> Option<Lane> {
+        // A worker that falls behind with opening prepares no further shards, so that their owners keep serving.
+        if self.other_calls.waiting.is_empty() && self.retries.waiting.is_empty() {
+            let has_room = self.prepares.running_count < self.prepare_limit.current();
+            return has_room.then_some(Lane::Prepare);
+        }
+        if self.running_count(Lane::Regular) >= self.call_limit.max() {
+            return None;
+        }
+
+        let is_due = |queue: &CallQueue| {
+            !queue.waiting.is_empty() && queue.running_count < self.call_limit.current()
+        };
+        if is_due(&self.other_calls) {
+            return Some(Lane::Regular);
+        }
+        is_due(&self.retries).then_some(Lane::Retry)
+    }
+
+    /// Whether the controller must learn of an `open` before it begins. If the shard kills this worker at once, nothing else
+    /// tells the controller that the shard has ever arrived here.
+    fn needs_announcement(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.image.shard_failure(id).is_some_and(|failure| failure.death_count > 0)
+            && self.shards.get(&id).is_some_and(|shard| shard.announced != Some(epoch))
+    }
+
+    fn on_acknowledged(&mut self, report: &ShardReport) {
+        let id = PartitionId::new(TopicId(report.topic_id), report.index);
+        if report.kind == ShardReport::OPENING
+            && let Some(shard) = self.shards.get_mut(&id)
+        {
+            shard.announced = Some(LeaderEpoch(report.epoch));
+            self.schedule(id);
+        }
+    }
+
+    fn queue_of(&mut self, lane: Lane) -> &mut CallQueue {
+        match lane {
+            Lane::Regular => &mut self.other_calls,
+            Lane::Retry => &mut self.retries,
+            Lane::Prepare => &mut self.prepares,
+        }
+    }
+
+    fn limit_of(&mut self, lane: Lane) -> &mut ConcurrencyLimit {
+        match lane {
+            Lane::Regular | Lane::Retry => &mut self.call_limit,
+            Lane::Prepare => &mut self.prepare_limit,
+        }
+    }
+
+    /// The running calls that share the limit of this lane.
+    fn running_count(&self, lane: Lane) -> usize {
+        match lane {
+            Lane::Regular | Lane::Retry => {
+                self.other_calls.running_count + self.retries.running_count
+            }
+            Lane::Prepare => self.prepares.running_count,
         }
     }
 

@@ -12,6 +12,7 @@
 //! in virtual time.
 
 mod call;
+mod concurrency_limit;
 mod lease;
 mod loads;
 mod local_shard;
@@ -48,7 +49,8 @@ pub struct WorkerConfig {
     /// How long `prepare` may take; two minutes by default.
     pub prepare_timeout: Duration,
     /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have separate limits,
-    /// so that a shard that nobody serves never waits for a warm-up.
+    /// so that a shard that nobody serves never waits for a warm-up. A worker lowers a limit while calls time out, and
+    /// raises it again when they succeed.
     pub concurrent_calls_max: usize,
 }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_metadata::shards::{ShardPhase, deleted_topic_record};
+use quorate_metadata::shards::{
+    ShardFailure, ShardPhase, deleted_topic_record, shard_failure_record,
+};
 use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{
     Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,
@@ -95,6 +97,12 @@ impl Worker {
             .iter()
             .map(|it| it.kind)
             .collect()
+    }
+
+    fn write_failure(&mut self, index: i32, death_count: u32) {
+        let mut failure = ShardFailure::default();
+        failure.death_count = death_count;
+        self.log.push_record(shard_failure_record(partition_id(1, index), Some(&failure)).into());
     }
 
     fn next_call(&mut self) -> Option<ShardCall> {
@@ -248,4 +256,69 @@ fn a_new_registration_ends_all_grants_and_opens_nothing_of_the_old_one() {
     assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Lost)));
     worker.heartbeat(0);
     assert!(worker.next_call().is_none());
+}
+
+#[test]
+fn a_release_is_reported_before_the_close_has_returned() {
+    let mut worker = Worker::new(8);
+    worker.open(0).release("the disk hangs");
+    worker.pass_ms(0);
+
+    let close = worker.next_call().unwrap();
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED]);
+    worker.finish(&close);
+    assert!(worker.heartbeat(0).is_empty());
+}
+
+#[test]
+fn a_shard_with_earlier_deaths_opens_only_after_the_controller_knows() {
+    let mut worker = Worker::new(8);
+    worker.write_failure(0, 1);
+    worker.set_phase(0, ShardPhase::Opening { owner: ME });
+
+    assert!(worker.next_call().is_none());
+    assert_eq!(worker.heartbeat(0), [ShardReport::OPENING]);
+    assert!(matches!(worker.complete_call(), Method::Open(_)));
+}
+
+#[test]
+fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together() {
+    const SHARDS: i32 = 200;
+    const DISK_MS_PER_OPEN: f64 = 170.0;
+    const STEP_MS: u64 = 500;
+
+    let mut worker = Worker::new(256);
+    for index in 0..SHARDS {
+        if index >= 3 {
+            worker.log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
+        }
+        worker.write_phase(index, ShardPhase::Opening { owner: ME });
+    }
+    worker.publish();
+
+    // Each running call with the disk time that it still needs.
+    let mut running: Vec<(ShardCall, f64)> = Vec::new();
+    let mut open_count = 0;
+    while open_count < SHARDS {
+        assert!(worker.now() < MonoTime::ZERO + Duration::from_secs(80), "{open_count} are open");
+        running.extend(std::iter::from_fn(|| worker.next_call()).map(|it| (it, DISK_MS_PER_OPEN)));
+        let share = STEP_MS as f64 / running.len() as f64;
+        worker.heartbeat(STEP_MS);
+
+        for (call, left) in std::mem::take(&mut running) {
+            let shard = call.shard.id;
+            if call.cancellation.poll(std::task::Waker::noop()) {
+                worker
+                    .shards
+                    .on_call_done(ShardCallResult { shard, result: Err("dropped".into()) });
+                worker.write_failure(shard.index, 0);
+                worker.set_phase(shard.index, ShardPhase::Opening { owner: ME });
+            } else if left <= share {
+                worker.finish(&call);
+                open_count += 1;
+            } else {
+                running.push((call, left - share));
+            }
+        }
+    }
 }

@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 ///
 /// It asks every controller, so it also works without a leader. It reports several leaders, voters that are silent or have
 /// lost their directory, disks that hang or are nearly full, lost files, addresses that cannot be reached,
-/// fenced brokers, partitions that are offline or below their minimum ISR, shards that do not open or are stuck,
+/// fenced brokers, partitions that are offline or below their minimum ISR, shards that are not served, ejected workers,
 /// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. It needs Describe on
 /// the cluster.
 #[derive(Debug, Args)]

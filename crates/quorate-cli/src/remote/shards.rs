@@ -1,9 +1,9 @@
-//! `quorate shards`: moves a shard of a single-owner topic, and retries one that is set aside.
+//! `quorate shards`: moves a shard of a single-owner topic, and ends the quarantine of shards.
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
-use quorate::metadata::ConfigKind;
-use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate::metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
+use quorate::metadata::{ConfigKind, PartitionId};
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -39,22 +39,31 @@ enum Command {
     /// Start to move a shard: the worker prepares, the owner closes the shard, and the worker opens it.
     Move {
         #[command(flatten)]
-        shard: ShardArgs,
+        topic: TopicArgs,
+        /// The index of the shard.
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        shard: i32,
         /// The id of the next owner; `quorate brokers list` shows the workers.
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
         to: i32,
     },
-    /// Give a shard that is set aside to a worker again.
-    Retry(ShardArgs),
+    /// End the quarantine of one shard or of all shards of a topic, so that they get workers again.
+    ///
+    /// Remove the cause first. Otherwise each shard kills one more worker, and is quarantined for twice as long.
+    Retry {
+        #[command(flatten)]
+        topic: TopicArgs,
+        /// The index of the shard. Without it, the command reads the metadata as `quorate table` does, and retries all
+        /// quarantined shards of the topic.
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        shard: Option<i32>,
+    },
 }
 
 #[derive(Debug, Args)]
-struct ShardArgs {
+struct TopicArgs {
     /// The topic.
     topic: String,
-    /// The index of the shard.
-    #[arg(value_parser = clap::value_parser!(i32).range(0..))]
-    shard: i32,
     #[command(flatten)]
     client: ClientArgs,
     /// Print JSON.
@@ -67,7 +76,8 @@ struct ShardArgs {
 struct OutcomeJson<'a> {
     error: Option<&'a String>,
     outcome: Option<&'a String>,
-    shard: i32,
+    /// `None` for a whole topic.
+    shard: Option<i32>,
     topic: &'a str,
 }
 
@@ -77,34 +87,42 @@ type Outcome = Result<String, String>;
 impl Shards {
     /// Runs the subcommand.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let (Command::Move { shard: args, .. } | Command::Retry(args)) = &self.command;
+        let (args, shard) = match &self.command {
+            Command::Move { topic, shard, .. } => (topic, Some(*shard)),
+            Command::Retry { topic, shard } => (topic, *shard),
+        };
 
         // For a topic with replicas, the same requests would drop copies or elect a leader that lacks records.
         let outcome = match (describe_owners(&args.client, &[&args.topic])?.pop(), &self.command) {
-            (Some(Ok(true)), Command::Move { to, .. }) => args.move_to(*to)?,
-            (Some(Ok(true)), Command::Retry(_)) => args.retry()?,
+            (Some(Ok(true)), Command::Move { shard, to, .. }) => args.move_to(*shard, *to)?,
+            (Some(Ok(true)), Command::Retry { shard: Some(shard), .. }) => {
+                args.retry_shard(*shard)?
+            }
+            (Some(Ok(true)), Command::Retry { shard: None, .. }) => args.retry_topic()?,
             (Some(Err(error)), _) => Err(error.to_string()),
+            _ if shard.is_none() => Err("it is not a single-owner topic".to_owned()),
             _ => Err("it is not a shard of a single-owner topic".to_owned()),
         };
 
-        let ShardArgs { topic, shard, .. } = args;
+        let topic = &args.topic;
         if args.json {
             let (outcome, error) = (outcome.as_ref().ok(), outcome.as_ref().err());
-            output::print_verdict_json(&OutcomeJson { error, outcome, shard: *shard, topic });
+            output::print_verdict_json(&OutcomeJson { error, outcome, shard, topic });
         } else {
+            let name = shard.map_or(topic.clone(), |shard| format!("{topic}-{shard}"));
             match &outcome {
-                Ok(done) => output::print_line(format_args!("{topic}-{shard} {done}")),
-                Err(error) => output::print_error(format_args!("{topic}-{shard}: {error}")),
+                Ok(done) => output::print_line(format_args!("{name} {done}")),
+                Err(error) => output::print_error(format_args!("{name}: {error}")),
             }
         }
         Ok(outcome.is_ok())
     }
 }
 
-impl ShardArgs {
-    fn move_to(&self, worker: i32) -> anyhow::Result<Outcome> {
+impl TopicArgs {
+    fn move_to(&self, index: i32, worker: i32) -> anyhow::Result<Outcome> {
         let shard = ReassignablePartition {
-            partition_index: self.shard,
+            partition_index: index,
             replicas: Some(vec![worker]),
             ..Default::default()
         };
@@ -131,10 +149,40 @@ impl ShardArgs {
         })
     }
 
-    fn retry(&self) -> anyhow::Result<Outcome> {
+    fn retry_shard(&self, index: i32) -> anyhow::Result<Outcome> {
+        Ok(self.retry(&[index])?.map(|count| match count {
+            0 => "needs no retry".to_owned(),
+            _ => "is given to a worker".to_owned(),
+        }))
+    }
+
+    fn retry_topic(&self) -> anyhow::Result<Outcome> {
+        let image = self.client.read_metadata()?;
+        let topic =
+            image.topics().by_name(&self.topic).context("the topic was deleted meanwhile")?;
+
+        let mut quarantined = Vec::new();
+        for (index, shard) in topic.partitions() {
+            let failure = image.shard_failure(PartitionId::new(topic.id(), index));
+            if ShardPhase::of(&shard) == ShardPhase::Unowned
+                && failure.is_some_and(|it| it.is_quarantined())
+            {
+                quarantined.push(index);
+            }
+        }
+
+        Ok(self.retry(&quarantined)?.map(|count| match count {
+            0 => "has no quarantined shard".to_owned(),
+            1 => "has 1 shard whose quarantine has ended".to_owned(),
+            _ => format!("has {count} shards whose quarantine has ended"),
+        }))
+    }
+
+    /// Returns how many of the shards had no owner, or the first refusal.
+    fn retry(&self, indexes: &[i32]) -> anyhow::Result<Result<usize, String>> {
         let topic = TopicPartitions {
             topic: self.topic.clone(),
-            partitions: vec![self.shard],
+            partitions: indexes.to_vec(),
             ..Default::default()
         };
         let request = ElectLeadersRequest {
@@ -148,14 +196,18 @@ impl ShardArgs {
         if !response.error_code.is_none() {
             return Ok(Err(response.error_code.to_string()));
         }
-        let result =
-            response.replica_election_results.iter().flat_map(|it| &it.partition_result).next();
-        let result = result.context("the response does not name the shard")?;
-        Ok(match result.error_code {
-            ErrorCode::None => Ok("is given to a worker".to_owned()),
-            ErrorCode::ElectionNotNeeded => Ok("needs no retry".to_owned()),
-            code => Err(error_text(code, &result.error_message)),
-        })
+        let results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
+        ensure!(results.clone().count() == indexes.len(), "the response does not name every shard");
+
+        let mut retried_count = 0;
+        for result in results {
+            match result.error_code {
+                ErrorCode::None => retried_count += 1,
+                ErrorCode::ElectionNotNeeded => {}
+                code => return Ok(Err(error_text(code, &result.error_message))),
+            }
+        }
+        Ok(Ok(retried_count))
     }
 }
 

@@ -190,7 +190,7 @@ fn a_shard_that_cannot_open_is_shown_with_its_escaped_reason() {
         assert!(text.contains("no bucket") && !text.contains('\u{1b}'), "{text}");
     }
     assert_eq!(cluster.json("health")["problems"][0]["kind"], "failingShards");
-    assert!(wait_until(|| cluster.metric("quorate_shards_failing") == Some(1.0)));
+    assert!(wait_until(|| cluster.metric("quorate_shards_unserved") == Some(1.0)));
     let page = cluster.status_page();
     let state = page["shards"]["failing"]["examples"][0]["shardState"].as_str().unwrap();
     assert!(state.contains(reason) && !state.contains('\u{1b}'), "{state}");
@@ -198,11 +198,11 @@ fn a_shard_that_cannot_open_is_shown_with_its_escaped_reason() {
     cluster.store.is_broken.store(false, Ordering::Relaxed);
     cluster.wait_for("health", "No problem");
     cluster.runtime.block_on(worker.leave()).unwrap();
-    cluster.wait_for("health", "1 problem:\n- 1 shard has no owner, because no worker is active");
+    cluster.wait_for("health", "1 problem:\n- 1 shard is not served, for lack of a worker");
 }
 
 #[test]
-fn a_shard_that_is_set_aside_opens_after_a_retry() {
+fn a_quarantined_shard_opens_after_a_retry() {
     let cluster = Cluster::start();
     let gate = cluster.store.gate.blocking_write();
     let first = cluster.start_worker(4);
@@ -217,30 +217,31 @@ fn a_shard_that_is_set_aside_opens_after_a_retry() {
     drop(gate);
 
     let _third = cluster.start_worker(6);
-    let text = cluster.wait_for("health", "1 shard is set aside");
+    let text = cluster.wait_for("health", "1 shard is not served, and quarantined");
     assert!(
         text.contains("quorate shards retry") && text.contains("brokers unregister 4"),
         "{text}"
     );
+    assert_eq!(cluster.metric("quorate_shards_quarantined"), Some(1.0));
     assert_eq!(
-        cluster.run("shards retry users 0"),
-        (0, "users-0 is given to a worker\n".to_owned())
+        cluster.run("shards retry users"),
+        (0, "users has 1 shard whose quarantine has ended\n".to_owned())
     );
     cluster.wait_for_shard("open", 6);
     assert_eq!(cluster.json("shards retry users 0")["outcome"], "needs no retry");
 }
 
 #[test]
-fn an_open_that_hangs_is_reported_as_stuck() {
+fn an_open_that_hangs_is_reported_as_unserved() {
     let cluster = Cluster::start();
     let _worker = cluster.start_worker(4);
     let _gate = cluster.store.gate.blocking_write();
     assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
 
     #[allow(clippy::disallowed_methods, reason = "the limit is one of real time")]
-    std::thread::sleep(std::time::Duration::from_secs(15));
-    cluster.wait_for("health", "users-0: opening on worker 4 for ");
-    assert!(wait_until(|| cluster.metric("quorate_shards_stuck") == Some(1.0)));
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    cluster.wait_for("health", "users-0: opening on worker 4; not served for ");
+    assert!(wait_until(|| cluster.metric("quorate_shards_unserved") == Some(1.0)));
 }
 
 #[test]
@@ -289,7 +290,7 @@ fn a_worker_is_drained_once_another_one_can_take_its_shards() {
     assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
     cluster.wait_for_shard("open", 4);
     let (code, text) = cluster.run("brokers drain 4");
-    assert!(code == 1 && text.contains("It keeps users-0: no other worker"), "{text}");
+    assert!(code == 1 && text.contains("It keeps users-0: no worker is available"), "{text}");
 
     let _second = cluster.start_worker(5);
     cluster.wait_for("brokers drain 4 --no-wait", "worker 4 has no shards, and may stop");

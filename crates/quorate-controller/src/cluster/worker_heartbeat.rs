@@ -1,8 +1,9 @@
 //! The heartbeat of a worker. It also carries the worker's reports and loads, and renews its lease.
 //!
-//! 1. The session is extended, if the worker follows the log.
+//! 1. The session is extended, if the worker follows the log and its renewals reach it.
 //! 2. The reports take their shards to the next phase.
-//! 3. A fenced worker is unfenced. One that leaves starts its next moves, and is unregistered after the last one.
+//! 3. A fenced worker is unfenced. One that is marked or leaves starts its next moves, and one that leaves is unregistered
+//!    after the last.
 //! 4. The response renews the lease, and names the end of the log.
 //!
 //! # Rules
@@ -26,7 +27,7 @@ use super::{ClusterControlManager, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::heartbeat::has_applied_registration;
 use crate::records::{controlled_shutdown_record, unfence_broker_record, unregister_broker_record};
-use crate::replication::IsrRemovalCursor;
+use crate::replication::{IsrRemovalCursor, has_forfeited_session};
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Handles the heartbeat of `worker`, whose broker epoch is current.
@@ -38,20 +39,23 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         received_at: MonoTime,
     ) -> Result<BrokerHeartbeatResponse, EarlyReturn> {
         let (id, epoch) = (worker.id, worker.epoch);
-        let reports = ShardReports::find_in(&request.unknown_tags).map(|it| it.reports);
-        let Some(reports) = reports.filter(|it| it.len() <= ShardReports::REPORTS_MAX) else {
+        let reports = ShardReports::find_in(&request.unknown_tags);
+        let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
+        let Some(ShardReports { reports, lacks_lease, .. }) = reports else {
             let error_code = ErrorCode::InvalidRequest;
             return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
         };
 
         let applied = Offset::from_wire(request.current_metadata_offset);
-        let is_caught_up = has_applied_registration(worker, request)
+        let is_caught_up = !has_forfeited_session(proposal, worker, lacks_lease)
+            && has_applied_registration(worker, request)
             && proposal.managers().sessions.has_applied_last_renewal(id, applied);
 
         // A fenced worker has no shards, and may take long to load the log.
         if is_caught_up || worker.fenced {
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
-            proposal.managers_mut().shards.overdue_workers.remove(&id);
+            let now = proposal.now();
+            proposal.managers_mut().shards.on_session_extended(id, now);
         }
 
         if request.want_fence && !worker.fenced {
@@ -73,12 +77,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.managers_mut().loads.on_heartbeat(&image, request);
         drop(image);
 
+        self.replication.drain_worker(proposal, id)?;
+
         let mut response = BrokerHeartbeatResponse { is_caught_up, ..Default::default() };
         if request.want_shut_down {
             response.should_shut_down = self.continue_leaving(proposal, id, epoch)?;
         } else if worker.fenced && is_caught_up && !request.want_fence {
             proposal.push_metadata(unfence_broker_record(id, epoch))?;
-            self.replication.assign_first_shards(proposal)?;
+            self.replication.start_worker_session(proposal, id)?;
         }
         response.is_fenced = proposal.image().broker(id).is_none_or(|worker| worker.fenced);
 
@@ -105,7 +111,6 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         id: NodeId,
         epoch: BrokerEpoch,
     ) -> Result<bool, EarlyReturn> {
-        self.replication.drain_worker(proposal, id)?;
         if proposal.image().topics().broker_counts(id).replicas > 0 {
             return Ok(false);
         }

@@ -18,7 +18,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether it did.
     ///
     /// The move is dropped unless its source still has the open shard or leads, and its target is active and has no
-    /// mark. A shard must not violate more rules of the placer afterwards, and a leader must be in the ISR.
+    /// mark. A shard must not violate more rules of the placer afterwards, and its target must
+    /// [accept moves](crate::ManagerState::accepts_shard_moves). A leader must be in the ISR.
     pub fn start_move(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -39,6 +40,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         let record = if is_single_owner(proposal.image(), id.topic) {
+            // A shard that may have killed workers stays until it has settled.
+            let image = proposal.image();
+            if !proposal.managers().accepts_shard_moves(image, planned.to, proposal.now())
+                || image.shard_failure(id).is_some()
+            {
+                return Ok(false);
+            }
+
             let (phase, target) = (ShardPhase::of(&partition), [planned.to.0]);
             let checked =
                 catch_panic(|| self.shard_move_record(proposal, id, phase, Some(&target)));

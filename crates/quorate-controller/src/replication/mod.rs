@@ -101,8 +101,8 @@ pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use placement_rules::describe_broker;
 pub use reassign::list_reassignments;
-pub use shards::ReportedLoads;
-pub(crate) use shards::ShardLeaderState;
+pub use shards::{ChosenOwner, NoOwner, OwnerCandidates, ReportedLoads, ShardToPlace, WorkerRank};
+pub(crate) use shards::{ShardLeaderState, has_forfeited_session};
 pub use topics::{METADATA_TOPIC, TopicPlan, check_new_topic_name, new_topic_configs};
 
 use crate::context::ControllerContext;

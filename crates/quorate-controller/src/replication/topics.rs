@@ -146,7 +146,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
     /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards. A further
-    /// call gives up on those that are set aside or have failed five times, and leaves their data behind.
+    /// call gives up on those that are quarantined or have failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist.

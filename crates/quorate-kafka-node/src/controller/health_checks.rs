@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_kafka::RequestContext;
+use quorate_kafka::successors::{OwnerCandidates, SuccessorSearch, WorkerRank};
 use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
@@ -230,8 +231,16 @@ impl ControllerNode {
 
             let is_silent = |id| silent_brokers.is_some_and(|silent| silent.contains(&id));
             let active = image.brokers().filter(|broker| broker.is_active()).map(|it| it.id);
+            let candidates = OwnerCandidates::new(image, |id| {
+                (!is_silent(id)).then(|| self.worker_rank(now, id))
+            });
             Outage {
                 live_brokers: active.filter(|id| *id != without && !is_silent(*id)).collect(),
+                stops_worker: image.worker(without).is_some(),
+                successors: SuccessorSearch::in_controller(
+                    candidates.without(without),
+                    self.config(),
+                ),
                 ignores_non_redundant: request.ignores_non_redundant,
             }
         });
@@ -242,6 +251,12 @@ impl ControllerNode {
         let overdue = self.shard_timers.overdue(now.mono);
         let partitions = PartitionScan::new(image.clone(), default_min_isr, overdue, outage);
         Stage::Scanning(Box::new(Scan { partitions, end: self.published_end(), report }))
+    }
+
+    /// Only the active controller knows which workers are not proven.
+    fn worker_rank(&self, now: Now, id: NodeId) -> WorkerRank {
+        let soft_state = self.replica.engine.soft_state();
+        soft_state.map_or(WorkerRank::Proven, |state| state.managers.worker_rank(id, now.mono))
     }
 
     fn finish_scan(
@@ -266,6 +281,9 @@ impl ControllerNode {
         if request.without().is_none() {
             let (status, shows_names) =
                 (self.balancer_status(), authorizer.allows_cluster(AclOperation::ALTER));
+            if !shows_names {
+                report.problems.iter_mut().for_each(|of_broker| of_broker.detail = None);
+            }
             problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
             report.notes.extend(balancer_notes(&self.published_image, status, shows_names));
         }
@@ -374,7 +392,7 @@ fn outage_notes(
     default_min_isr: usize,
 ) -> Vec<String> {
     let inactive = broker_problems(image).into_iter().filter(|it| it.node != Some(without));
-    let mut notes: Vec<String> = inactive.map(|problem| problem.to_string()).collect();
+    let mut notes: Vec<String> = inactive.map(|problem| format!("{}.", problem.summary)).collect();
 
     let silent = silent_brokers.into_iter().flatten().take(EXAMPLES_MAX);
     notes.extend(silent.map(|id| match image.worker(*id) {

@@ -6,10 +6,10 @@
 //! | [`quorum_problems`] | no leader, silent and lagging voters | the voters |
 //! | [`storage_problems`] | a disk that hangs or is nearly full, lost files | none |
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
-//! | [`broker_problems`] | brokers that are fenced or shut down | the brokers |
+//! | [`broker_problems`] | brokers that are fenced or shut down, workers that are ejected | the brokers |
 //! | [`balancer_problem`], [`balancer_notes`] | plans that fail; the pause, moves, drains, and what is left undone | the marked brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
-//! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that do not open or are stuck | the partitions |
+//! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that are not served or are stuck | the partitions |
 
 mod balancer;
 mod controllers;
@@ -80,7 +80,8 @@ pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem
     problems
 }
 
-/// The registered brokers that cannot lead partitions. At most [`EXAMPLES_MAX`] are named.
+/// The registered brokers that cannot lead partitions, and the ejected workers. At most [`EXAMPLES_MAX`] of each are named.
+/// A detail is text from a worker, and can name topics.
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     // A worker that leaves still serves its shards. If they do not move, they are reported.
     let mut inactive = image
@@ -112,6 +113,8 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
         let summary = format!("{others} fenced or in controlled shutdown");
         problems.push(Problem::new(ProblemKind::FencedBroker, None, summary));
     }
+
+    problems.extend(shards::ejection_problems(image));
     problems
 }
 

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_kafka::ControllerConfig;
+use quorate_kafka::successors::SuccessorSearch;
 use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
 use quorate_types::NodeId;
 
@@ -153,7 +154,7 @@ impl PartitionHealth {
             format!("{} would be offline", start(&self.offline)),
             format!("{} would be below the minimum ISR", start(&self.below_min_isr)),
         );
-        problems.extend(self.shards.problem_without(node));
+        problems.extend(self.shards.problems_without(node));
         problems
     }
 
@@ -173,9 +174,13 @@ impl PartitionHealth {
 }
 
 /// The assumption that only some brokers remain.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Outage {
     pub(crate) live_brokers: BTreeSet<NodeId>,
+    /// Whether the node that stops is a worker.
+    pub(crate) stops_worker: bool,
+    /// It has only the live workers.
+    pub(crate) successors: SuccessorSearch,
     /// Whether to leave out the partitions that need all their replicas.
     pub(crate) ignores_non_redundant: bool,
 }
@@ -214,7 +219,7 @@ impl PartitionScan {
         let loses_broker = outage.as_ref().is_some_and(|outage| {
             image.brokers().any(|broker| !outage.live_brokers.contains(&broker.id))
         });
-        let shards = ShardCheck::new(&image, overdue, outage.as_ref());
+        let shards = ShardCheck::new(&image, overdue);
         let is_healthy = !loses_broker
             && !shards.has_candidates(&image)
             && topics.leaderless_count() == 0
@@ -249,16 +254,19 @@ impl PartitionScan {
                     return false;
                 }
                 limit -= 1;
-                if topic.is_single_owner() {
-                    self.shards.check_shard(
-                        &mut self.health.shards,
+
+                let health = &mut self.health.shards;
+                if !topic.is_single_owner() {
+                    self.check_partition(topic, index, &partition, topic_min_isr);
+                } else if let Some(outage) = &mut self.outage {
+                    self.shards.check_shard_in_outage(
+                        health,
                         &image,
-                        topic,
-                        index,
-                        &partition,
+                        outage,
+                        (topic, index, &partition),
                     );
                 } else {
-                    self.check_partition(topic, index, &partition, topic_min_isr);
+                    self.shards.check_shard(health, &image, topic, index, &partition);
                 }
             }
         }

@@ -62,13 +62,17 @@ problem_kinds! {
     OfflinePartitions = "offlinePartitions",
     /// Partitions have a leader, and fewer in-sync replicas than their minimum.
     PartitionsBelowMinIsr = "partitionsBelowMinIsr",
-    /// Shards have no owner, and no worker can take them.
+    /// Shards have no owner, and no worker may own them.
     UnownedShards = "unownedShards",
     /// Shards have failed to open. The controller keeps trying.
     FailingShards = "failingShards",
-    /// Shards get no further worker, because their owners have died while they opened them.
-    SetAsideShards = "setAsideShards",
-    /// Shards have been opening, preparing or closing for long.
+    /// Shards get no worker for now, because they kill their owners.
+    QuarantinedShards = "quarantinedShards",
+    /// Shards are not served for another reason: a call takes long, or their owner has no lease.
+    UnservedShards = "unservedShards",
+    /// The controller keeps shards away from a worker that fails.
+    EjectedWorker = "ejectedWorker",
+    /// Shards are served, and have been preparing on another worker for long.
     StuckShards = "stuckShards",
     /// The deletion of a single-owner topic does not finish.
     StuckDeletion = "stuckDeletion",
@@ -97,7 +101,8 @@ impl ProblemKind {
                 | PartitionsBelowMinIsr
                 | UnownedShards
                 | FailingShards
-                | SetAsideShards
+                | QuarantinedShards
+                | UnservedShards
                 | ExpiredCertificate
         )
     }

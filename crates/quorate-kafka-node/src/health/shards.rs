@@ -1,16 +1,20 @@
 //! The shards of single-owner topics that need attention.
 //!
-//! A shard has no replicas that could be out of sync, and passes through all its phases in every move. So only these
-//! states are problems. The first row that fits counts.
+//! The check asks first whether a shard is served: it is open, and its owner has a lease. A known cause only explains that,
+//! and reports it sooner. A shard that is unserved for [`UNSERVED_TIME_MAX`] is a problem whatever the cause. The first row
+//! that fits counts.
 //!
 //! | The shard | List |
 //! |---|---|
 //! | belongs to a topic that has been in deletion for [`DELETION_TIME_MAX`] | `undeleted` |
 //! | belongs to another topic in deletion | none |
-//! | is unowned and set aside | `set_aside` |
-//! | is unowned, and no worker can take it | `unowned` |
-//! | has failed to open since it was last open | `failing` |
-//! | has been in its phase for [`PREPARE_TIME_MAX`] or [`OPEN_OR_CLOSE_TIME_MAX`] | `stuck` |
+//! | is open on a worker without a lease | `unserved` |
+//! | is served, and has been preparing for [`PREPARE_TIME_MAX`] | `stuck` |
+//! | is served | none |
+//! | is quarantined | `quarantined` |
+//! | is unowned, and no worker may own it | `unowned` |
+//! | has failed since it was last open | `failing` |
+//! | has not been open for [`UNSERVED_TIME_MAX`] | `unserved` |
 //!
 //! The metadata has no times. So each controller notes in [`ShardTimers`] when it has published a phase. The times
 //! outlast a failover, and begin again only on a controller that restarts.
@@ -18,28 +22,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_metadata::shards::ShardPhase;
+use quorate_kafka::successors::{NoOwner, OwnerCandidates, SuccessorSearch, WorkerRank};
+use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_metadata::{Delta, MetadataImage, Partition, PartitionId, Topic};
 use quorate_types::{MonoTime, NodeId, TopicId};
 
 use super::partitions::Outage;
 use super::problem::format_duration;
-use super::{PartitionExample, PartitionList, Problem, ProblemKind, format_count};
+use super::{EXAMPLES_MAX, PartitionExample, PartitionList, Problem, ProblemKind, format_count};
 
-/// Half of a worker's default timeout for these calls, so that a call that hangs is seen before the worker gives it up.
-const OPEN_OR_CLOSE_TIME_MAX: Duration = Duration::from_secs(15);
+/// A handover takes less. With the session of a dead owner before it, an outage is reported within a session and ten seconds.
+const UNSERVED_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// The same for `prepare`.
+/// Half of a worker's default timeout, so that a call that hangs is seen before the worker gives it up.
 const PREPARE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A deletion can open a shard before it closes it.
 const DELETION_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// When the current phases and deletions have begun. Open and unowned shards have no entry.
+/// Since when shards have been unserved or preparing, and topics in deletion.
 #[derive(Debug, Default)]
 pub(crate) struct ShardTimers {
-    /// The start of each shard's phase, and how long it may take.
-    phases: BTreeMap<PartitionId, (MonoTime, Duration)>,
+    /// The time runs on from one phase to the next, or a shard that passes from worker to worker would never be late.
+    unserved: BTreeMap<PartitionId, MonoTime>,
+    preparing: BTreeMap<PartitionId, MonoTime>,
     deletions: BTreeMap<TopicId, MonoTime>,
 }
 
@@ -56,110 +62,116 @@ impl ShardTimers {
         for change in delta.partitions() {
             let topic = image.topics().by_id(change.key.topic);
             let shard = change.after.filter(|_| topic.is_some_and(|it| it.is_single_owner()));
-            let time_max = match shard.as_ref().map(ShardPhase::of) {
-                Some(ShardPhase::Preparing { .. }) => PREPARE_TIME_MAX,
-                Some(ShardPhase::Opening { .. } | ShardPhase::Closing { .. }) => {
-                    OPEN_OR_CLOSE_TIME_MAX
-                }
-                _ => {
-                    self.phases.remove(&change.key);
-                    continue;
-                }
-            };
-            self.phases.insert(change.key, (now, time_max));
+            let phase = shard.as_ref().map(ShardPhase::of);
+
+            if phase.is_some_and(|it| it.serving_owner().is_none() && it != ShardPhase::Deleted) {
+                self.unserved.entry(change.key).or_insert(now);
+            } else {
+                self.unserved.remove(&change.key);
+            }
+
+            if matches!(phase, Some(ShardPhase::Preparing { .. })) {
+                self.preparing.insert(change.key, now);
+            } else {
+                self.preparing.remove(&change.key);
+            }
         }
     }
 
     pub(crate) fn overdue(&self, now: MonoTime) -> OverdueShards {
-        let phases = self.phases.iter().filter(|(_, (since, max))| now.since(*since) >= *max);
+        let unserved = self.unserved.iter().filter(|(_, at)| now.since(**at) >= UNSERVED_TIME_MAX);
+        let preparing = self.preparing.iter().filter(|(_, at)| now.since(**at) >= PREPARE_TIME_MAX);
         let deletions =
             self.deletions.iter().filter(|(_, at)| now.since(**at) >= DELETION_TIME_MAX);
         OverdueShards {
-            phases: phases.map(|(id, (since, _))| (*id, now.since(*since))).collect(),
+            shards: unserved.chain(preparing).map(|(id, at)| (*id, now.since(*at))).collect(),
             deletions: deletions.map(|(topic, _)| *topic).collect(),
         }
     }
 }
 
-/// The phases of shards and the deletions that take too long, as one controller has timed them.
+/// The shards and the deletions that take too long, as one controller has timed them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OverdueShards {
-    /// How long each of these shards has been in its phase.
-    phases: BTreeMap<PartitionId, Duration>,
+    /// How long each of these shards has been unserved or preparing.
+    shards: BTreeMap<PartitionId, Duration>,
     deletions: BTreeSet<TopicId>,
 }
 
 /// The shards that need attention. Each is in one list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardHealth {
-    /// Those that no worker can take.
+    /// Those that no worker may own.
     pub unowned: PartitionList,
-    /// Those whose last attempt to open has failed. The controller keeps trying.
+    /// Those whose last attempt has failed. The controller keeps trying.
     pub failing: PartitionList,
-    /// Those that get no further worker, because their owners have died while they opened them.
-    pub set_aside: PartitionList,
-    /// Those that have been opening, preparing or closing for long.
+    /// Those that get no worker for now, because they kill their owners.
+    pub quarantined: PartitionList,
+    /// Those that are not served for another reason: a call takes long, or the owner has no lease.
+    pub unserved: PartitionList,
+    /// Those that are served, and have been preparing on another worker for long.
     pub stuck: PartitionList,
     /// Those that hold up the deletion of their topic.
     pub undeleted: PartitionList,
-    /// Whether the unowned ones wait for the leases from before a disaster recovery.
-    is_waiting_after_recovery: bool,
 }
 
 impl ShardHealth {
+    /// The number of shards that are not served, for any reason.
+    pub fn unserved_count(&self) -> usize {
+        self.unowned.count + self.failing.count + self.quarantined.count + self.unserved.count
+    }
+
     /// A problem for each list that has shards.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let unowned = if self.is_waiting_after_recovery {
-            "no owner until the leases from before the recovery have ended; wait for one session"
-        } else {
-            "no owner, because no worker is active; start one"
-        };
-        let failing = "not open, and the controller keeps trying; remove the cause, which the worker's log has too";
-        let set_aside = "set aside, because workers have died while opening; remove the cause, and run \
-                         `quorate shards retry`";
-        let stuck =
-            "been in one phase for long; check the worker's log, and kill a worker that hangs";
+        let unowned =
+            "not served, for lack of a worker; start or restore one that meets the placement rules";
+        let stuck = "been preparing for long; read the log of the worker that prepares";
         let undeleted = "up the deletion of a topic, which needs an active worker that can open and close every shard";
 
+        let mut problems =
+            Vec::from_iter(problem(ProblemKind::UnownedShards, &self.unowned, ARE, unowned));
+        problems.extend(self.problems_of_owned_shards());
+        problems.extend(problem(
+            ProblemKind::StuckShards,
+            &self.stuck,
+            ["shard has", "shards have"],
+            stuck,
+        ));
+        problems.extend(problem(
+            ProblemKind::StuckDeletion,
+            &self.undeleted,
+            ["shard holds", "shards hold"],
+            undeleted,
+        ));
+        problems
+    }
+
+    /// The problems of a scan without `node`.
+    pub(super) fn problems_without(&self, node: NodeId) -> impl Iterator<Item = Problem> {
+        let rest = format!("no worker without node {node}; start another worker first");
+        let subjects = ["shard would have", "shards would have"];
+        let unowned = problem(ProblemKind::UnownedShards, &self.unowned, subjects, &rest);
+        unowned.into_iter().chain(self.problems_of_owned_shards())
+    }
+
+    /// The shards that are not served although a worker may own them.
+    fn problems_of_owned_shards(&self) -> impl Iterator<Item = Problem> {
+        let failing = "not served, because the last attempt has failed; the controller keeps trying. Remove the cause, \
+                       which the worker's log has too";
+        let quarantined = "not served, and quarantined for killing workers; remove the cause, and run `quorate shards retry`";
+        let unserved =
+            "not served; read the log of the worker that is named, and kill it if it hangs";
         [
-            problem(
-                ProblemKind::UnownedShards,
-                &self.unowned,
-                ["shard has", "shards have"],
-                unowned,
-            ),
-            problem(
-                ProblemKind::FailingShards,
-                &self.failing,
-                ["shard does", "shards do"],
-                failing,
-            ),
-            problem(
-                ProblemKind::SetAsideShards,
-                &self.set_aside,
-                ["shard is", "shards are"],
-                set_aside,
-            ),
-            problem(ProblemKind::StuckShards, &self.stuck, ["shard has", "shards have"], stuck),
-            problem(
-                ProblemKind::StuckDeletion,
-                &self.undeleted,
-                ["shard holds", "shards hold"],
-                undeleted,
-            ),
+            problem(ProblemKind::FailingShards, &self.failing, ARE, failing),
+            problem(ProblemKind::QuarantinedShards, &self.quarantined, ARE, quarantined),
+            problem(ProblemKind::UnservedShards, &self.unserved, ARE, unserved),
         ]
         .into_iter()
         .flatten()
-        .collect()
-    }
-
-    /// The problem of a scan without `node`.
-    pub(super) fn problem_without(&self, node: NodeId) -> Option<Problem> {
-        let rest = format!("no worker without node {node}; start another worker first");
-        let subjects = ["shard would have", "shards would have"];
-        problem(ProblemKind::UnownedShards, &self.unowned, subjects, &rest)
     }
 }
+
+const ARE: [&str; 2] = ["shard is", "shards are"];
 
 fn problem(
     kind: ProblemKind,
@@ -172,33 +184,63 @@ fn problem(
         .then(|| Problem { partitions: list.clone(), ..Problem::new(kind, None, summary) })
 }
 
+/// The workers that are ejected. At most [`EXAMPLES_MAX`] are named. A detail is text from the worker, and can name topics.
+pub(super) fn ejection_problems(image: &MetadataImage) -> Vec<Problem> {
+    let unfenced =
+        image.ejected_workers().filter(|id| image.broker(*id).is_some_and(|it| !it.fenced));
+    let mut ejected = unfenced.filter_map(|id| Some((id, image.worker_ejection(id)?)));
+
+    let mut problems = Vec::new();
+    for (id, ejection) in ejected.by_ref().take(EXAMPLES_MAX) {
+        let remedy = match ejection.cause {
+            EjectionCause::CrashLoop => {
+                "Find out why it crashes; it gets shards again when it has run for a minute"
+            }
+            EjectionCause::NoLease => "Check its connection to the active controller",
+            _ => "Repair or replace it; it gets one trial shard a minute",
+        };
+        let summary = format!("Worker {id} is ejected, because {}. {remedy}", ejection.cause);
+        problems.push(Problem {
+            detail: Some(ejection.reason).filter(|reason| !reason.is_empty()),
+            ..Problem::new(ProblemKind::EjectedWorker, Some(id), summary)
+        });
+    }
+
+    let others = ejected.count();
+    if others > 0 {
+        let summary =
+            format!("{} ejected", format_count(others, "more worker is", "more workers are"));
+        problems.push(Problem::new(ProblemKind::EjectedWorker, None, summary));
+    }
+    problems
+}
+
 /// Sorts the shards of one image into the lists.
 #[derive(Debug)]
 pub(super) struct ShardCheck {
     overdue: OverdueShards,
-    has_active_worker: bool,
-    /// In the check of an outage: whether it ends the last worker, and that is not accepted.
-    loses_last_worker: Option<bool>,
+    /// Why no shard can get an owner, if that is so.
+    obstacle: Option<NoOwner>,
+    workers_without_lease: BTreeSet<NodeId>,
 }
 
 impl ShardCheck {
-    pub(super) fn new(
-        image: &MetadataImage,
-        overdue: OverdueShards,
-        outage: Option<&Outage>,
-    ) -> ShardCheck {
-        let workers = || image.brokers().filter(|it| it.worker.is_some() && it.is_active());
-        let has_active_worker = workers().next().is_some();
-        let loses_last_worker = outage.map(|outage| {
-            let has_live_worker = workers().any(|it| outage.live_brokers.contains(&it.id));
-            has_active_worker && !has_live_worker && !outage.ignores_non_redundant
-        });
-        ShardCheck { overdue, has_active_worker, loses_last_worker }
+    pub(super) fn new(image: &MetadataImage, overdue: OverdueShards) -> ShardCheck {
+        let lacks_lease = |id: &NodeId| {
+            image.worker_ejection(*id).is_some_and(|it| it.cause == EjectionCause::NoLease)
+        };
+        ShardCheck {
+            overdue,
+            obstacle: OwnerCandidates::new(image, |_| Some(WorkerRank::Proven)).obstacle(),
+            workers_without_lease: image.ejected_workers().filter(lacks_lease).collect(),
+        }
     }
 
     /// Whether a shard that has an owner can need attention.
     pub(super) fn has_candidates(&self, image: &MetadataImage) -> bool {
-        self.overdue != OverdueShards::default() || image.has_shard_failures()
+        self.overdue != OverdueShards::default()
+            || !self.workers_without_lease.is_empty()
+            || image.has_shard_failures()
     }
 
     pub(super) fn check_shard(
@@ -211,41 +253,110 @@ impl ShardCheck {
     ) {
         let (id, phase) = (PartitionId::new(topic.id(), index), ShardPhase::of(shard));
         let is_unowned = phase == ShardPhase::Unowned;
-        let failure = image.shard_failure(id);
-        let time_in_phase = self.overdue.phases.get(&id);
-        health.is_waiting_after_recovery = image.recovery_lease_wait().is_some();
+        let overdue_time = self.overdue.shards.get(&id);
+        let lacks_lease =
+            phase.serving_owner().is_some_and(|it| self.workers_without_lease.contains(&it));
 
-        // Any worker can take a shard, so a stop matters only if no worker remains.
-        let list = if let Some(loses_last_worker) = self.loses_last_worker {
-            (loses_last_worker && phase != ShardPhase::Deleted).then_some(&mut health.unowned)
-        } else if image.is_being_deleted(id.topic) {
-            let is_overdue = self.overdue.deletions.contains(&id.topic);
-            (is_overdue && phase != ShardPhase::Deleted).then_some(&mut health.undeleted)
-        } else if is_unowned && failure.as_ref().is_some_and(|it| it.is_set_aside) {
-            Some(&mut health.set_aside)
-        } else if is_unowned && (!self.has_active_worker || health.is_waiting_after_recovery) {
-            Some(&mut health.unowned)
-        } else if failure.is_some() {
-            Some(&mut health.failing)
-        } else {
-            time_in_phase.map(|_| &mut health.stuck)
+        // The reason why it had no owner is outdated when it has one.
+        let failure = image.shard_failure(id).filter(|failure| {
+            phase.serving_owner().is_none() && (is_unowned || failure.worker.is_some())
+        });
+        let is_quarantined = is_unowned && failure.as_ref().is_some_and(|it| it.is_quarantined());
+        let obstacle = self.obstacle.as_ref().filter(|_| is_unowned && !is_quarantined);
+
+        let list = match &failure {
+            _ if image.is_being_deleted(id.topic) => {
+                let is_overdue = self.overdue.deletions.contains(&id.topic);
+                (is_overdue && phase != ShardPhase::Deleted).then_some(&mut health.undeleted)
+            }
+            _ if lacks_lease => Some(&mut health.unserved),
+            _ if phase.serving_owner().is_some() => overdue_time.map(|_| &mut health.stuck),
+            _ if is_quarantined => Some(&mut health.quarantined),
+            _ if obstacle.is_some() => Some(&mut health.unowned),
+            Some(failure) if failure.worker.is_none() => Some(&mut health.unowned),
+            Some(_) => Some(&mut health.failing),
+            None => overdue_time.map(|_| &mut health.unserved),
         };
         let Some(list) = list else { return };
 
         list.add(|| {
             let mut state = describe_phase(phase);
-            if let Some(time) = time_in_phase {
-                state += &format!(" for {}", format_duration(*time));
+            if lacks_lease {
+                state += "; its owner has no lease";
+            } else if let Some(time) = overdue_time {
+                let what =
+                    if phase.serving_owner().is_some() { " for" } else { "; not served for" };
+                state += &format!("{what} {}", format_duration(*time));
             }
-            if let Some(failure) = &failure {
+
+            if let Some(obstacle) = obstacle {
+                state += &format!("; {obstacle}");
+            } else if let Some(failure) = &failure {
                 state += &format!("; {failure}");
             }
-            PartitionExample {
-                shard_state: Some(state),
-                ..PartitionExample::new(topic, index, shard, 1)
-            }
+            example(topic, index, shard, state)
         });
     }
+
+    /// Checks that a shard would be served in an outage.
+    pub(super) fn check_shard_in_outage(
+        &self,
+        health: &mut ShardHealth,
+        image: &MetadataImage,
+        outage: &mut Outage,
+        (topic, index, shard): (Topic<'_>, i32, &Partition),
+    ) {
+        let phase = ShardPhase::of(shard);
+        if outage.ignores_non_redundant || phase == ShardPhase::Deleted {
+            return;
+        }
+
+        // The stop of another node makes an outage of shards no worse, and controllers are stopped after their workers.
+        let has_live_owner = phase.owner().is_some_and(|it| outage.live_brokers.contains(&it));
+        if !outage.stops_worker && (has_live_owner || phase == ShardPhase::Unowned) {
+            return;
+        }
+
+        let missing = if has_live_owner {
+            None
+        } else {
+            missing_successor(&mut outage.successors, image, topic, index)
+        };
+        match missing {
+            Some(reason) => {
+                health.unowned.add(|| {
+                    example(topic, index, shard, format!("{}; {reason}", describe_phase(phase)))
+                });
+            }
+            // Whatever its owner does wrong ends with that owner.
+            None if !has_live_owner && phase.owner().is_some() => {}
+            None => self.check_shard(health, image, topic, index, shard),
+        }
+    }
+}
+
+/// Why no good worker would take a shard over; `None` if one would.
+fn missing_successor(
+    successors: &mut SuccessorSearch,
+    image: &MetadataImage,
+    topic: Topic<'_>,
+    index: i32,
+) -> Option<String> {
+    let successor = match successors.find(image, topic, index) {
+        Ok(successor) => successor,
+        Err(reason) => return Some(reason.to_string()),
+    };
+
+    let state = match successor.rank {
+        WorkerRank::Proven | WorkerRank::Unproven => return None,
+        WorkerRank::Failing => "has just failed, or takes long to open its first shard",
+        WorkerRank::Ejected => "is ejected",
+    };
+    Some(format!("the best other worker is {}, which {state}", successor.worker))
+}
+
+fn example(topic: Topic<'_>, index: i32, shard: &Partition, state: String) -> PartitionExample {
+    PartitionExample { shard_state: Some(state), ..PartitionExample::new(topic, index, shard, 1) }
 }
 
 /// The phase, with the worker that has to act in it.

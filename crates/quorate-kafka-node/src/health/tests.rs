@@ -10,6 +10,8 @@ use quorate_protocol::records::{
 };
 use quorate_types::{Offset, Uuid};
 
+use quorate_kafka::successors::{OwnerCandidates, SuccessorSearch, WorkerRank};
+
 use super::*;
 
 /// An image with the active brokers 1 to 3.
@@ -59,9 +61,20 @@ impl Image {
         });
     }
 
+    fn outage(&self, without: NodeId, live: &[NodeId], ignores_non_redundant: bool) -> Outage {
+        let candidates =
+            OwnerCandidates::new(&self.0, |id| live.contains(&id).then_some(WorkerRank::Proven));
+        Outage {
+            live_brokers: live.iter().copied().collect(),
+            stops_worker: self.0.worker(without).is_some(),
+            successors: SuccessorSearch::new(candidates.without(without), Default::default()),
+            ignores_non_redundant,
+        }
+    }
+
     /// The kind of the problem of the partitions without broker 1.
     fn problem_without_first(&self, ignores_non_redundant: bool) -> Option<ProblemKind> {
-        let outage = Outage { live_brokers: [NodeId(2), NodeId(3)].into(), ignores_non_redundant };
+        let outage = self.outage(NodeId(1), &[NodeId(2), NodeId(3)], ignores_non_redundant);
         let mut scan =
             PartitionScan::new(self.0.clone(), 1, OverdueShards::default(), Some(outage));
         assert!(scan.run_step(usize::MAX));

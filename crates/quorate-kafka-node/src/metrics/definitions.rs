@@ -35,8 +35,10 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec", "kafka_controller_controllerstats_uncleanleaderelections_total", Counter, "Unclean leader elections, since the start.", Number(|c| c.counts.unclean_elections as f64)),
     MetricDefinition::new("kafka.controller:type=ControllerStats,name=ElectionFromEligibleLeaderReplicasPerSec", "kafka_controller_controllerstats_electionfromeligibleleaderreplicas_total", Counter, "Leaders elected from the eligible leader replicas, since the start.", Number(|c| c.counts.elections_from_elr as f64)),
     MetricDefinition::new("–", "quorate_partitions_below_min_isr", Gauge, "Partitions with a leader and fewer in-sync replicas than min.insync.replicas, which refuse writes with acks=all.", OptionalNumber(|c| c.under_min_isr_partition_count.map(count_to_f64))),
-    MetricDefinition::new("–", "quorate_shards_failing", Gauge, "Shards that have failed to open since they were last open, or are set aside.", OptionalNumber(|c| c.failing_shard_count.map(count_to_f64))),
-    MetricDefinition::new("–", "quorate_shards_stuck", Gauge, "Shards that have been opening, preparing or closing for long, or hold up a deletion.", OptionalNumber(|c| c.stuck_shard_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_shards_unserved", Gauge, "Shards that are not served, apart from handovers of less than 8 s.", OptionalNumber(|c| c.unserved_shard_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_shards_quarantined", Gauge, "Shards that get no worker for now, because they kill their owners.", OptionalNumber(|c| c.quarantined_shard_count.map(count_to_f64))),
+    MetricDefinition::new("–", "quorate_worker_ejected", Gauge, "1 for each ejected worker, with the labels worker and cause: failed_shards, crash_loop or no_lease.", Samples(write_ejections)),
+    MetricDefinition::new("–", "quorate_shards_stuck", Gauge, "Shards that have been preparing for long, or hold up a deletion.", OptionalNumber(|c| c.stuck_shard_count.map(count_to_f64))),
     MetricDefinition::new("–", "quorate_brokers_draining", Gauge, "Brokers and workers that are marked for a drain.", Number(|c| count_to_f64(c.draining_broker_count))),
     MetricDefinition::new("–", "quorate_brokers_demoted", Gauge, "Brokers and workers that are demoted.", Number(|c| count_to_f64(c.demoted_broker_count))),
     MetricDefinition::new("–", "quorate_balancer_paused", Gauge, "1 if the balancer is paused, 0 otherwise.", Number(|c| f64::from(c.is_balancer_paused))),
@@ -81,6 +83,14 @@ fn last_applied_timestamp(controller: &ControllerMetrics) -> i64 {
 fn write_registration_states(metrics: &ControllerMetrics, text: &mut PrometheusText) {
     for broker in &metrics.brokers {
         text.write_sample("", &[("broker", &broker.id)], f64::from(broker.state as u8));
+    }
+}
+
+fn write_ejections(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    for broker in &metrics.brokers {
+        if let Some(cause) = broker.ejection {
+            text.write_sample("", &[("worker", &broker.id), ("cause", &cause.name())], 1.0);
+        }
     }
 }
 

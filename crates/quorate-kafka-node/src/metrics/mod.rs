@@ -23,6 +23,7 @@ use std::time::Duration;
 use quorate_engine::EngineStats;
 use quorate_kafka::balancer::BalancerStatus;
 use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::shards::EjectionCause;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage};
 use quorate_node::metrics::NodeMetrics;
 use quorate_types::{KRaftVersion, NodeId, Offset, WallTime};
@@ -82,9 +83,11 @@ pub struct ControllerMetrics {
     /// The number of partitions that have a leader and fewer in-sync replicas than their minimum ISR. Counting them
     /// takes a pass over all partitions, so a node leaves it `None`; the HTTP listener adds it.
     pub under_min_isr_partition_count: Option<usize>,
-    /// The number of shards that have failed to open or are set aside. The HTTP listener adds it in the same way.
-    pub failing_shard_count: Option<usize>,
-    /// The number of shards whose phase or deletion takes too long. The HTTP listener adds it in the same way.
+    /// The number of shards that are not served, apart from short handovers. The HTTP listener adds it in the same way.
+    pub unserved_shard_count: Option<usize>,
+    /// The number of those that are quarantined. The HTTP listener adds it in the same way.
+    pub quarantined_shard_count: Option<usize>,
+    /// The number of shards whose `prepare` or deletion takes too long. The HTTP listener adds it in the same way.
     pub stuck_shard_count: Option<usize>,
     /// The phases and deletions that take too long, for [`PartitionHealth::scan`](crate::health::PartitionHealth::scan).
     pub overdue_shards: OverdueShards,
@@ -120,6 +123,10 @@ impl ControllerMetrics {
             id: broker.id,
             state: BrokerRegistrationState::from_registration(broker),
             since_heartbeat: since_heartbeat(broker.id),
+            ejection: image
+                .worker_ejection(broker.id)
+                .filter(|_| !broker.fenced)
+                .map(|it| it.cause),
         });
 
         // A deleted shard has no owner while the others of its topic close.
@@ -153,6 +160,8 @@ pub struct BrokerRegistrationMetrics {
     pub state: BrokerRegistrationState,
     /// The time since its last heartbeat, at most a session timeout; only on the active controller.
     pub since_heartbeat: Option<Duration>,
+    /// Why it is ejected, if it is a worker that is.
+    pub ejection: Option<EjectionCause>,
 }
 
 /// The state of a broker's registration, with Kafka's numbers.

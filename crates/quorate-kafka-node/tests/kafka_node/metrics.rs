@@ -217,7 +217,10 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
     };
     let controller = metrics.controller.as_mut().unwrap();
     controller.under_min_isr_partition_count = Some(0);
-    (controller.failing_shard_count, controller.stuck_shard_count) = (Some(0), Some(0));
+    controller.unserved_shard_count = Some(0);
+    controller.quarantined_shard_count = Some(0);
+    controller.stuck_shard_count = Some(0);
+    controller.brokers[0].ejection = Some(quorate_metadata::shards::EjectionCause::CrashLoop);
     metrics.node.storage.available_bytes = Some(1);
     let text = prometheus_text(&metrics);
     for family in all_metrics() {

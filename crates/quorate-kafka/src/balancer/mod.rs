@@ -11,8 +11,12 @@
 //!
 //! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer than a heartbeat may
 //!   wait, and a user's balancer may hang.
-//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable and their targets as
-//!   cordoned, so every balancer turns to others.
+//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable, so every balancer
+//!   turns to others.
+//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial, failing or ejected. Of the moves
+//!   to a new worker only the first is started, as its trial.
+//! - **The controller drains workers itself,** so that a worker can leave whatever the balancer does. The view shows their
+//!   shards as not movable.
 //! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new controller plans anew.
 
 mod plan;
@@ -196,10 +200,7 @@ impl BalancerState {
             return None;
         }
 
-        // A worker that may be dead would hold up each move until its session ends.
-        let is_excluded = |id: &NodeId| {
-            managers.sessions.is_overdue(*id, now) || self.recent_moves.is_excluded(*id, now)
-        };
+        let is_excluded = |id: &NodeId| !managers.accepts_shard_moves(image, *id, now);
         let in_sync_for: BTreeMap<_, _> =
             self.in_sync_since.iter().map(|((id, _), since)| (*id, now.since(*since))).collect();
         let delay_of = |id| match image.worker(id) {

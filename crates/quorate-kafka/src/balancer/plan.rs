@@ -9,10 +9,7 @@ use std::time::Duration;
 use quorate_controller::replication::{ReportedLoads, describe_broker};
 use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{
-    BrokerRegistration, Delta, ImageSection, MetadataImage, PartitionId, Topic,
-};
-use quorate_placement::TopicDescriber;
+use quorate_metadata::{BrokerRegistration, Delta, ImageSection, MetadataImage, PartitionId};
 use quorate_placement::balancer::{
     BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
     PartitionView, ShardView, TopicView,
@@ -20,9 +17,10 @@ use quorate_placement::balancer::{
 use quorate_types::{NodeId, catch_panic};
 
 use super::recent_moves::HeldShard;
-use crate::configs::{TopicConfigKeys, TopicConfigResolver};
+use crate::configs::TopicConfigResolver;
 use crate::controller::KafkaController;
 use crate::plugins::Plugins;
+use crate::successors::DescribedTopic;
 
 /// The most sentences of a balancer that are kept, and their length. They reach logs and responses.
 const OBSTACLES_MAX: usize = 8;
@@ -117,11 +115,16 @@ impl PlanJob {
             resolver: &resolver,
         }));
 
-        let mut view = ClusterView::new(
-            image.brokers().map(|broker| self.input.broker_view(broker)).collect(),
-            topics.iter().map(|topic| self.input.topic_view(topic)).collect(),
-            &*self.plugins.placer,
-        );
+        let brokers = Vec::from_iter(image.brokers().map(|broker| self.input.broker_view(broker)));
+        let mut topics = Vec::from_iter(topics.iter().map(|topic| self.input.topic_view(topic)));
+
+        let draining = brokers.iter().filter(|it| it.state.is_leaving()).map(|it| it.broker.id);
+        let draining = BTreeSet::from_iter(draining);
+        for shard in topics.iter_mut().flat_map(|topic| &mut topic.shards) {
+            shard.is_movable &= !draining.contains(&shard.owner);
+        }
+
+        let mut view = ClusterView::new(brokers, topics, &*self.plugins.placer);
         view.is_balancing = conditions.is_balancing;
         view.is_awaiting_loads = conditions.is_awaiting_loads;
         view.fill_delay = settings.fill_delay;
@@ -219,31 +222,6 @@ impl PlanInput {
         };
         let is_movable = is_free && phase == ShardPhase::Open { owner };
         ShardView { index: id.index, owner, target: phase.target(), load, is_movable }
-    }
-}
-
-/// A topic as the placer's rules see it.
-struct DescribedTopic<'a> {
-    image: &'a MetadataImage,
-    topic: Topic<'a>,
-    keys: &'a TopicConfigKeys,
-    resolver: &'a TopicConfigResolver<'a>,
-}
-
-impl TopicDescriber for DescribedTopic<'_> {
-    fn name(&self) -> &str {
-        self.topic.name()
-    }
-
-    fn config(&self, name: &str) -> Option<String> {
-        let own = self.image.configs().topic_config(self.topic.name(), name);
-        self.resolver.effective_config_with_own_value(self.keys.get(name)?, own).value
-    }
-
-    fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
-        let partition = self.topic.partition(partition)?;
-        let stays = |node: &&NodeId| !partition.removing.contains(node);
-        Some(partition.replicas.iter().filter(stays).copied().collect())
     }
 }
 

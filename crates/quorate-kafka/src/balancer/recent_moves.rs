@@ -1,7 +1,7 @@
 //! Follows the shards that the balancer has moved, so that it neither flaps nor repeats what fails.
 //!
-//! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`]. The cause may be the
-//! shard or the worker, so both get a pause, which doubles with each further failure.
+//! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`]. The shard then
+//! gets a pause, which doubles with each further failure. If the cause is the worker, the controller ejects it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,10 @@ use quorate_types::{MonoTime, NodeId};
 /// and would attract ever more shards.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// The first pauses. That of the worker is shorter, so that it is next tried with other shards.
-const FIRST_SHARD_PAUSE: Duration = Duration::from_secs(10);
-const FIRST_WORKER_PAUSE: Duration = Duration::from_secs(1);
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
-/// Pauses grow to this many times the first one. A failure is forgotten when such a pause has passed without another.
-const PAUSE_FACTOR_MAX: u32 = 64;
+/// A failure is forgotten when such a pause has passed without another.
+const PAUSE_MAX: Duration = Duration::from_secs(640);
 
 /// Why a shard does not move now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +33,6 @@ pub(super) enum HeldShard {
 pub(super) struct RecentMoves {
     moves: BTreeMap<PartitionId, RecentMove>,
     shard_pauses: BTreeMap<PartitionId, Pause>,
-    worker_pauses: BTreeMap<NodeId, Pause>,
 }
 
 #[derive(Debug)]
@@ -49,20 +46,6 @@ struct RecentMove {
 struct Pause {
     length: Duration,
     until: MonoTime,
-}
-
-impl Pause {
-    /// The failures of moves that were in flight together count once.
-    fn extend(&mut self, now: MonoTime, first: Duration) {
-        if now >= self.until {
-            self.length = (2 * self.length).clamp(first, PAUSE_FACTOR_MAX * first);
-            self.until = now + self.length;
-        }
-    }
-
-    fn is_outdated(&self, now: MonoTime, first: Duration) -> bool {
-        now.since(self.until) > PAUSE_FACTOR_MAX * first
-    }
 }
 
 impl RecentMoves {
@@ -87,27 +70,22 @@ impl RecentMoves {
             // A target that has stopped, or a topic that is deleted, says nothing about the next attempt.
             let is_active = image.broker(recent.target).is_some_and(|worker| worker.is_active());
             if is_active && !image.is_being_deleted(id.topic) {
-                failed.push((*id, recent.target));
+                failed.push(*id);
             }
             false
         });
 
-        for (shard, worker) in &failed {
-            self.shard_pauses.entry(*shard).or_default().extend(now, FIRST_SHARD_PAUSE);
-            self.worker_pauses.entry(*worker).or_default().extend(now, FIRST_WORKER_PAUSE);
+        for shard in &failed {
+            let pause = self.shard_pauses.entry(*shard).or_default();
+            pause.length = (2 * pause.length).clamp(FIRST_PAUSE, PAUSE_MAX);
+            pause.until = now + pause.length;
         }
-        self.shard_pauses.retain(|_, pause| !pause.is_outdated(now, FIRST_SHARD_PAUSE));
-        self.worker_pauses.retain(|_, pause| !pause.is_outdated(now, FIRST_WORKER_PAUSE));
+        self.shard_pauses.retain(|_, pause| now.since(pause.until) <= PAUSE_MAX);
         failed.len() as u64
     }
 
     pub(super) fn in_flight_count(&self) -> usize {
         self.moves.values().filter(|recent| recent.opened_at.is_none()).count()
-    }
-
-    /// Whether the worker gets no shards now.
-    pub(super) fn is_excluded(&self, worker: NodeId, now: MonoTime) -> bool {
-        self.worker_pauses.get(&worker).is_some_and(|pause| now < pause.until)
     }
 
     pub(super) fn held_shards(&self, now: MonoTime) -> BTreeMap<PartitionId, HeldShard> {
@@ -119,16 +97,8 @@ impl RecentMoves {
     /// A sentence about the pauses, if there are any.
     pub(super) fn obstacles(&self, now: MonoTime) -> Option<String> {
         let shards = self.shard_pauses.values().filter(|pause| now < pause.until).count();
-        let mut workers = self.worker_pauses.keys().filter(|id| self.is_excluded(**id, now));
-
-        match workers.next() {
-            Some(worker) => Some(format!(
-                "Moves to worker {worker} have failed, so it and {shards} shard(s) wait before the next attempt; see its log."
-            )),
-            None if shards > 0 => Some(format!(
-                "{shards} shard(s) wait after a failed move; see the logs of the workers."
-            )),
-            None => None,
-        }
+        (shards > 0).then(|| {
+            format!("{shards} shard(s) wait after a failed move; see the logs of the workers.")
+        })
     }
 }

@@ -112,8 +112,14 @@ impl<M: Manager> ManagerHarness<M> {
 
     /// Lets the workers prepare, close, open and delete shards until none has anything left to do. No time passes, so
     /// [advance](Self::advance_time) it by a second before and after, for what the controller does periodically, such as
-    /// deleting a topic.
+    /// deleting a topic. The exception is the second in which unowned shards wait for more workers after the first.
     pub fn run_workers(&mut self) {
+        while self.image().topics().leaderless_count() > 0
+            && self.node.soft_state().managers.is_waiting_for_workers()
+        {
+            self.advance_time(BALANCER_STEP);
+        }
+
         loop {
             let end = self.log_end();
             let workers = self.image().brokers().filter(|it| it.worker.is_some() && !it.fenced);

@@ -322,7 +322,7 @@ impl Tx<'_> {
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
     /// nothing if the shard is there or on its way. The move is cancelled if `worker` fails to prepare.
     ///
-    /// An unowned shard opens at once, also one that was set aside.
+    /// An unowned shard opens at once, also one that is quarantined.
     ///
     /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain workers, give the
     /// placer a rule; to decide all moves yourself, [pause](Self::set_balancer_paused) the balancer.
@@ -342,7 +342,7 @@ impl Tx<'_> {
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
     /// A single-owner topic stays, [marked](MetadataImage::is_being_deleted), until its owners have deleted its shards.
-    /// A further call gives up on those that are set aside or have failed five times, and leaves their data behind.
+    /// A further call gives up on those that are quarantined or have failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.

@@ -184,7 +184,8 @@ fn a_draining_worker_gets_nothing_and_a_pause_outlasts_a_failover() {
     assert!((0..30).any(|shard| cluster.call(&Request::Move(shard, 1)).is_err()));
 
     cluster.call(&Request::Pause(false)).unwrap();
-    assert_eq!(cluster.run_balancer(10 * SECOND), 10);
+    cluster.run_balancer(10 * SECOND);
+    assert_eq!([1, 3].map(|id| shards(&cluster, id)), [0, 30]);
     cluster.call(&Request::Restore(1)).unwrap();
     cluster.run_balancer(10 * SECOND);
     assert_eq!(shards(&cluster, 1), 15);

@@ -6,6 +6,7 @@ mod alter_partition;
 mod authorization;
 mod balancer;
 mod bootstrap;
+mod broken_workers;
 mod brokers;
 mod cluster;
 mod configs;

@@ -26,59 +26,67 @@ use quorate_types::{ErrorCode, NodeId, Rng, Uuid};
 
 use crate::cluster::Cluster;
 
-const SESSION: Duration = Duration::from_secs(9);
-const STEP: Duration = Duration::from_millis(100);
+pub const SESSION: Duration = Duration::from_secs(9);
+pub const STEP: Duration = Duration::from_millis(100);
 
-fn open(owner: i32) -> ShardPhase {
+pub fn open(owner: i32) -> ShardPhase {
     ShardPhase::Open { owner: NodeId(owner) }
 }
 
-fn opening(owner: i32) -> ShardPhase {
+pub fn opening(owner: i32) -> ShardPhase {
     ShardPhase::Opening { owner: NodeId(owner) }
 }
 
 /// A cluster with the single-owner topic `t`, and workers that do only what the test says.
-struct Shards(Cluster);
+pub struct Shards(pub Cluster);
 
 impl Shards {
     /// The first worker has opened all shards.
-    fn new(shards: i32, workers: i32) -> Shards {
+    pub fn new(shards: i32, workers: i32) -> Shards {
         Shards::with_plugins(shards, workers, Default::default())
     }
 
-    fn with_plugins(shards: i32, workers: i32, plugins: quorate_kafka::Plugins) -> Shards {
+    pub fn with_plugins(shards: i32, workers: i32, plugins: quorate_kafka::Plugins) -> Shards {
         let mut cluster = Shards(Cluster::with_config(|config| {
             (config.shards_enable, config.plugins) = (true, plugins);
             config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
         }));
         cluster.add_worker(1);
         assert_eq!(cluster.create("t", shards, 1), ErrorCode::None);
-        cluster.open_all(1, None);
+        cluster.open_all(1);
         (2..=workers).for_each(|id| cluster.add_worker(id));
         cluster
     }
 
-    fn registration(&mut self, id: i32) -> BrokerRegistrationRequest {
+    pub fn registration(&mut self, id: i32) -> BrokerRegistrationRequest {
         let mut request = self.0.registration_request(id);
         request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
         request
     }
 
-    fn register_worker(&mut self, id: i32) -> ErrorCode {
+    pub fn register_worker(&mut self, id: i32) -> ErrorCode {
+        self.register_worker_at(id, "")
+    }
+
+    pub fn register_worker_at(&mut self, id: i32, address: &str) -> ErrorCode {
         let mut request = self.registration(id);
         request.log_dirs.clear();
-        let worker =
-            WorkerRegistration { has_lease: true, is_ephemeral: true, ..Default::default() };
+        let worker = WorkerRegistration {
+            has_lease: true,
+            is_ephemeral: true,
+            address: address.into(),
+            ..Default::default()
+        };
         worker.add_to(&mut request.unknown_tags);
         self.0.send_registration(&request).error_code
     }
 
-    fn add_worker(&mut self, id: i32) {
+    pub fn add_worker(&mut self, id: i32) {
         assert_eq!(self.register_worker(id), ErrorCode::None);
         assert!(!self.heartbeat(id, Vec::new(), |_| {}).is_fenced);
     }
 
-    fn create(&mut self, name: &str, shards: i32, replication_factor: i16) -> ErrorCode {
+    pub fn create(&mut self, name: &str, shards: i32, replication_factor: i16) -> ErrorCode {
         let (key, value) = (SINGLE_OWNER_CONFIG.into(), Some("true".into()));
         let topic = CreatableTopic {
             name: name.into(),
@@ -90,7 +98,7 @@ impl Shards {
         self.0.create_topic(topic).error_code
     }
 
-    fn heartbeat(
+    pub fn heartbeat(
         &mut self,
         id: i32,
         reports: Vec<ShardReport>,
@@ -103,19 +111,19 @@ impl Shards {
     }
 
     /// Lets time pass, while these workers send heartbeats.
-    fn run(&mut self, time: Duration, alive: &[i32]) {
+    pub fn run(&mut self, time: Duration, alive: &[i32]) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
             self.0.node.advance_time(STEP);
             alive.iter().for_each(|id| drop(self.heartbeat(*id, Vec::new(), |_| {})));
         }
     }
 
-    fn id(&self, index: i32) -> PartitionId {
+    pub fn id(&self, index: i32) -> PartitionId {
         PartitionId::new(self.0.node.state().topics().by_name("t").unwrap().id(), index)
     }
 
     /// A report about the current epoch of a shard.
-    fn new_report(&self, index: i32, kind: i8) -> ShardReport {
+    pub fn new_report(&self, index: i32, kind: i8) -> ShardReport {
         let id = self.id(index);
         let shard = self.0.node.state().topics().partition(id).unwrap();
         let is_of_target = matches!(kind, ShardReport::PREPARED | ShardReport::PREPARE_FAILED);
@@ -123,38 +131,39 @@ impl Shards {
         ShardReport { topic_id: id.topic.0, index, kind, epoch, ..Default::default() }
     }
 
-    fn report(&mut self, worker: i32, index: i32, kind: i8) -> ShardPhase {
+    pub fn report(&mut self, worker: i32, index: i32, kind: i8) -> ShardPhase {
         let report = self.new_report(index, kind);
         self.heartbeat(worker, vec![report], |_| {});
         self.phase(index)
     }
 
-    /// Lets a worker open its shards. Returns `false` and opens none if it has the `poison`.
-    fn open_all(&mut self, worker: i32, poison: Option<i32>) -> bool {
-        let shards =
-            Vec::from_iter(self.indexes().filter(|index| self.phase(*index) == opening(worker)));
-        if poison.is_some_and(|poison| shards.contains(&poison)) {
-            return false;
-        }
-        for index in shards {
-            self.report(worker, index, ShardReport::OPENED);
-        }
-        true
+    /// Lets a worker open its shards of all topics.
+    pub fn open_all(&mut self, worker: i32) {
+        let shards = self.0.node.state().topics().leaders_on(NodeId(worker));
+        let reports = shards.map(|(id, shard)| ShardReport {
+            topic_id: id.topic.0,
+            index: id.index,
+            kind: ShardReport::OPENED,
+            epoch: shard.leader_epoch.0,
+            ..Default::default()
+        });
+        let reports = Vec::from_iter(reports);
+        self.heartbeat(worker, reports, |_| {});
     }
 
-    fn indexes(&self) -> std::ops::Range<i32> {
+    pub fn indexes(&self) -> std::ops::Range<i32> {
         0..self.0.node.state().topics().by_name("t").unwrap().partition_count() as i32
     }
 
-    fn phase(&self, index: i32) -> ShardPhase {
+    pub fn phase(&self, index: i32) -> ShardPhase {
         self.0.node.state().shard_phase("t", index).unwrap()
     }
 
-    fn failure(&self, index: i32) -> Option<ShardFailure> {
+    pub fn failure(&self, index: i32) -> Option<ShardFailure> {
         self.0.node.state().shard_failure(self.id(index))
     }
 
-    fn reassign(&mut self, replicas: Option<&[i32]>) -> ErrorCode {
+    pub fn reassign(&mut self, replicas: Option<&[i32]>) -> ErrorCode {
         let partition =
             ReassignablePartition { replicas: replicas.map(Vec::from), ..Default::default() };
         let topics = vec![ReassignableTopic {
@@ -167,7 +176,7 @@ impl Shards {
         response.responses[0].partitions[0].error_code
     }
 
-    fn elect(&mut self, election_type: i8) -> ErrorCode {
+    pub fn elect(&mut self, election_type: i8) -> ErrorCode {
         let topic =
             TopicPartitions { topic: "t".into(), partitions: vec![0], ..Default::default() };
         let request = ElectLeadersRequest {
@@ -179,7 +188,7 @@ impl Shards {
         response.replica_election_results[0].partition_result[0].error_code
     }
 
-    fn delete(&mut self) {
+    pub fn delete(&mut self) {
         assert_eq!(
             self.0.delete_topics(&[(Some("t"), Uuid::ZERO)]).responses[0].error_code,
             ErrorCode::None
@@ -238,10 +247,24 @@ fn a_delayed_report_neither_ends_a_later_grant_nor_advances_a_later_move() {
 fn the_death_of_the_target_cancels_a_move_and_that_of_the_owner_completes_it() {
     for (alive, expected) in [([1, 3], open(1)), ([2, 3], opening(2))] {
         let mut cluster = Shards::new(1, 3);
+        cluster.create("u", 30, 1);
+        [2, 3].into_iter().for_each(|id| cluster.open_all(id));
         cluster.reassign(Some(&[2]));
         cluster.run(SESSION + STEP, &alive);
         assert_eq!(cluster.phase(0), expected);
     }
+}
+
+#[test]
+fn the_death_of_the_owner_cancels_a_trial() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.create("u", 30, 1);
+    cluster.open_all(2);
+    cluster.add_worker(3);
+
+    cluster.reassign(Some(&[3]));
+    cluster.run(SESSION + STEP, &[2, 3]);
+    assert_eq!(cluster.phase(0), opening(2));
 }
 
 #[test]
@@ -354,37 +377,16 @@ fn a_shard_that_keeps_failing_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn a_shard_that_kills_its_owners_is_set_aside_before_it_has_killed_all() {
-    for workers in 4..=7 {
-        let mut cluster = Shards::new(40, workers);
-        let mut alive = Vec::from_iter(2..=workers);
-        for step in 0..1000 {
-            if step % 300 == 150 {
-                cluster.0.node.fail_over();
-            }
-            cluster.run(STEP, &alive);
-            alive.retain(|worker| cluster.open_all(*worker, Some(0)));
-        }
-
-        assert!(!alive.is_empty() && alive.len() as i32 >= workers - 4, "{alive:?} of {workers}");
-        assert!(cluster.failure(0).unwrap().is_set_aside);
-        assert!((1..40).all(|index| cluster.phase(index).serving_owner().is_some()));
-
-        assert_eq!(cluster.elect(1), ErrorCode::None);
-        alive.iter().for_each(|worker| assert!(cluster.open_all(*worker, None)));
-        assert_eq!(cluster.failure(0), None);
-    }
-}
-
-#[test]
 fn no_shard_is_blamed_when_all_workers_die_together() {
     let mut cluster = Shards::new(30, 3);
+    cluster.run(SESSION, &[1, 2, 3]);
     cluster.run(5 * STEP, &[2, 3]);
     cluster.run(5 * STEP, &[3]);
     cluster.run(2 * SESSION, &[]);
     assert!(cluster.indexes().all(|index| cluster.failure(index).is_none()));
 
     cluster.add_worker(4);
+    cluster.run(Duration::from_secs(1) + STEP, &[4]);
     assert!(cluster.indexes().all(|index| cluster.phase(index) == opening(4)));
 }
 
@@ -489,9 +491,9 @@ fn the_balancer_tries_a_worker_that_cannot_prepare_or_open_ever_more_rarely() {
             }
         }
 
-        // In the end it is one plan a minute, for half of the shards.
+        // In the end it is one trial a minute.
         let [first, _, last] = attempts_by_minute;
-        assert!((1..=32).contains(&first) && last <= 4, "{attempts_by_minute:?}");
+        assert!((1..=2).contains(&first) && last == 1, "{attempts_by_minute:?}");
     }
 }
 
@@ -518,10 +520,19 @@ fn the_shards_of_a_worker_that_leaves_go_to_the_new_one() {
     let mut cluster = Shards::new(8, 1);
     cluster.add_worker(2);
     assert_eq!(cluster.create("u", 20, 1), ErrorCode::None);
+    cluster.open_all(2);
     cluster.add_worker(3);
 
-    cluster.heartbeat(1, Vec::new(), |request| request.want_shut_down = true);
-    assert!(cluster.indexes().all(|index| cluster.phase(index).target() == Some(NodeId(3))));
+    // One shard is its trial, and the others follow when that is open.
+    let leave = |request: &mut BrokerHeartbeatRequest| request.want_shut_down = true;
+    cluster.heartbeat(1, Vec::new(), leave);
+    assert!((1..8).all(|index| cluster.phase(index) == open(1)));
+    cluster.report(3, 0, ShardReport::PREPARED);
+    cluster.report(1, 0, ShardReport::CLOSED);
+    cluster.report(3, 0, ShardReport::OPENED);
+
+    cluster.heartbeat(1, Vec::new(), leave);
+    assert!((1..8).all(|index| cluster.phase(index).target() == Some(NodeId(3))));
 }
 
 #[test]

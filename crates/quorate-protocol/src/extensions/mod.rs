@@ -50,8 +50,8 @@ pub use quorum::{
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{
-    LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic, WorkerLabel,
-    WorkerRegistration,
+    LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic,
+    WorkerEjectionData, WorkerLabel, WorkerRegistration,
 };
 pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,

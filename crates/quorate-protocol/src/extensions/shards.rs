@@ -58,6 +58,8 @@ impl Extension for SingleOwnerTopic {
 pub struct ShardReports {
     /// At most [`REPORTS_MAX`](Self::REPORTS_MAX) reports, in the order in which they were made.
     pub reports: Vec<ShardReport>,
+    /// Whether the worker needs a lease and has none, so that it serves no shard.
+    pub lacks_lease: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -102,6 +104,8 @@ impl ShardReport {
     pub const PREPARED: i8 = 4;
     /// The target of a move could not prepare for the shard.
     pub const PREPARE_FAILED: i8 = 5;
+    /// The owner is about to open a shard that may have killed earlier owners. It begins when this is acknowledged.
+    pub const OPENING: i8 = 6;
 
     /// The longest reason, in bytes.
     pub const REASON_BYTES_MAX: usize = 192;
@@ -134,18 +138,38 @@ impl Extension for LeaseRenewal {
 pub struct ShardFailureData {
     /// The attempts that have failed since the shard was last open.
     pub failure_count: i32,
-    /// The owners whose session has ended while they opened it.
+    /// The owners whose session has ended while they opened it, or soon afterwards.
     pub death_count: i32,
     /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
     pub is_suspect: bool,
-    /// Whether another owner has died with it as a suspect, so that it gets no further one.
-    pub is_set_aside: bool,
+    /// How long an owner must survive the opening before it gets another suspect, in milliseconds.
+    pub probation_ms: i64,
+    /// How often it has been quarantined since it was last served.
+    pub quarantine_count: i32,
+    /// When its quarantine ends, in milliseconds since 1970; -1 if it is not quarantined.
+    #[field(default = -1)]
+    pub quarantine_end_ms: i64,
     /// The worker of the last attempt; -1 for none.
     #[field(default = -1)]
     pub worker_id: i32,
     /// The broker epoch of that worker.
     pub worker_epoch: i64,
     /// What has happened in the last attempt.
+    pub reason: String,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// Why the controller keeps shards away from a worker. It is the value of an entry in the table
+/// `quorate:ejected-workers`.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct WorkerEjectionData {
+    /// The broker epoch of the worker. The entry says nothing about another registration.
+    pub worker_epoch: i64,
+    /// 0 for failed shards, 1 for a crash loop, 2 for a missing lease.
+    pub cause: i8,
+    /// The last failure of a shard on the worker; empty for the other causes.
     pub reason: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -78,7 +78,8 @@ impl HealthCheck {
     }
 
     /// Why this controller or broker must not be stopped now. Without it, a majority of live voters must remain, and
-    /// every partition must keep a leader and its minimum ISR. Shards need one other live worker.
+    /// every partition must keep a leader and its minimum ISR. Each shard needs another live worker that may own it,
+    /// and that is not ejected.
     pub async fn without_node(&self, node: NodeId) -> ClusterHealth {
         self.run(Some(node)).await
     }

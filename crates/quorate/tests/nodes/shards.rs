@@ -338,7 +338,12 @@ async fn a_released_shard_is_closed_as_lost_and_opens_on_another_worker() {
 
     a.shard("t", 0).unwrap().grant().release("the disk is full");
     cluster.wait_for_all_on("b", 1).await;
-    assert_eq!(cluster.calls_for(0), ["a open", "a close Lost", "b open"]);
+
+    // The next owner does not wait for the close, which may hang on the broken storage.
+    a.leave().await.unwrap();
+    let mut calls = cluster.calls_for(0);
+    calls[1..].sort();
+    assert_eq!(calls, ["a open", "a close Lost", "b open"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

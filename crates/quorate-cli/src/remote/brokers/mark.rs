@@ -2,16 +2,20 @@
 //!
 //! The command only watches. The controller moves leaders and shards, and `quorate rebalance` moves replicas.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail};
 use clap::Args;
 use quorate::kafka::Plugins;
+use quorate::metadata::MetadataImage;
 use quorate::metadata::balancing::{BrokerMark, MARK_CONFIG, broker_resource};
-use quorate::metadata::{MetadataImage, Topic};
+use quorate::metadata::shards::ShardPhase;
 use quorate::protocol::messages::{ApiKey, ApiVersionsRequest};
 use quorate::types::{ErrorCode, NodeId};
+use quorate_kafka::successors::{OwnerCandidates, SuccessorSearch, WorkerRank};
 
 use super::super::controller_args::ControllerArgs;
-use super::super::rebalance::{ImageTopic, drain_obstacles, name_partitions, usable_broker};
+use super::super::rebalance::{drain_obstacles, name_partitions};
 use super::settings::alter_configs;
 use crate::output::{self, ErrorLines};
 
@@ -50,7 +54,7 @@ impl Mark {
                 announce_mark(image, plugins, id, mark)?;
             }
 
-            let (line, is_done) = progress_line(image, id, mark);
+            let (line, is_done) = progress_line(image, plugins, id, mark);
             if line != last_line {
                 output::print_progress(&line);
                 last_line = line;
@@ -115,29 +119,79 @@ fn leader_obstacles(image: &MetadataImage, id: NodeId) -> Vec<String> {
     obstacle(&names, "no replica is on a broker without a mark")
 }
 
-/// Names the shards that no other worker may take.
+/// Names the shards that no other worker may take, for each reason.
 fn shard_obstacles(image: &MetadataImage, plugins: &Plugins, id: NodeId) -> Vec<String> {
-    let is_available = |id: NodeId| image.worker(id).is_some() && image.broker_mark(id).is_none();
-    let active = image.brokers().filter(|it| !it.fenced && !it.in_controlled_shutdown);
-    let others = active.filter(|it| is_available(it.id)).map(|it| usable_broker(image, it.id));
-    let (owner, others) = (usable_broker(image, id), Vec::from_iter(others));
-
-    let has_successor = |topic: &Topic<'_>| {
-        let topic = ImageTopic { image, plugins, name: topic.name() };
-        let violations =
-            |worker| plugins.placer().check_rules(&topic, &[worker]).map_or(0, |it| it.count);
-        others.iter().any(|other| violations(other) <= violations(&owner))
-    };
-    let mut names = Vec::new();
+    let mut successors = successor_search(image, plugins);
+    let mut by_reason = BTreeMap::<String, Vec<String>>::new();
     for (key, _) in image.topics().leaders_on(id) {
-        if let Some(topic) = image.topics().by_id(key.topic).filter(|it| !has_successor(it)) {
-            names.push(format!("{}-{}", topic.name(), key.index));
+        if let Some(topic) = image.topics().by_id(key.topic)
+            && !image.is_being_deleted(key.topic)
+            && let Err(reason) = successors.find(image, topic, key.index)
+        {
+            by_reason.entry(reason.to_string()).or_default().push(format!(
+                "{}-{}",
+                topic.name(),
+                key.index
+            ));
         }
     }
-    obstacle(
-        &names,
-        "no other worker is active, without a mark, and allowed by the placement rules",
-    )
+    by_reason.iter().flat_map(|(reason, names)| obstacle(names, reason)).collect()
+}
+
+/// Only the active controller knows which workers are proven.
+fn successor_search(image: &MetadataImage, plugins: &Plugins) -> SuccessorSearch {
+    SuccessorSearch::new(OwnerCandidates::new(image, |_| Some(WorkerRank::Proven)), plugins.clone())
+}
+
+/// What a broker or worker that still has work waits for, unless that is plain from the numbers.
+fn awaited_work(
+    image: &MetadataImage,
+    plugins: &Plugins,
+    id: NodeId,
+    mark: BrokerMark,
+) -> Option<String> {
+    if image.worker(id).is_some() {
+        return awaited_step(image, plugins, id);
+    }
+
+    let progress = image.drain_progress(id);
+    if mark == BrokerMark::Drain && progress.leaders == 0 && progress.moving == 0 {
+        return Some("`quorate rebalance` to move them".to_owned());
+    }
+
+    // Only a replica in the ISR can take over.
+    let can_lead = |it: &NodeId| image.broker_mark(*it).is_none();
+    let (key, _) = image.topics().leaders_on(id).find(|(_, it)| !it.isr.iter().any(can_lead))?;
+    let topic = image.topics().by_id(key.topic)?;
+    Some(format!("another replica of {}-{} to join the ISR", topic.name(), key.index))
+}
+
+/// What the drain of a worker waits for: the first shard that is under way, or else the first one.
+fn awaited_step(image: &MetadataImage, plugins: &Plugins, id: NodeId) -> Option<String> {
+    let shards = || image.topics().replicas_on(id);
+    let under_way =
+        shards().find(|(_, shard)| ShardPhase::of(shard) != ShardPhase::Open { owner: id });
+    let (key, shard) = under_way.or_else(|| shards().next())?;
+    let topic = image.topics().by_id(key.topic)?;
+    let name = format!("{}-{}", topic.name(), key.index);
+
+    Some(match ShardPhase::of(&shard) {
+        ShardPhase::Preparing { target, .. } => format!("worker {target} to prepare {name}"),
+        ShardPhase::Closing { owner, .. } => format!("worker {owner} to close {name}"),
+        ShardPhase::Opening { owner } => format!("worker {owner} to open {name}"),
+        _ => match successor_search(image, plugins).find(image, topic, key.index) {
+            Err(reason) => format!("a worker that may own {name}: {reason}"),
+            Ok(successor) if successor.rank == WorkerRank::Ejected => {
+                format!(
+                    "the ejection of worker {} to end; `quorate health` has its cause",
+                    successor.worker
+                )
+            }
+            Ok(_) => format!(
+                "another worker to pass its trial, or to recover from a failure with {name}"
+            ),
+        },
+    })
 }
 
 fn obstacle(partitions: &[String], reason: &str) -> Vec<String> {
@@ -146,7 +200,12 @@ fn obstacle(partitions: &[String], reason: &str) -> Vec<String> {
 }
 
 /// What the broker still has, and whether it has given up all that the mark asks for.
-fn progress_line(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> (String, bool) {
+fn progress_line(
+    image: &MetadataImage,
+    plugins: &Plugins,
+    id: NodeId,
+    mark: BrokerMark,
+) -> (String, bool) {
     let progress = image.drain_progress(id);
     let (replicas, leaders, moving) = (progress.replicas, progress.leaders, progress.moving);
     let is_done = progress.is_done(mark);
@@ -162,6 +221,8 @@ fn progress_line(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> (String
     };
     if !is_done && image.balancer_settings().is_paused {
         line += "; the balancer is paused until `quorate brokers resume`";
+    } else if !is_done && let Some(step) = awaited_work(image, plugins, id, mark) {
+        line += &format!("; waiting for {step}");
     }
     (line, is_done)
 }

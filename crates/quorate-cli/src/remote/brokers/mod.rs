@@ -168,7 +168,11 @@ impl ListedBroker {
             replicas: counts.replicas,
             weight: settings.weight,
             role: if worker.is_some() { "worker" } else { "broker" },
-            state: broker_state(broker),
+            state: if broker.is_active() && image.worker_ejection(broker.id).is_some() {
+                "ejected"
+            } else {
+                broker_state(broker)
+            },
         }
     }
 }

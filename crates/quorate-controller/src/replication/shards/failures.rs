@@ -1,14 +1,12 @@
-//! Shards that do not open.
+//! Shards that fail, and who is to blame.
 //!
-//! A shard whose `open` fails gets another worker, after a pause that grows. A shard can also kill its worker, for
-//! example by its size. The controller sees only that a session ends while shards are opening, and not which of them is
-//! the cause. So it narrows them down:
+//! A failure can be the shard's, the worker's, or that of the whole storage. Only a comparison tells them apart:
 //!
-//! 1. A shard becomes a *suspect* when a second owner dies while it is opening. If few workers are left, one is enough.
-//! 2. A worker opens one suspect at a time, so the others open and are cleared.
-//! 3. A suspect whose owner dies is *set aside*: it gets no further worker until an operator asks for that.
+//! 1. The shard goes to another worker: at once after its first failure, and then with exponential backoff.
+//! 2. If it stays open there, the failure counts against the first worker. So a corrupt shard ejects nobody.
+//! 3. A worker whose own shards have failed at the same time is no witness. So an outage of the storage ejects nobody.
 //!
-//! A worker that returns with the same registration was only cut off, so its death does not count.
+//! For a failed `prepare` the witness is the owner, which still serves the shard.
 
 use std::time::Duration;
 
@@ -18,35 +16,65 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{MonoTime, NodeId};
 
-use super::placement::Candidates;
+use super::candidates::{NoOwner, OwnerCandidates};
+use super::ejection::{blame_worker, fail_trial};
+use super::worker_history::FAILURES_MAX;
 use super::{ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
 use crate::replication::ReplicationControlManager;
 use crate::replication::active_brokers::ActiveBrokers;
 
-/// The pause after the first failure. It doubles with each further one.
-const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The pause after the second failure. It doubles with each further one.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// The pause of a shard that no worker may own. It does not grow, because a new worker or label ends that at once.
+const NO_OWNER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A shard that has failed this often keeps failing.
 const PERSISTENT_FAILURES: u32 = 5;
 
-/// With this many workers left, a third death would leave none.
-const FEW_WORKERS: usize = 2;
+/// The last failures of a shard whose workers are remembered.
+const REMEMBERED_FAILURES_MAX: usize = 16;
 
-/// The pause of a shard after its last failure.
+/// The recent attempts to serve a shard.
 ///
-/// It is kept for a while after the shard has opened. A storage that can be read but not written lets every `open` succeed,
-/// and the first write release the shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Backoff {
-    retry_time: MonoTime,
+/// They are kept for a while after the shard has opened. A storage that can be read but not written lets every `open`
+/// succeed, and the first write release the shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Attempts {
+    /// When its trouble has begun.
+    pub(super) since: MonoTime,
+    pub(super) last_failure: Option<MonoTime>,
+    pub(super) retry_time: MonoTime,
     failure_count: u32,
+    /// The worker of each failure, the last one last.
+    pub(super) failed_on: Vec<NodeId>,
+    /// The failures that wait for a witness.
+    accusations: Vec<Accusation>,
 }
 
-impl Backoff {
-    pub(super) fn is_outdated(self, now: MonoTime) -> bool {
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Accusation {
+    worker: NodeId,
+    weight: u32,
+    reason: String,
+}
+
+impl Attempts {
+    pub(super) fn new(now: MonoTime) -> Attempts {
+        Attempts {
+            since: now,
+            last_failure: None,
+            retry_time: now,
+            failure_count: 0,
+            failed_on: Vec::new(),
+            accusations: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_outdated(&self, now: MonoTime) -> bool {
         now.since(self.retry_time) > 2 * RETRY_DELAY_MAX
     }
 }
@@ -55,9 +83,9 @@ impl Backoff {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Assignment {
     Done,
-    /// Every worker is opening another suspect.
-    WaitsForSuspects,
-    /// It is set aside, or waits for its pause or for a worker.
+    /// It is a suspect without a probation, and every worker is opening other shards.
+    WaitsForTurn,
+    /// It is quarantined, or waits for its pause, for a worker or for the probation of others.
     Waits,
 }
 
@@ -66,98 +94,144 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(super) fn assign_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
-        candidates: &mut Candidates,
+        candidates: &mut OwnerCandidates,
         id: PartitionId,
     ) -> Result<Assignment, EarlyReturn> {
-        let backoff = proposal.managers().shards.backoffs.get(&id);
-        if candidates.is_empty() || backoff.is_some_and(|it| it.retry_time > proposal.now()) {
+        let attempts = proposal.managers().shards.attempts.get(&id);
+        if candidates.is_empty() || attempts.is_some_and(|it| it.retry_time > proposal.now()) {
             return Ok(Assignment::Waits);
         }
 
-        let failure = current_failure(proposal, id);
-        let chosen = match &failure {
-            None => self.choose_worker(proposal, candidates, id),
-            Some(failure) if failure.is_set_aside => return Ok(Assignment::Waits),
-            Some(failure) if failure.is_suspect => {
-                let idle = candidates.filter(|worker| !is_opening_suspect(proposal, worker));
-                if idle.is_empty() {
-                    return Ok(Assignment::WaitsForSuspects);
-                }
-                match self.choose_worker(proposal, &idle, id) {
-                    // The placer may insist on one of the others.
-                    Err(_) if idle.len() < candidates.len() => {
-                        return Ok(Assignment::WaitsForSuspects);
-                    }
-                    chosen => chosen,
-                }
-            }
-            // The cause may be that worker's, but it is better than none.
-            Some(failure) => {
-                let last = failure.worker.map(|(worker, _)| worker);
-                let others = candidates.filter(|worker| Some(worker) != last);
-                self.choose_worker(proposal, &others, id)
-                    .or_else(|_| self.choose_worker(proposal, candidates, id))
-            }
-        };
+        let mut failure = current_failure(proposal, id).unwrap_or_default();
+        if failure.is_quarantined() && !self.end_quarantine_if_due(proposal, id, &mut failure)? {
+            return Ok(Assignment::Waits);
+        }
 
+        let chosen = if failure.is_suspect {
+            self.choose_worker_for_suspect(proposal, candidates, id, &failure)
+        } else {
+            self.choose_worker(proposal, candidates, id).map(|chosen| Some(chosen.worker))
+        };
         match chosen {
-            Ok(worker) => {
-                if failure.is_some_and(|failure| failure.is_suspect) {
-                    proposal.managers_mut().shards.suspects.insert(worker, id);
-                }
+            Ok(Some(worker)) => {
                 candidates.add_shard(worker);
-                push_shard_event(
-                    proposal,
-                    id,
-                    ShardPhase::Unowned,
-                    ShardEvent::WorkerChosen(worker),
-                )?;
+                let event = ShardEvent::WorkerChosen(worker);
+                push_shard_event(proposal, id, ShardPhase::Unowned, event)?;
                 Ok(Assignment::Done)
             }
+            Ok(None) if failure.probation.is_zero() => Ok(Assignment::WaitsForTurn),
+            Ok(None) => Ok(Assignment::Waits),
             Err(reason) => {
-                record_failure(proposal, id, None, &reason)?;
+                record_no_owner(proposal, id, failure, &reason)?;
                 Ok(Assignment::Waits)
             }
         }
     }
 }
 
-/// Records that a worker or the placer has failed, and delays the shard's next attempt.
+/// Notes that a call for a shard has failed on a worker, and delays the shard's next attempt.
+pub(super) fn accuse_worker<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: PartitionId,
+    worker: NodeId,
+    reason: &str,
+) {
+    let (image, now) = (proposal.image(), proposal.now());
+    let is_only_shard = image.topics().broker_counts(worker).replicas <= 1;
+    let logged_count = image.shard_failure(id).map_or(0, |failure| failure.failure_count);
+    fail_trial(proposal, worker);
+
+    let state = &mut proposal.managers_mut().shards;
+    let is_trial = is_only_shard && !state.worker_mut(worker).has_settled_shard;
+    let weight = if is_trial { FAILURES_MAX } else { 1 };
+
+    // One shard accuses a worker once, however often it fails there.
+    let attempts = state.attempts.entry(id).or_insert_with(|| Attempts::new(now));
+    let was_healthy = attempts.failed_on.is_empty();
+    if is_trial || !attempts.failed_on.contains(&worker) {
+        let reason = ShardReport::shorten_reason(reason).to_owned();
+        attempts.accusations.retain(|it| it.worker != worker);
+        push_bounded(&mut attempts.accusations, Accusation { worker, weight, reason });
+    }
+    push_bounded(&mut attempts.failed_on, worker);
+
+    attempts.failure_count = attempts.failure_count.max(logged_count).saturating_add(1);
+    attempts.last_failure = Some(now);
+    attempts.retry_time = now + retry_delay(attempts.failure_count);
+
+    if was_healthy || is_trial {
+        state.worker_mut(worker).failures.add(weight, now);
+    }
+}
+
+/// `witness` serves the shard without failing, so its earlier failures count against their workers.
+pub(super) fn judge_failures<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: PartitionId,
+    witness: NodeId,
+) -> Result<(), EarlyReturn> {
+    let state = &mut proposal.managers_mut().shards;
+    let Some(attempts) = state.attempts.get_mut(&id) else {
+        return Ok(());
+    };
+    let accusations = std::mem::take(&mut attempts.accusations);
+
+    // If the witness has failed too, the cause has simply ended.
+    let has_failed = attempts.failed_on.contains(&witness)
+        || state.workers.get(&witness).is_some_and(|it| it.has_failed_around(attempts.since));
+    if has_failed {
+        return Ok(());
+    }
+
+    for Accusation { worker, weight, reason } in accusations {
+        blame_worker(proposal, worker, weight, &reason)?;
+    }
+    Ok(())
+}
+
+/// Records in the log that a worker could not open or serve a shard.
 pub(super) fn record_failure<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
-    worker: Option<NodeId>,
+    worker: NodeId,
     reason: &str,
 ) -> Result<(), EarlyReturn> {
     let mut failure = next_failure(proposal, id, worker, reason);
-    if let Some(backoff) = proposal.managers().shards.backoffs.get(&id) {
-        failure.failure_count = failure.failure_count.max(backoff.failure_count.saturating_add(1));
+    if let Some(attempts) = proposal.managers().shards.attempts.get(&id) {
+        failure.failure_count = failure.failure_count.max(attempts.failure_count);
     }
-
-    let doublings = failure.failure_count.saturating_sub(1);
-    let delay = FIRST_RETRY_DELAY.saturating_mul(2u32.saturating_pow(doublings));
-    let retry_time = proposal.now() + delay.min(RETRY_DELAY_MAX);
-    let backoff = Backoff { retry_time, failure_count: failure.failure_count };
-    proposal.managers_mut().shards.backoffs.insert(id, backoff);
-
-    proposal.push_metadata(version_0_record(shard_failure_record(id, Some(&failure))))
+    push_failure(proposal, id, &failure)
 }
 
-/// Records that the session of a worker has ended while it opened the shard.
-pub(super) fn record_death<C: ControllerContext>(
+/// Records why no worker may own a shard, unless the log says so already.
+fn record_no_owner<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
-    candidates: &Candidates,
     id: PartitionId,
-    worker: NodeId,
+    mut failure: ShardFailure,
+    reason: &NoOwner,
 ) -> Result<(), EarlyReturn> {
-    let reason = "the worker's session has ended while it opened the shard";
-    let mut failure = next_failure(proposal, id, Some(worker), reason);
+    if reason.is_temporary {
+        return Ok(());
+    }
 
-    failure.death_count = failure.death_count.saturating_add(1);
-    failure.is_set_aside = failure.is_suspect;
-    failure.is_suspect |= failure.death_count >= 2 || candidates.len() <= FEW_WORKERS;
+    let now = proposal.now();
+    let attempts = proposal.managers_mut().shards.attempts.entry(id);
+    attempts.or_insert_with(|| Attempts::new(now)).retry_time = now + NO_OWNER_RETRY_DELAY;
 
-    proposal.push_metadata(version_0_record(shard_failure_record(id, Some(&failure))))
+    failure.worker = None;
+    ShardReport::shorten_reason(&reason.to_string()).clone_into(&mut failure.reason);
+    if proposal.image().shard_failure(id).as_ref() == Some(&failure) {
+        return Ok(());
+    }
+    push_failure(proposal, id, &failure)
+}
+
+pub(super) fn push_failure<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: PartitionId,
+    failure: &ShardFailure,
+) -> Result<(), EarlyReturn> {
+    proposal.push_metadata(version_0_record(shard_failure_record(id, Some(failure))))
 }
 
 /// Removes the failure of a shard from the metadata.
@@ -173,13 +247,14 @@ pub(super) fn clear_failure<C: ControllerContext>(
 
 /// Whether the shard is unlikely to open without help.
 pub(super) fn keeps_failing(image: &MetadataImage, id: PartitionId) -> bool {
-    image
-        .shard_failure(id)
-        .is_some_and(|it| it.is_set_aside || it.failure_count >= PERSISTENT_FAILURES)
+    image.shard_failure(id).is_some_and(|it| {
+        it.is_quarantined() || it.worker.is_none() || it.failure_count >= PERSISTENT_FAILURES
+    })
 }
 
-/// The failure of a shard, without the deaths if the last worker is alive.
-fn current_failure<C: ControllerContext>(
+/// The failure of a shard, without the deaths if the last worker is alive. That worker was only cut off, or has survived
+/// the shard.
+pub(super) fn current_failure<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     id: PartitionId,
 ) -> Option<ShardFailure> {
@@ -188,26 +263,40 @@ fn current_failure<C: ControllerContext>(
     let active = ActiveBrokers::from_proposal(proposal);
     let is_alive = |(worker, epoch)| active.get(worker).is_some_and(|it| it.epoch == epoch);
     if failure.worker.is_some_and(is_alive) {
-        (failure.death_count, failure.is_suspect, failure.is_set_aside) = (0, false, false);
+        failure.death_count = 0;
+        failure.is_suspect = false;
+        failure.probation = Duration::ZERO;
+        failure.quarantine_count = 0;
+        failure.quarantine_end = None;
     }
     Some(failure)
 }
 
-fn next_failure<C: ControllerContext>(
+/// The failure of a shard after one more attempt.
+pub(super) fn next_failure<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     id: PartitionId,
-    worker: Option<NodeId>,
+    worker: NodeId,
     reason: &str,
 ) -> ShardFailure {
     let mut failure = current_failure(proposal, id).unwrap_or_default();
     failure.failure_count = failure.failure_count.saturating_add(1);
-    failure.worker = worker.and_then(|id| Some((id, proposal.image().broker(id)?.epoch)));
+    failure.quarantine_end = None;
+    failure.worker = proposal.image().broker(worker).map(|it| (worker, it.epoch));
     ShardReport::shorten_reason(reason).clone_into(&mut failure.reason);
     failure
 }
 
-fn is_opening_suspect<C: ControllerContext>(proposal: &Proposal<'_, C>, worker: NodeId) -> bool {
-    let suspect = proposal.managers().shards.suspects.get(&worker);
-    let partition = suspect.and_then(|id| proposal.image().topics().partition(*id));
-    partition.is_some_and(|it| ShardPhase::of(&it) == ShardPhase::Opening { owner: worker })
+fn retry_delay(failure_count: u32) -> Duration {
+    let Some(doublings) = failure_count.checked_sub(2) else {
+        return Duration::ZERO;
+    };
+    FIRST_RETRY_DELAY.saturating_mul(2u32.saturating_pow(doublings)).min(RETRY_DELAY_MAX)
+}
+
+fn push_bounded<T>(list: &mut Vec<T>, item: T) {
+    if list.len() >= REMEMBERED_FAILURES_MAX {
+        list.remove(0);
+    }
+    list.push(item);
 }

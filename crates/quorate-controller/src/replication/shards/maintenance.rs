@@ -5,17 +5,18 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
-use quorate_types::TopicId;
+use quorate_types::{NodeId, TopicId};
 
+use super::ejection::review_workers;
 use super::failures::Assignment;
-use super::placement::Candidates;
-use super::{ShardEvent, is_single_owner, push_shard_event};
+use super::placement::current_candidates;
+use super::{ShardEvent, count_active_workers, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::remove_topic_record;
 use crate::replication::ReplicationControlManager;
 use crate::replication::leader_and_isr::for_each_selected;
 
-/// The intervals of the task while suspects wait for their turn, while there are workers, and otherwise.
+/// The intervals of the task while suspects wait for turns that take only an `open`, while there are workers, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,8 +39,8 @@ struct DeletionCursor {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Gives unowned shards to workers, and completes the deletion of topics. It is the end of a periodic task, whose
-    /// progress it uses. Returns the delay of the next run.
+    /// Reviews the ejections, gives unowned shards to workers, and completes the deletion of topics. It is the end of a
+    /// periodic task, whose progress it uses. Returns the delay of the next run.
     pub(crate) fn maintain_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -48,6 +49,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             Some(stage) => *stage,
             None => {
                 forget_outdated_state(proposal);
+                update_workers(proposal)?;
+                self.start_trials(proposal)?;
                 Stage::Deleting(None)
             }
         };
@@ -84,11 +87,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         })
     }
 
-    /// Gives as many unowned shards to workers as this step allows. The periodic task assigns the others.
-    pub(crate) fn assign_first_shards(
+    /// A worker was unfenced. Gives as many unowned shards to workers as this step allows. The periodic task assigns the others.
+    pub(crate) fn start_worker_session(
         &self,
         proposal: &mut Proposal<'_, C>,
+        worker: NodeId,
     ) -> Result<(), EarlyReturn> {
+        let now = proposal.now();
+        proposal.managers_mut().shards.worker_mut(worker).session_start = now;
+        update_workers(proposal)?;
+
         self.assign_shards(proposal, SelectionPosition::default(), &mut false).map(|_| ())
     }
 
@@ -98,8 +106,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         from: SelectionPosition,
         has_waiting_suspects: &mut bool,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
-        let mut candidates = Candidates::new(proposal);
-        if candidates.is_empty() {
+        let mut candidates = current_candidates(proposal);
+        if candidates.is_empty() || proposal.managers().shards.is_cold_start() {
             return Ok(None);
         }
 
@@ -108,7 +116,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 && is_single_owner(proposal.image(), id.topic)
             {
                 let assignment = self.assign_shard(proposal, &mut candidates, id)?;
-                *has_waiting_suspects |= assignment == Assignment::WaitsForSuspects;
+                *has_waiting_suspects |= assignment == Assignment::WaitsForTurn;
             }
             Ok(())
         })
@@ -120,8 +128,15 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     proposal.managers_mut().loads.retain_existing(&image);
 
     let state = &mut proposal.managers_mut().shards;
-    state.backoffs.retain(|_, backoff| !backoff.is_outdated(now));
-    state.suspects.retain(|worker, _| image.broker(*worker).is_some());
+    state.attempts.retain(|_, attempts| !attempts.is_outdated(now));
+    state.session_losses.retain(|_, losses| !losses.is_outdated(now));
+    state.workers.retain(|worker, _| image.worker(*worker).is_some());
+}
+
+fn update_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) -> Result<(), EarlyReturn> {
+    let (active_count, now) = (count_active_workers(proposal.image()), proposal.now());
+    proposal.managers_mut().shards.cold_start.update(active_count, now);
+    review_workers(proposal)
 }
 
 /// Lets the owners close the shards of deleted topics, and removes the topics that are done. Returns the cursor for the

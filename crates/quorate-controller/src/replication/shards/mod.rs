@@ -9,6 +9,13 @@
 //! 2. The shard is *closing*. The owner stops serving, flushes, ends its grant, and reports.
 //! 3. The shard is *opening* at the target, with a new leader epoch. The target opens it, and reports.
 //!
+//! | Module | decides |
+//! |---|---|
+//! | [`candidates`] | who may own a shard |
+//! | [`worker_history`], [`ejection`] | which workers are new or bad |
+//! | [`failures`], [`quarantine`] | what follows when a shard fails, or kills its worker |
+//! | [`drain`] | how a worker gives up its shards |
+//!
 //! # Rules
 //!
 //! - **A shard leaves its owner only after the owner's report, or after the end of its session.** Until then the owner
@@ -18,13 +25,19 @@
 //!   that reports nothing loses its session.
 //! - **Every step is in the log,** so a new active controller continues all moves.
 
+mod candidates;
+mod cold_start;
+mod drain;
+mod ejection;
 mod failures;
 mod loads;
 mod maintenance;
 mod moves;
 mod phases;
 mod placement;
+mod quarantine;
 mod reports;
+mod worker_history;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,20 +47,28 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
 
-use self::failures::Backoff;
+pub use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, WorkerRank};
+use self::cold_start::ColdStart;
+pub(crate) use self::ejection::has_forfeited_session;
+use self::ejection::{SessionLosses, WorkerLocation};
+use self::failures::Attempts;
 pub use self::loads::ReportedLoads;
 use self::phases::{ShardEvent, next_phase};
+use self::worker_history::WorkerHistory;
 use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};
 
-/// What the active controller knows about shards beyond the log. Its loss only makes a retry come sooner, or a
-/// removal later.
+/// What the active controller knows about shards and workers beyond the log. Its loss only makes a retry come sooner, and an
+/// ejection or a removal later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
     pub(crate) active_since: MonoTime,
-    backoffs: BTreeMap<PartitionId, Backoff>,
-    /// The last suspect that each worker was given.
-    suspects: BTreeMap<NodeId, PartitionId>,
+    attempts: BTreeMap<PartitionId, Attempts>,
+    workers: BTreeMap<NodeId, WorkerHistory>,
+    session_losses: BTreeMap<WorkerLocation, SessionLosses>,
+    /// The last shard whose quarantine has expired.
+    last_released: Option<PartitionId>,
+    cold_start: ColdStart,
     /// Since when the workers with a drawn id have had no session.
     pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
     /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up to date.
@@ -55,15 +76,70 @@ pub(crate) struct ShardLeaderState {
 }
 
 impl ShardLeaderState {
-    pub(crate) fn new(now: MonoTime) -> ShardLeaderState {
+    pub(crate) fn new(image: &MetadataImage, now: MonoTime) -> ShardLeaderState {
+        let workers = image.brokers().filter(|broker| broker.worker.is_some());
         ShardLeaderState {
             active_since: now,
-            backoffs: BTreeMap::new(),
-            suspects: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            workers: workers.map(|it| (it.id, WorkerHistory::from_image(image, it, now))).collect(),
+            session_losses: BTreeMap::new(),
+            last_released: None,
+            cold_start: ColdStart::new(count_active_workers(image), now),
             absent_workers: BTreeMap::new(),
             overdue_workers: BTreeSet::new(),
         }
     }
+
+    /// Forgets a registration that was replaced or removed.
+    pub(crate) fn forget_worker(&mut self, id: NodeId) {
+        self.workers.remove(&id);
+    }
+
+    pub(crate) fn on_session_extended(&mut self, id: NodeId, now: MonoTime) {
+        self.overdue_workers.remove(&id);
+        self.worker_mut(id).last_heartbeat = now;
+    }
+
+    pub(crate) fn worker_rank(&self, id: NodeId, now: MonoTime) -> WorkerRank {
+        self.workers.get(&id).map_or(WorkerRank::Unproven, |history| history.rank(now))
+    }
+
+    /// Whether unowned shards wait for more workers to start.
+    pub(crate) fn is_cold_start(&self) -> bool {
+        self.cold_start.is_waiting()
+    }
+
+    /// Whether a worker is opening a suspect, or has not yet survived its probation.
+    pub(crate) fn has_suspect(&self, image: &MetadataImage, id: NodeId) -> bool {
+        let Some(history) = self.workers.get(&id) else {
+            return false;
+        };
+        let shard = history.suspect.and_then(|suspect| image.topics().partition(suspect));
+        shard.is_some_and(|shard| ShardPhase::of(&shard) == ShardPhase::Opening { owner: id })
+            || history.last_heartbeat < history.probation_end
+    }
+
+    /// The workers on which a shard has failed. A shard with earlier deaths also avoids those that die by themselves, because
+    /// its death there would prove nothing.
+    fn workers_to_avoid(&self, image: &MetadataImage, id: PartitionId) -> Vec<NodeId> {
+        let mut workers = Vec::new();
+        if !self.session_losses.is_empty() && quarantine::has_deaths(image, id) {
+            let losses = |worker| self.session_losses.get(&WorkerLocation::of(worker));
+            let unreliable =
+                image.brokers().filter(|it| losses(it).is_some_and(|it| it.has_idle_death()));
+            workers.extend(unreliable.map(|worker| worker.id));
+        }
+        workers.extend(self.attempts.get(&id).into_iter().flat_map(|it| &it.failed_on));
+        workers
+    }
+
+    fn worker_mut(&mut self, id: NodeId) -> &mut WorkerHistory {
+        self.workers.entry(id).or_default()
+    }
+}
+
+fn count_active_workers(image: &MetadataImage) -> usize {
+    image.brokers().filter(|broker| broker.worker.is_some() && broker.is_active()).count()
 }
 
 /// Whether the topic exists, and its partitions are shards.

@@ -1,24 +1,20 @@
-//! What takes a shard from its owner: a request, a worker that leaves, and the end of a session.
+//! What takes a shard from its owner, or gives it one: a request, and the end of a session.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId};
 
-use super::failures::{keeps_failing, record_death};
-use super::placement::Candidates;
+use super::failures::{Attempts, keeps_failing, push_failure};
+use super::placement::current_candidates;
+use super::quarantine::{record_death, record_session_loss};
 use super::{ShardEvent, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::replication::ReplicationControlManager;
 use crate::replication::active_brokers::ActiveBrokers;
 use crate::replication::leader_and_isr::for_each_selected;
-
-/// The shards of a leaving worker that move at a time. More would only wait at the workers, and make the steps that
-/// other heartbeats wait for longer.
-const MOVES_PER_WORKER_MAX: usize = 256;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there are none. `None` if
@@ -57,7 +53,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(shard_event_record(image, id, phase, event))
     }
 
-    /// Gives an unowned shard to a worker now, also if it is set aside or waits after a failure.
+    /// Ends the quarantine or the backoff of an unowned shard. It gets a worker now, unless it is a suspect that has to wait
+    /// for its turn.
     pub(in crate::replication) fn retry_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -68,12 +65,21 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Err(ApiError::with_default_message(ErrorCode::ElectionNotNeeded).into());
         }
 
-        let candidates = Candidates::new(proposal);
-        let worker = self.choose_worker(proposal, &candidates, id).map_err(|reason| {
+        let mut candidates = current_candidates(proposal);
+        self.choose_worker(proposal, &mut candidates, id).map_err(|reason| {
             let message = format!("The shard stays without an owner: {reason}.");
             ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message)
         })?;
-        Ok(push_shard_event(proposal, id, phase, ShardEvent::WorkerChosen(worker))?)
+
+        if let Some(mut failure) = proposal.image().shard_failure(id)
+            && failure.quarantine_end.take().is_some()
+        {
+            push_failure(proposal, id, &failure)?;
+        }
+        let now = proposal.now();
+        proposal.managers_mut().shards.attempts.insert(id, Attempts::new(now));
+        self.assign_shard(proposal, &mut candidates, id)?;
+        Ok(())
     }
 
     /// Gives up on the shards of a deleted topic that keep failing, as many as fit into the batch. Their data stays.
@@ -98,51 +104,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
-    /// Starts the next moves of a worker that leaves. Each of its heartbeats calls this, and its reports make room.
-    pub(crate) fn drain_worker(
-        &self,
-        proposal: &mut Proposal<'_, C>,
-        worker: NodeId,
-    ) -> Result<(), EarlyReturn> {
-        // A shard that has moved is no longer selected, so the first ones are those that move or are next.
-        let (selection, start) = (Selection::ReplicaOn(worker), SelectionPosition::default());
-        let shards = proposal.image().topics().select_chunk(selection, start, MOVES_PER_WORKER_MAX);
-
-        let mut candidates = Candidates::new(proposal);
-        let active = ActiveBrokers::from_proposal(proposal);
-        let can_take = |id| {
-            active.get(id).is_some() && active.image.broker_mark(id) != Some(BrokerMark::Drain)
-        };
-        let is_last = !active.image.brokers().any(|it| it.worker.is_some() && can_take(it.id));
-
-        for (id, shard) in shards.partitions {
-            if proposal.is_budget_spent() {
-                break;
-            }
-
-            let phase = ShardPhase::of(&shard);
-            let event = match phase {
-                _ if phase.target() == Some(worker) => ShardEvent::TargetDropped,
-                ShardPhase::Open { .. } if proposal.image().is_being_deleted(id.topic) => {
-                    ShardEvent::CloseRequested
-                }
-                // The heartbeats of the others are overdue. They arrive or their sessions end, so the shard stays open.
-                ShardPhase::Open { .. } if candidates.is_empty() && !is_last => continue,
-                ShardPhase::Open { .. } => match self.choose_successor(proposal, &candidates, id) {
-                    Ok(target) => {
-                        candidates.add_shard(target);
-                        ShardEvent::MoveRequested(target)
-                    }
-                    // The last worker still gets to flush.
-                    Err(_) => ShardEvent::CloseRequested,
-                },
-                _ => continue,
-            };
-            push_shard_event(proposal, id, phase, event)?;
-        }
-        Ok(())
-    }
-
     /// Takes as many shards as this step allows from a worker that has no lease. Returns the position for the next
     /// step, if there are more.
     pub(in crate::replication) fn take_shards(
@@ -151,24 +112,17 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         worker: NodeId,
         from: SelectionPosition,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
-        let mut candidates = Candidates::new(proposal);
+        record_session_loss(proposal, worker)?;
+
+        let mut candidates = current_candidates(proposal);
         for_each_selected(proposal, Selection::ReplicaOn(worker), from, |proposal, id, shard| {
-            match ShardPhase::of(shard) {
-                phase if phase.target() == Some(worker) => {
-                    push_shard_event(proposal, id, phase, ShardEvent::TargetDropped)
-                }
-                phase @ ShardPhase::Opening { .. } => {
-                    record_death(proposal, &candidates, id, worker)?;
-                    push_shard_event(
-                        proposal,
-                        id,
-                        phase,
-                        ShardEvent::GrantEnded { successor: None },
-                    )?;
-                    self.assign_shard(proposal, &mut candidates, id).map(|_| ())
-                }
-                phase => self.pass_shard_on(proposal, &mut candidates, id, phase),
+            let phase = ShardPhase::of(shard);
+            if phase.target() == Some(worker) {
+                return push_shard_event(proposal, id, phase, ShardEvent::TargetDropped);
             }
+
+            record_death(proposal, id, phase, worker, candidates.len())?;
+            self.pass_shard_on(proposal, &mut candidates, id, phase)
         })
     }
 }

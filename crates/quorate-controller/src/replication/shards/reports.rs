@@ -6,8 +6,12 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, TopicId};
 
-use super::failures::{clear_failure, record_failure};
-use super::placement::Candidates;
+use super::candidates::OwnerCandidates;
+use super::failures::{
+    accuse_worker, clear_failure, current_failure, judge_failures, record_failure,
+};
+use super::placement::current_candidates;
+use super::worker_history::SETTLE_TIME;
 use super::{ShardEvent, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::replication::ReplicationControlManager;
@@ -22,10 +26,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         reports: &[ShardReport],
     ) -> Result<(), EarlyReturn> {
         if reports.is_empty() {
-            return Ok(());
+            return settle_shards(proposal, worker);
         }
 
-        let mut candidates = Candidates::new(proposal);
+        let mut candidates = current_candidates(proposal);
         for report in reports {
             let (image, id) =
                 (proposal.image(), PartitionId::new(TopicId(report.topic_id), report.index));
@@ -37,26 +41,36 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
             let phase = ShardPhase::of(&shard);
             if phase.owner() == Some(worker) && report.epoch == shard.leader_epoch.0 {
-                self.apply_owner_report(proposal, &mut candidates, id, phase, report)?;
+                self.apply_owner_report(proposal, &mut candidates, id, phase, worker, report)?;
             } else if phase.target() == Some(worker) && report.epoch == shard.partition_epoch.0 {
-                apply_target_report(proposal, id, phase, report)?;
+                apply_target_report(proposal, id, phase, worker, report)?;
             }
         }
-        Ok(())
+        settle_shards(proposal, worker)
     }
 
     fn apply_owner_report(
         &self,
         proposal: &mut Proposal<'_, C>,
-        candidates: &mut Candidates,
+        candidates: &mut OwnerCandidates,
         id: PartitionId,
         phase: ShardPhase,
+        owner: NodeId,
         report: &ShardReport,
     ) -> Result<(), EarlyReturn> {
         let is_deleted = proposal.image().is_being_deleted(id.topic);
+        let is_opening = phase == ShardPhase::Opening { owner };
+
+        let announced = &mut proposal.managers_mut().shards.worker_mut(owner).announced;
+        if report.kind == ShardReport::OPENING && is_opening {
+            announced.insert(id);
+        } else {
+            announced.remove(&id);
+        }
+
         match report.kind {
-            ShardReport::OPENED => {
-                clear_failure(proposal, id)?;
+            ShardReport::OPENED if is_opening => {
+                record_open(proposal, id, owner)?;
                 push_shard_event(proposal, id, phase, ShardEvent::Opened)
             }
 
@@ -65,35 +79,58 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 push_shard_event(proposal, id, phase, ShardEvent::Deleted)
             }
 
-            // The failure of a close does not delay the successor, which has to cope with a crash as well.
             ShardReport::FAILED if is_deleted || !is_moving(phase) => {
-                record_failure(proposal, id, phase.owner(), &report.reason)?;
-                push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })
+                accuse_worker(proposal, id, owner, &report.reason);
+                record_failure(proposal, id, owner, &report.reason)?;
+                push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;
+
+                // The periodic task deletes a topic, and a second deletion can give up on the shard meanwhile.
+                if !is_deleted {
+                    self.assign_shard(proposal, candidates, id)?;
+                }
+                Ok(())
             }
-            ShardReport::FAILED | ShardReport::CLOSED | ShardReport::DELETED => {
+
+            // The failure of a close does not delay the successor, which has to cope with a crash as well.
+            ShardReport::FAILED => {
+                accuse_worker(proposal, id, owner, &report.reason);
                 self.pass_shard_on(proposal, candidates, id, phase)
+            }
+
+            ShardReport::CLOSED | ShardReport::DELETED => {
+                let active = ActiveBrokers::from_proposal(proposal);
+                match phase.target().filter(|target| active.get(*target).is_some()) {
+                    None => self.pass_shard_on(proposal, candidates, id, phase),
+                    successor => {
+                        push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor })
+                    }
+                }
             }
             _ => Ok(()),
         }
     }
 
-    /// Gives a shard whose grant has ended to the target of its move, or else to the worker that the placer chooses.
+    /// Gives a shard whose grant has ended without a handover to one of the best workers. The target of its move has a warm
+    /// cache, so it is preferred unless it ranks lower: nobody serves the shard now, so it must not be a trial.
     pub(super) fn pass_shard_on(
         &self,
         proposal: &mut Proposal<'_, C>,
-        candidates: &mut Candidates,
+        candidates: &mut OwnerCandidates,
         id: PartitionId,
         phase: ShardPhase,
     ) -> Result<(), EarlyReturn> {
-        let active = ActiveBrokers::from_proposal(proposal);
-        let mut successor = phase.target().filter(|target| active.get(*target).is_some());
+        // A suspect waits for its turn. If no worker may own the shard, the periodic task records why.
+        let is_suspect = current_failure(proposal, id).is_some_and(|failure| failure.is_suspect);
+        let best =
+            if is_suspect { None } else { self.choose_worker(proposal, candidates, id).ok() };
 
-        // If the placer fails, the shard is unowned, and the periodic task records why.
-        if successor.is_none()
-            && let Ok(worker) = self.choose_worker(proposal, candidates, id)
-        {
-            candidates.add_shard(worker);
-            successor = Some(worker);
+        let successor = best.map(|best| {
+            let is_as_good =
+                |id: &NodeId| candidates.standing(*id).is_some_and(|it| it.rank <= best.rank);
+            phase.target().filter(is_as_good).unwrap_or(best.worker)
+        });
+        if let Some(successor) = successor.filter(|it| Some(*it) != phase.target()) {
+            candidates.add_shard(successor);
         }
         push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor })
     }
@@ -103,19 +140,83 @@ fn apply_target_report<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
     phase: ShardPhase,
+    target: NodeId,
     report: &ShardReport,
 ) -> Result<(), EarlyReturn> {
-    let owner = phase.owner().and_then(|owner| proposal.image().broker(owner));
-    let is_owner_leaving = owner.is_some_and(|owner| owner.in_controlled_shutdown);
+    let Some(owner) = phase.owner() else {
+        return Ok(());
+    };
 
     let event = match report.kind {
         ShardReport::PREPARED => ShardEvent::Prepared,
-        // The owner would start the next move at once, and never leave if no worker can prepare.
-        ShardReport::PREPARE_FAILED if is_owner_leaving => ShardEvent::CloseRequested,
-        ShardReport::PREPARE_FAILED => ShardEvent::TargetDropped,
+        ShardReport::PREPARE_FAILED => {
+            accuse_worker(proposal, id, target, &report.reason);
+            judge_failures(proposal, id, owner)?;
+
+            // An owner that leaves would start the next move at once, and never leave if no worker can prepare.
+            let is_leaving =
+                proposal.image().broker(owner).is_some_and(|it| it.in_controlled_shutdown);
+            if is_leaving { ShardEvent::CloseRequested } else { ShardEvent::TargetDropped }
+        }
         _ => return Ok(()),
     };
     push_shard_event(proposal, id, phase, event)
+}
+
+/// Notes that a worker has opened a shard.
+fn record_open<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: PartitionId,
+    owner: NodeId,
+) -> Result<(), EarlyReturn> {
+    let failure = proposal.image().shard_failure(id).unwrap_or_default();
+    let now = proposal.now();
+
+    let history = proposal.managers_mut().shards.worker_mut(owner);
+    history.has_opened_shard = true;
+    history.recent_opens.push_back((now, id));
+    if history.next_trial.is_some() {
+        history.open_trial = Some((now, id));
+    }
+    if history.suspect == Some(id) {
+        history.probation_end = now + failure.probation;
+    }
+
+    // The shard may still kill this worker, so its deaths stay until it has settled.
+    if failure.death_count > 0 {
+        return Ok(());
+    }
+    clear_failure(proposal, id)
+}
+
+/// Draws the conclusions from the shards that a worker has served for [`SETTLE_TIME`].
+fn settle_shards<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    worker: NodeId,
+) -> Result<(), EarlyReturn> {
+    while !proposal.is_budget_spent() {
+        let history = proposal.managers_mut().shards.worker_mut(worker);
+        let Some(&(opened_at, id)) = history.recent_opens.front() else {
+            break;
+        };
+        if history.last_heartbeat.since(opened_at) < SETTLE_TIME {
+            break;
+        }
+        history.recent_opens.pop_front();
+        proposal.spend_budget(1);
+
+        // The shard may have left and returned since, under another leader epoch.
+        let shard = proposal.image().topics().partition(id);
+        let is_served = shard.is_some_and(|it| ShardPhase::of(&it).serving_owner() == Some(worker));
+        let attempts = proposal.managers().shards.attempts.get(&id);
+        let has_failed_since = attempts.is_some_and(|it| it.last_failure > Some(opened_at));
+        if is_served && !has_failed_since {
+            proposal.managers_mut().shards.worker_mut(worker).has_settled_shard = true;
+            clear_failure(proposal, id)?;
+            judge_failures(proposal, id, worker)?;
+        }
+    }
+    Ok(())
 }
 
 fn is_moving(phase: ShardPhase) -> bool {

@@ -1,8 +1,9 @@
 //! Tests of the problems of shards.
 
+use quorate_metadata::balancing::MARK_CONFIG;
 use quorate_metadata::shards::{
-    ShardFailure, ShardPhase, deleted_topic_record, recovery_lease_wait_record,
-    shard_failure_record,
+    EjectionCause, ShardFailure, ShardPhase, WorkerEjection, deleted_topic_record,
+    recovery_lease_wait_record, shard_failure_record, worker_ejection_record,
 };
 use quorate_metadata::{Delta, Features, PartitionId};
 use quorate_protocol::extensions::{Extension, SingleOwnerTopic, WorkerRegistration};
@@ -61,13 +62,47 @@ impl Cluster {
         self.apply(record);
     }
 
+    fn set_broker_config(&mut self, id: NodeId, name: &str, value: &str) {
+        self.set_config(ConfigKind::BROKER, &id.to_string(), name, value);
+    }
+
+    fn set_config(&mut self, kind: ConfigKind, resource: &str, name: &str, value: &str) {
+        self.apply(ConfigRecord {
+            resource_type: kind.0,
+            resource_name: resource.into(),
+            name: name.into(),
+            value: Some(value.into()),
+            ..Default::default()
+        });
+    }
+
+    fn eject(&mut self, id: NodeId, cause: EjectionCause) {
+        let epoch = self.image.0.broker(id).unwrap().epoch;
+        self.apply(worker_ejection_record(id, Some((epoch, WorkerEjection::new(cause, "")))));
+    }
+
+    /// The first example of the first problem without A.
+    fn objection_to_stopping_owner(
+        &self,
+        live: NodeId,
+        ignores_non_redundant: bool,
+    ) -> Option<String> {
+        let outage = self.image.outage(A, &[live], ignores_non_redundant);
+        let mut scan =
+            PartitionScan::new(self.image.0.clone(), 2, OverdueShards::default(), Some(outage));
+        assert!(scan.run_step(usize::MAX));
+        assert_eq!(scan.non_redundant_count, 0);
+        scan.health.problems_without(A).first().map(|it| it.partitions.examples[0].to_string())
+    }
+
     fn enter(&mut self, phase: ShardPhase) {
         self.apply(phase.to_record(SHARD, MetadataVersion::LATEST));
     }
 
-    fn fail(&mut self, is_set_aside: bool) {
+    fn fail(&mut self, is_quarantined: bool) {
         let mut failure = ShardFailure::default();
-        (failure.failure_count, failure.is_set_aside) = (3, is_set_aside);
+        failure.failure_count = 3;
+        failure.quarantine_end = is_quarantined.then_some(WallTime(1));
         (failure.worker, failure.reason) = (Some((B, BrokerEpoch(0))), "no bucket".into());
         self.apply(shard_failure_record(SHARD, Some(&failure)));
     }
@@ -83,28 +118,40 @@ impl Cluster {
 }
 
 #[test]
-fn a_move_is_a_problem_only_while_one_phase_takes_long() {
-    let table = [
-        (
-            ShardPhase::Preparing { owner: A, target: B },
-            60,
-            "open on worker 4, and preparing on worker 5",
-        ),
-        (ShardPhase::Closing { owner: A, target: Some(B) }, 15, "closing on worker 4"),
-        (ShardPhase::Opening { owner: B }, 15, "opening on worker 5"),
-    ];
+fn a_move_is_a_problem_if_it_prepares_for_long_or_leaves_the_shard_unserved() {
     let mut cluster = Cluster::new();
-    for (phase, seconds, text) in table {
+    cluster.enter(ShardPhase::Preparing { owner: A, target: B });
+    assert_eq!(cluster.problems_after(59), []);
+    let state = "users-0: open on worker 4, and preparing on worker 5 for 60 s".to_owned();
+    assert_eq!(cluster.problems_after(1), [(StuckShards, state)]);
+
+    // No single phase takes long.
+    for phase in [ShardPhase::Closing { owner: A, target: Some(B) }, ShardPhase::Unowned] {
         cluster.enter(phase);
-        assert_eq!(cluster.problems_after(seconds - 1), []);
-        assert_eq!(
-            cluster.problems_after(1),
-            [(StuckShards, format!("users-0: {text} for {seconds} s"))]
-        );
+        assert_eq!(cluster.problems_after(3), []);
     }
+    cluster.enter(ShardPhase::Opening { owner: B });
+    let state = "users-0: opening on worker 5; not served for 9 s".to_owned();
+    assert_eq!(cluster.problems_after(3), [(UnservedShards, state)]);
 
     cluster.enter(ShardPhase::Open { owner: B });
     assert_eq!(cluster.problems_after(1000), []);
+}
+
+#[test]
+fn an_open_shard_is_unserved_if_its_owner_has_no_lease() {
+    let mut cluster = Cluster::new();
+    cluster.eject(A, EjectionCause::FailedShards);
+    assert_eq!(cluster.problems_after(0), []);
+    assert!(
+        broker_problems(&cluster.image.0)
+            .iter()
+            .any(|it| (it.kind, it.node) == (EjectedWorker, Some(A)))
+    );
+
+    cluster.eject(A, EjectionCause::NoLease);
+    let state = "users-0: open on worker 4; its owner has no lease".to_owned();
+    assert_eq!(cluster.problems_after(0), [(UnservedShards, state)]);
 }
 
 #[test]
@@ -127,24 +174,30 @@ fn a_failure_is_reported_with_its_worker_and_reason_during_and_between_attempts(
     cluster.fail(true);
     assert_eq!(
         cluster.problems_after(0),
-        [(SetAsideShards, format!("users-0: unowned; set aside; {failure}"))]
+        [(QuarantinedShards, format!("users-0: unowned; quarantined; {failure}"))]
     );
 }
 
 #[test]
 fn an_unowned_shard_is_a_problem_if_no_worker_can_take_it() {
-    let unowned = [(UnownedShards, "users-0: unowned".to_owned())];
+    let unowned = |reason| [(UnownedShards, format!("users-0: unowned; {reason}"))];
     let mut cluster = Cluster::new();
     cluster.enter(ShardPhase::Unowned);
     cluster.register_worker(A, true);
     assert_eq!(cluster.problems_after(0), []);
 
     cluster.apply(recovery_lease_wait_record(Some(Duration::from_secs(9))));
-    assert_eq!(cluster.problems_after(0), unowned);
+    assert_eq!(
+        cluster.problems_after(0),
+        unowned("no shard opens until the leases from before the recovery have ended")
+    );
 
     cluster.apply(recovery_lease_wait_record(None));
-    cluster.register_worker(B, true);
-    assert_eq!(cluster.problems_after(0), unowned);
+    cluster.set_broker_config(B, MARK_CONFIG, "drain");
+    assert_eq!(
+        cluster.problems_after(0),
+        unowned("no worker is available; worker 4 is fenced; worker 5 is marked for a drain")
+    );
 }
 
 #[test]
@@ -159,7 +212,8 @@ fn a_deletion_is_timed_across_the_phases_of_its_shards() {
     assert_eq!(cluster.problems_after(29), []);
 
     cluster.enter(ShardPhase::Unowned);
-    assert_eq!(cluster.problems_after(1), [(StuckDeletion, "users-0: unowned".to_owned())]);
+    let state = "users-0: unowned; not served for 30 s".to_owned();
+    assert_eq!(cluster.problems_after(1), [(StuckDeletion, state)]);
 
     cluster.enter(ShardPhase::Deleted);
     assert_eq!((cluster.problems_after(0), offline_count(&cluster)), (vec![], 0));
@@ -169,14 +223,34 @@ fn a_deletion_is_timed_across_the_phases_of_its_shards() {
 fn an_owner_may_stop_if_another_worker_is_live() {
     let cluster = Cluster::new();
     let broker = NodeId(1);
-    for (live, ignores_non_redundant, expected) in
-        [(B, false, None), (broker, false, Some(UnownedShards)), (broker, true, None)]
-    {
-        let outage = Outage { live_brokers: [live].into(), ignores_non_redundant };
-        let mut scan =
-            PartitionScan::new(cluster.image.0.clone(), 2, OverdueShards::default(), Some(outage));
-        assert!(scan.run_step(usize::MAX));
-        assert_eq!(scan.health.problems_without(A).first().map(|it| it.kind), expected);
-        assert_eq!(scan.non_redundant_count, 0);
+    assert_eq!(cluster.objection_to_stopping_owner(B, false), None);
+    assert!(cluster.objection_to_stopping_owner(broker, false).is_some());
+    assert_eq!(cluster.objection_to_stopping_owner(broker, true), None);
+}
+
+#[test]
+fn an_owner_may_not_stop_if_the_other_worker_is_drained_ejected_or_outside_the_pool() {
+    type Change = fn(&mut Cluster);
+    let cases: [(Change, Option<&str>); 4] = [
+        (|it| it.set_broker_config(B, MARK_CONFIG, "demote"), None),
+        (
+            |it| it.set_broker_config(B, MARK_CONFIG, "drain"),
+            Some("worker 5 is marked for a drain"),
+        ),
+        (|it| it.eject(B, EjectionCause::CrashLoop), Some("5, which is ejected")),
+        (
+            |it| it.set_config(ConfigKind::TOPIC, "users", "quorate.placement.pool", "disk=ssd"),
+            Some("disk=ssd"),
+        ),
+    ];
+    for (change, expected) in cases {
+        let mut cluster = Cluster::new();
+        change(&mut cluster);
+        match (cluster.objection_to_stopping_owner(B, false), expected) {
+            (Some(objection), Some(expected)) => {
+                assert!(objection.contains(expected), "{objection}")
+            }
+            (objection, _) => assert_eq!(objection.as_deref(), expected),
+        }
     }
 }

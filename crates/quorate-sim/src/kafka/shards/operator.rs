@@ -44,7 +44,7 @@ pub(super) fn all_shards(image: &MetadataImage) -> Vec<Shard<'_>> {
         for (index, partition) in topic.partitions() {
             let (id, phase) = (PartitionId::new(topic.id(), index), ShardPhase::of(&partition));
             let is_set_aside = phase == ShardPhase::Unowned
-                && image.shard_failure(id).is_some_and(|failure| failure.is_set_aside);
+                && image.shard_failure(id).is_some_and(|failure| failure.is_quarantined());
             let epoch = partition.leader_epoch;
             shards.push(Shard { id, topic: topic.name(), epoch, phase, is_set_aside });
         }

@@ -202,6 +202,12 @@ fn log_event(event: &KafkaEvent) {
             reason = reason.map(|reason| reason.name()),
             "{event}"
         ),
+        KafkaEvent::WorkerEjected { worker, cause } => {
+            warn!(target: BROKERS, event = "worker_ejected", broker = worker.0, cause = cause.name(), "{event}");
+        }
+        KafkaEvent::WorkerReadmitted { worker } => {
+            info!(target: BROKERS, event = "worker_readmitted", broker = worker.0, "{event}");
+        }
         KafkaEvent::BrokerRemoved { broker } => {
             info!(target: BROKERS, event = "broker_removed", broker = broker.0, "{event}");
         }

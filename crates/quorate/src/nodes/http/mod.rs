@@ -153,7 +153,8 @@ impl NodeReport for ControllerReport {
             controller.under_min_isr_partition_count = Some(partitions.below_min_isr.count);
 
             let shards = &partitions.shards;
-            controller.failing_shard_count = Some(shards.failing.count + shards.set_aside.count);
+            controller.unserved_shard_count = Some(shards.unserved_count());
+            controller.quarantined_shard_count = Some(shards.quarantined.count);
             controller.stuck_shard_count = Some(shards.stuck.count + shards.undeleted.count);
         }
         prometheus_text(&metrics) + &self.certificates.prometheus_text()

@@ -150,7 +150,9 @@ impl Status<'_> {
 
     fn brokers_json(&self) -> Value {
         let mut brokers: Vec<&BrokerRegistration> = self.image.brokers().collect();
-        brokers.sort_by_key(|broker| (broker.is_active(), broker.id));
+        let is_well =
+            |it: &BrokerRegistration| it.is_active() && self.image.worker_ejection(it.id).is_none();
+        brokers.sort_by_key(|broker| (is_well(broker), broker.id));
 
         let counts = || brokers.iter().map(|broker| self.image.topics().broker_counts(broker.id));
         let scale = |counts: Vec<usize>| json!({ "total": counts.iter().sum::<usize>(), "max": counts.iter().max().unwrap_or(&0) });
@@ -167,6 +169,7 @@ impl Status<'_> {
         let state = match (broker.fenced, broker.in_controlled_shutdown) {
             (true, _) => "fenced",
             (false, true) => "shuttingDown",
+            (false, false) if self.image.worker_ejection(broker.id).is_some() => "ejected",
             (false, false) => "active",
         };
         let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
@@ -199,7 +202,8 @@ impl Status<'_> {
             json!({
                 "unowned": self.partitions_json(&shards.unowned),
                 "failing": self.partitions_json(&shards.failing),
-                "setAside": self.partitions_json(&shards.set_aside),
+                "quarantined": self.partitions_json(&shards.quarantined),
+                "unserved": self.partitions_json(&shards.unserved),
                 "stuck": self.partitions_json(&shards.stuck),
                 "undeleted": self.partitions_json(&shards.undeleted),
             })

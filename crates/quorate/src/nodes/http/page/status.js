@@ -12,6 +12,7 @@ const BROKER_STATES = {
   active: ["good", "active"],
   shuttingDown: ["warning", "shutting down"],
   fenced: ["warning", "fenced"],
+  ejected: ["warning", "ejected"],
 };
 const PARTITION_STATES = {
   offline: ["critical", "offline"],
@@ -21,7 +22,8 @@ const PARTITION_STATES = {
 const SHARD_STATES = {
   unowned: ["critical", "no worker"],
   failing: ["critical", "does not open"],
-  setAside: ["critical", "set aside"],
+  quarantined: ["critical", "quarantined"],
+  unserved: ["critical", "not served"],
   stuck: ["warning", "stuck"],
   undeleted: ["warning", "not deleted"],
 };

@@ -15,6 +15,8 @@
 //!
 //! What a partition has no field for is in [tables](crate::Tables) whose names begin with `quorate:`.
 
+mod ejection;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -23,8 +25,9 @@ use bytes::Bytes;
 use quorate_protocol::codec::{Message, Reader};
 use quorate_protocol::extensions::{ShardFailureData, WorkerLabel, WorkerRegistration};
 use quorate_protocol::records::{PartitionChangeRecord, TableEntryRecord};
-use quorate_types::{BrokerEpoch, NodeId, TopicId};
+use quorate_types::{BrokerEpoch, NodeId, TopicId, WallTime};
 
+pub use self::ejection::{EjectionCause, WorkerEjection, worker_ejection_record};
 use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
 
 /// A request creates a single-owner topic with this configuration, set to `true`. It is not stored as one, because it
@@ -214,33 +217,46 @@ impl From<&WorkerInfo> for WorkerRegistration {
     }
 }
 
-/// Why a shard is not open. It is removed when the shard opens.
+/// Why a shard is not open. It is removed when the shard opens, or a few seconds later if owners have died.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ShardFailure {
     /// The attempts that have failed since the shard was last open.
     pub failure_count: u32,
-    /// The owners whose session has ended while they opened it.
+    /// The owners whose session has ended while they opened it, or within a few seconds afterwards.
     pub death_count: u32,
     /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
     pub is_suspect: bool,
-    /// Whether another owner has died with it as a suspect. It stays unowned until it is moved to a worker, or an
-    /// unclean election is requested for it.
-    pub is_set_aside: bool,
-    /// The worker of the last attempt, with the epoch of its registration. `None` if the placer has found none.
+    /// How long an owner must survive the opening of a suspect before it gets the next one. It is zero if earlier owners
+    /// have died during `open`.
+    pub probation: Duration,
+    /// How often it has been quarantined since it was last served.
+    pub quarantine_count: u32,
+    /// When its quarantine ends, if it is quarantined because it kills its owners. It stays unowned until then, unless it
+    /// is moved to a worker or an unclean election is requested for it.
+    pub quarantine_end: Option<WallTime>,
+    /// The worker of the last attempt, with the epoch of its registration. `None` if no worker may own the shard.
     pub worker: Option<(NodeId, BrokerEpoch)>,
     /// What has happened in the last attempt. It can be text from the worker's code.
     pub reason: String,
 }
 
 impl ShardFailure {
+    /// Whether the shard gets no worker for now, because it kills its owners.
+    pub fn is_quarantined(&self) -> bool {
+        self.quarantine_end.is_some()
+    }
+
     fn decode(bytes: &Bytes) -> Option<ShardFailure> {
         let data = ShardFailureData::decode(0, &mut Reader::new(bytes)).ok()?;
         Some(ShardFailure {
             failure_count: data.failure_count.unsigned_abs(),
             death_count: data.death_count.unsigned_abs(),
             is_suspect: data.is_suspect,
-            is_set_aside: data.is_set_aside,
+            probation: duration_from_ms(data.probation_ms),
+            quarantine_count: data.quarantine_count.unsigned_abs(),
+            quarantine_end: (data.quarantine_end_ms >= 0)
+                .then_some(WallTime(data.quarantine_end_ms)),
             worker: NodeId::from_wire(data.worker_id)
                 .map(|id| (id, BrokerEpoch(data.worker_epoch))),
             reason: data.reason,
@@ -252,7 +268,9 @@ impl ShardFailure {
             failure_count: self.failure_count.try_into().unwrap_or(i32::MAX),
             death_count: self.death_count.try_into().unwrap_or(i32::MAX),
             is_suspect: self.is_suspect,
-            is_set_aside: self.is_set_aside,
+            probation_ms: duration_to_ms(self.probation),
+            quarantine_count: self.quarantine_count.try_into().unwrap_or(i32::MAX),
+            quarantine_end_ms: self.quarantine_end.map_or(-1, |end| end.0),
             worker_id: NodeId::to_wire(self.worker.map(|(id, _)| id)),
             worker_epoch: self.worker.map_or(-1, |(_, epoch)| epoch.0),
             reason: self.reason.clone(),
@@ -265,14 +283,13 @@ impl ShardFailure {
 /// The worker, the number of attempts, and the reason, which is not escaped.
 impl fmt::Display for ShardFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_set_aside {
-            write!(f, "set aside; ")?;
+        if self.is_quarantined() {
+            write!(f, "quarantined; ")?;
         }
-        write!(f, "attempt {} failed", self.failure_count)?;
         if let Some((worker, _)) = self.worker {
-            write!(f, " on worker {worker}")?;
+            write!(f, "attempt {} failed on worker {worker}: ", self.failure_count)?;
         }
-        write!(f, ": {}", self.reason)
+        f.write_str(&self.reason)
     }
 }
 
@@ -330,6 +347,7 @@ pub fn describe_reserved_entry(table: &str, key: &[u8], value: &Bytes) -> Option
             let ms = i64::from_be_bytes(*value.first_chunk()?);
             Some(["–".to_owned(), format!("no shard opens for {ms} ms")])
         }
+        ejection::EJECTED_WORKERS => ejection::describe_entry(key, value),
         _ => None,
     }
 }

@@ -1,0 +1,54 @@
+//! How many calls of its owner a worker runs at a time.
+//!
+//! Calls that share a slow disk all finish late. If they time out together and are retried together, none ever finishes.
+//! So the limit adapts, like a congestion window:
+//!
+//! | Event | The limit |
+//! |---|---|
+//! | a call times out beside others | becomes a quarter of their number |
+//! | a call times out alone | returns to the maximum, because concurrency was not the cause |
+//! | a call succeeds within a third of its timeout | grows by one, so that it doubles with each round of calls |
+
+use std::time::Duration;
+
+use quorate_types::MonoTime;
+
+#[derive(Debug)]
+pub(super) struct ConcurrencyLimit {
+    current: usize,
+    max: usize,
+    /// The calls that had started before the last timeout say nothing about the present limit.
+    last_timeout: Option<MonoTime>,
+}
+
+impl ConcurrencyLimit {
+    pub(super) fn new(max: usize) -> ConcurrencyLimit {
+        let max = max.max(1);
+        ConcurrencyLimit { current: max, max, last_timeout: None }
+    }
+
+    pub(super) fn current(&self) -> usize {
+        self.current
+    }
+
+    pub(super) fn max(&self) -> usize {
+        self.max
+    }
+
+    pub(super) fn on_success(&mut self, elapsed: Duration, timeout: Duration) {
+        if elapsed < timeout / 3 {
+            self.current = self.max.min(self.current + 1);
+        }
+    }
+
+    /// A call that has started at `started_at` has timed out. It is one of `running_count`.
+    pub(super) fn on_timeout(&mut self, now: MonoTime, started_at: MonoTime, running_count: usize) {
+        if self.last_timeout.is_some_and(|last| started_at < last) {
+            return;
+        }
+
+        self.last_timeout = Some(now);
+        let is_alone = running_count.min(self.current) <= 1;
+        self.current = if is_alone { self.max } else { running_count.div_ceil(4) };
+    }
+}

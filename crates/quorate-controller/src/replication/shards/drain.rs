@@ -1,0 +1,224 @@
+//! Moves the shards off a worker that leaves, or that an operator has drained or demoted. One policy serves both, and does
+//! not depend on the balancer.
+//!
+//! 1. Up to `worker.moves.max` shards move at a time, each to the [successor](OwnerCandidates::choose_successor).
+//! 2. A new worker gets one shard as its trial, and the others wait up to [`TRIAL_WAIT`] for it. In a rolling replacement
+//!    all shards then go to that worker, and move only once.
+//! 3. After that wait, a shard that still prepares on a worker that is not proven goes to a proven one instead.
+//!
+//! The two cases differ only where the worker's future matters:
+//!
+//! | | It leaves | It is marked |
+//! |---|---|---|
+//! | no proven worker may own a shard | the shard goes to the best other one | the shard stays open, unless it is a trial |
+//! | no worker may own it | the shard is closed, so that it flushes | the shard stays open |
+//! | `prepare` fails | the shard moves without a warm-up | the shard tries again after its backoff |
+//! | the balancer is paused | the drain continues | the drain pauses |
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_types::NodeId;
+
+use super::candidates::{Candidate, OwnerCandidates, WorkerRank};
+use super::placement::current_candidates;
+use super::worker_history::TRIAL_WAIT;
+use super::{ShardEvent, push_shard_event};
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::replication::ReplicationControlManager;
+
+/// The shards that are copied out of the image at a time.
+const SHARDS_PER_CHUNK: usize = 256;
+
+/// One round of a drain.
+struct Drain {
+    worker: NodeId,
+    is_leaving: bool,
+    /// Whether the drain has just begun, so that its shards wait for trials. A stream of new workers must not stall it.
+    waits_for_trials: bool,
+    candidates: OwnerCandidates,
+}
+
+/// What happens to an open shard.
+enum Decision {
+    Start(ShardEvent),
+    /// It waits for something that ends soon.
+    Wait,
+    /// It has no successor, and neither have the other shards of its topic.
+    Stay,
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Starts the next moves of a worker, if it leaves or is marked. Each of its heartbeats calls this, and its reports make room.
+    pub(crate) fn drain_worker(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        worker: NodeId,
+    ) -> Result<(), EarlyReturn> {
+        let Some(mut drain) = Drain::begin_round(proposal, worker) else {
+            return Ok(());
+        };
+
+        // A shard that has moved is no longer selected, so the first ones are those that move or are next.
+        let mut room = proposal.image().balancer_settings().worker_moves_max.max(1);
+        let mut next = Some(SelectionPosition::default());
+        let mut staying_topic = None;
+        while let Some(position) = next {
+            let topics = proposal.image().topics();
+            let chunk =
+                topics.select_chunk(Selection::ReplicaOn(worker), position, SHARDS_PER_CHUNK);
+            next = chunk.next;
+
+            for (id, shard) in chunk.partitions {
+                if room == 0 || proposal.is_budget_spent() {
+                    return Ok(());
+                }
+
+                let phase = ShardPhase::of(&shard);
+                if staying_topic == Some(id.topic) && phase == (ShardPhase::Open { owner: worker })
+                {
+                    continue;
+                }
+                match self.decide(proposal, &mut drain, id, phase) {
+                    Decision::Start(event) => {
+                        if let ShardEvent::MoveRequested(target) = event {
+                            drain.candidates.add_shard(target);
+                        }
+                        push_shard_event(proposal, id, phase, event)?;
+                        room -= 1;
+                    }
+                    Decision::Wait => room -= 1,
+                    Decision::Stay => staying_topic = Some(id.topic),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn decide(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        drain: &mut Drain,
+        id: PartitionId,
+        phase: ShardPhase,
+    ) -> Decision {
+        match phase {
+            _ if phase.target() == Some(drain.worker) => Decision::Start(ShardEvent::TargetDropped),
+            ShardPhase::Open { .. } if proposal.image().is_being_deleted(id.topic) => {
+                Decision::Start(ShardEvent::CloseRequested)
+            }
+            ShardPhase::Open { .. } => self.decide_move(proposal, drain, id),
+            ShardPhase::Preparing { target, .. } if drain.has_given_up_on(target) => {
+                let successor =
+                    self.ask_candidates(proposal, &mut drain.candidates, id, |it, rng, shard| {
+                        it.choose_successor(rng, shard, Some(drain.worker))
+                    });
+
+                // Two workers that are not proven would take the shard from each other, and neither would finish.
+                match successor {
+                    Ok(it) if it.rank == WorkerRank::Proven => {
+                        Decision::Start(ShardEvent::MoveRequested(it.worker))
+                    }
+                    _ => Decision::Wait,
+                }
+            }
+            _ => Decision::Wait,
+        }
+    }
+
+    fn decide_move(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        drain: &mut Drain,
+        id: PartitionId,
+    ) -> Decision {
+        let attempts = proposal.managers().shards.attempts.get(&id);
+        if !drain.is_leaving && attempts.is_some_and(|it| it.retry_time > proposal.now()) {
+            return Decision::Wait;
+        }
+
+        let successor =
+            self.ask_candidates(proposal, &mut drain.candidates, id, |it, rng, shard| {
+                it.choose_successor(rng, shard, Some(drain.worker))
+            });
+        let successor = match successor {
+            Ok(successor) => successor,
+            Err(reason) if reason.is_temporary => return Decision::Wait,
+            Err(_) if drain.is_leaving => return Decision::Start(ShardEvent::CloseRequested),
+            Err(_) => return Decision::Stay,
+        };
+
+        let is_safe = drain.is_leaving || successor.rank == WorkerRank::Proven;
+        if (drain.waits_for_trials || !is_safe)
+            && let Some(decision) = self.decide_trial(proposal, drain, id)
+        {
+            return decision;
+        }
+        if is_safe {
+            Decision::Start(ShardEvent::MoveRequested(successor.worker))
+        } else {
+            Decision::Stay
+        }
+    }
+
+    /// Makes the shard the trial of a new worker, or lets it wait for one. `None` if no new worker may own it.
+    fn decide_trial(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        drain: &mut Drain,
+        id: PartitionId,
+    ) -> Option<Decision> {
+        if !drain.candidates.standings().any(|(_, it)| it.rank == WorkerRank::Unproven) {
+            return None;
+        }
+
+        let is_new =
+            |it: Candidate<'_>| it.standing.rank == WorkerRank::Unproven && !it.standing.is_demoted;
+        let is_idle = |it: Candidate<'_>| is_new(it) && it.broker.replica_count == 0;
+        let candidates = &mut drain.candidates;
+        if let Ok(idle) = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
+            it.choose(rng, shard, is_idle)
+        }) {
+            return Some(Decision::Start(ShardEvent::MoveRequested(idle.worker)));
+        }
+
+        let busy = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
+            it.choose(rng, shard, is_new)
+        });
+        busy.ok().map(|_| Decision::Wait)
+    }
+}
+
+impl Drain {
+    /// `None` if the worker keeps its shards for now.
+    fn begin_round<C: ControllerContext>(
+        proposal: &mut Proposal<'_, C>,
+        worker: NodeId,
+    ) -> Option<Drain> {
+        let (image, now) = (proposal.image(), proposal.now());
+        let is_leaving = image.broker(worker)?.in_controlled_shutdown;
+        let is_marked = image.broker_mark(worker).is_some() && !image.balancer_settings().is_paused;
+        let has_shards = image.topics().broker_counts(worker).replicas > 0;
+
+        let history = proposal.managers_mut().shards.worker_mut(worker);
+        history.drain_start =
+            ((is_leaving || is_marked) && has_shards).then(|| history.drain_start.unwrap_or(now));
+        let waits_for_trials = now.since(history.drain_start?) < TRIAL_WAIT;
+
+        Some(Drain {
+            worker,
+            is_leaving,
+            waits_for_trials,
+            candidates: current_candidates(proposal),
+        })
+    }
+
+    /// Whether a move to `target` is a trial that the drain no longer waits for.
+    fn has_given_up_on(&self, target: NodeId) -> bool {
+        match self.candidates.standing(target).map(|standing| standing.rank) {
+            Some(WorkerRank::Proven) | None => false,
+            Some(WorkerRank::Unproven) => !self.waits_for_trials,
+            Some(WorkerRank::Failing | WorkerRank::Ejected) => true,
+        }
+    }
+}
