@@ -1,7 +1,7 @@
 //! A key-value store whose shards move between workers: the program of `docs/shards.md`, which explains it.
 //!
 //! Workers serve from memory, and append each write to a file in a directory that they share. Sessions, leases, the
-//! handover and the placement are the library's.
+//! handover and the placement are the library's. A store keeps its number of shards: nothing here moves keys between them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -253,16 +253,14 @@ async fn serve<S: Storage>(worker: WorkerHandle<Store<S>>, socket: TcpStream) ->
     while (&mut socket).take(LINE_BYTES_MAX).read_line(&mut line).await? > 0 && line.ends_with('\n')
     {
         let words: Vec<&str> = line.trim_end().splitn(5, ' ').collect();
-        let shard = |name, index: &str| worker.shard(name, index.parse().unwrap_or(-1));
-
         let response = match words[..] {
-            ["GET", name, index, key] => match shard(name, index) {
+            ["GET", name, shard, key] => match find_shard(&worker, name, shard) {
                 Ok(shard) => worker.owner().get(&shard, key).await,
-                Err(_) => "NOT_OWNER".to_owned(),
+                Err(refusal) => refusal,
             },
-            ["PUT", name, index, key, value] => match shard(name, index) {
+            ["PUT", name, shard, key, value] => match find_shard(&worker, name, shard) {
                 Ok(shard) => worker.owner().put(&shard, key, value).await?,
-                Err(_) => "NOT_OWNER".to_owned(),
+                Err(refusal) => refusal,
             },
             _ => "ERROR send PUT NAME SHARD KEY VALUE or GET NAME SHARD KEY".to_owned(),
         };
@@ -270,6 +268,16 @@ async fn serve<S: Storage>(worker: WorkerHandle<Store<S>>, socket: TcpStream) ->
         line.clear();
     }
     Ok(())
+}
+
+/// `shard` is the text of the client's `route.shard()`. The error is the response.
+fn find_shard<S: Storage>(
+    worker: &WorkerHandle<Store<S>>,
+    name: &str,
+    shard: &str,
+) -> Result<OpenShard<Shard>, String> {
+    let shard = shard.parse().map_err(|error| format!("ERROR {error}"))?;
+    worker.shard(name, shard).map_err(|_| "NOT_OWNER".to_owned())
 }
 
 pub(crate) async fn run_worker(
@@ -353,15 +361,12 @@ async fn send(
     if key.is_empty() || key.contains(char::is_whitespace) || value.contains('\n') {
         bail!("a key is one word, and a value is one line");
     }
-    let shard_count =
-        routes.shard_count(name).with_context(|| format!("there is no store {name}"))?;
     let hash = key.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
-    let index = (hash as usize % shard_count) as i32;
 
-    let line = format!("{verb} {name} {index} {key} {value}\n");
     let attempts = async {
         loop {
-            let route = routes.owner(name, index).await?;
+            let route = routes.owner_of_hash(name, hash.into()).await?;
+            let line = format!("{verb} {name} {} {key} {value}\n", route.shard());
             match timeout(ATTEMPT_TIMEOUT, send_once(&route, &line)).await {
                 Ok(Ok(response)) if response.starts_with("ERROR") => bail!(response),
                 Ok(Ok(response)) if response != "NOT_OWNER" => return Ok(response),
@@ -402,7 +407,7 @@ enum Command {
     Move { name: String, shard: i32, address: String },
     /// Deletes a store with its files
     Delete { name: String },
-    /// Prints NAME SHARD ADDRESS for each open shard
+    /// Prints NAME SHARD ADDRESS for each open shard; SHARD is INDEX/SHARD_COUNT/TOPIC_ID, as in a request
     Routes,
     /// Sets the value of a key
     Put { name: String, key: String, value: String },
@@ -456,7 +461,7 @@ async fn main() -> anyhow::Result<()> {
 
         Command::Routes => {
             for route in follow().await?.all() {
-                writeln!(io::stdout(), "{} {} {}", route.topic, route.index, route.address)?;
+                writeln!(io::stdout(), "{} {} {}", route.topic, route.shard(), route.address)?;
             }
         }
         Command::Put { name, key, value } => {

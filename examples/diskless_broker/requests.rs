@@ -72,8 +72,9 @@ fn find_shard(
     if !is_allowed {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
-    // After this error a client asks for the leader again.
-    worker.shard(topic, index).map_err(|_| ErrorCode::NotLeaderOrFollower)
+    // Consumers read every partition, so a record is found whichever one its producer has chosen. After this error a
+    // client asks for the leader again.
+    worker.shard_without_route_check(topic, index).map_err(|_| ErrorCode::NotLeaderOrFollower)
 }
 
 fn append(

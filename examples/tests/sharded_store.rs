@@ -211,6 +211,16 @@ impl Site {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
+    /// Waits until `users` has that many open shards. Returns how a request names the first one.
+    fn first_shard(&self, count: usize) -> String {
+        let mut routes = String::new();
+        wait_until("the shards are open", || {
+            routes = self.run(&["routes"]);
+            routes.lines().count() == count
+        });
+        routes.split(' ').nth(1).unwrap().to_owned()
+    }
+
     fn wait_until_all_are_on(&self, address: &str) {
         wait_until("one worker has all shards", || {
             self.run(&["routes"]).lines().filter(|line| line.ends_with(address)).count() == SHARDS
@@ -260,19 +270,20 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     }
 
     // A pause beyond the lease.
+    let shard = site.first_shard(SHARDS);
     let (mut reader, mut writer) =
         (TcpStream::connect(&b).unwrap(), TcpStream::connect(&b).unwrap());
-    send(&mut writer, "PUT users 0 k old");
+    send(&mut writer, &format!("PUT users {shard} k old"));
     assert_eq!(receive(&writer), "OK");
     second.signal("STOP");
     let third = site.start(&["worker", &c, "shared"]);
     site.wait_until_all_are_on(&c);
 
     let mut owner = TcpStream::connect(&c).unwrap();
-    send(&mut owner, "PUT users 0 k new");
+    send(&mut owner, &format!("PUT users {shard} k new"));
     assert_eq!(receive(&owner), "OK");
-    send(&mut reader, "GET users 0 k");
-    send(&mut writer, "PUT users 0 k late");
+    send(&mut reader, &format!("GET users {shard} k"));
+    send(&mut writer, &format!("PUT users {shard} k late"));
     second.signal("CONT");
     assert_eq!([receive(&reader), receive(&writer)], ["NOT_OWNER"; 2]);
 
@@ -286,11 +297,32 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     });
     third.signal("TERM");
     site.wait_until_all_are_on(&b);
-    send(&mut reader, "GET users 0 k");
+    send(&mut reader, &format!("GET users {shard} k"));
     assert_eq!(receive(&reader), "VALUE new");
 
     // A deletion removes the files.
     site.run(&["delete", "users"]);
     let shared = site.directory.path().join("shared");
     wait_until("the files are gone", || fs::read_dir(&shared).unwrap().next().is_none());
+}
+
+#[test]
+fn a_write_with_the_route_of_a_deleted_store_is_refused() {
+    let site = Site { directory: TempDir::new().unwrap(), base_port: common::free_base_port() };
+    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _worker = site.start(&["worker", &site.address(3), "shared"]);
+    site.run(&["create", "users", "2"]);
+    let old = site.first_shard(2);
+
+    site.run(&["delete", "users"]);
+    wait_until("the store is created again", || {
+        site.command(&["create", "users", "3"]).output().unwrap().status.success()
+    });
+    let new = site.first_shard(3);
+
+    let mut socket = TcpStream::connect(site.address(3)).unwrap();
+    for (shard, response) in [(old, "NOT_OWNER"), (new, "OK")] {
+        send(&mut socket, &format!("PUT users {shard} k v"));
+        assert_eq!(receive(&socket), response);
+    }
 }

@@ -35,10 +35,12 @@
 //!
 //! create_topic(&quorate::client::Client::connect_lazily(&controllers, Default::default())?, "visits", 8).await?;
 //! let routes = Routes::follow(&controllers).await?;
-//! assert_eq!(routes.owner("visits", 3).await?.address, "10.0.0.7:7000");
+//! let hash_of_key = 1234;
+//! let route = routes.owner_of_hash("visits", hash_of_key).await?;
+//! assert_eq!(route.address, "10.0.0.7:7000");
 //!
-//! // A request on the worker. The check follows the read.
-//! let shard = worker.shard("visits", 3)?;
+//! // The request brings `route.shard()` to the worker. The check follows the read.
+//! let shard = worker.shard("visits", route.shard())?;
 //! let count = *shard.lock().unwrap();
 //! shard.grant().check()?;
 //! # assert_eq!(count, 0);
@@ -59,7 +61,8 @@ use quorate_types::ErrorCode;
 
 #[doc(inline)]
 pub use quorate_broker::shards::{
-    CloseReason, Grant, NotOwner, OpenShard, ShardError, ShardInfo, ShardOwner,
+    CloseReason, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo, ShardOwner,
+    ShardRef,
 };
 #[doc(no_inline)]
 pub use quorate_metadata::shards::ShardPhase;

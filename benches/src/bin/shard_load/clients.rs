@@ -42,13 +42,13 @@ impl Router {
     }
 
     /// The response of the shard's owner; `None` if the request has failed.
-    pub async fn send(&mut self, index: i32, line: &str) -> Option<String> {
+    pub async fn send(&mut self, index: i32, request: impl Fn(&Route) -> String) -> Option<String> {
         let attempts = async {
             loop {
                 let route = self.routes.owner(STORE, index).await.ok()?;
-                let routes = self.routes.clone();
+                let (routes, line) = (self.routes.clone(), request(&route));
                 let result = tokio::select! {
-                    result = self.send_once(&route.address, line) => result,
+                    result = self.send_once(&route.address, &line) => result,
                     () = wait_for_other_route(&routes, &route) => Err(io::ErrorKind::TimedOut.into()),
                 };
 
@@ -86,8 +86,8 @@ async fn wait_for_other_route(routes: &Routes, route: &Route) {
     }
 }
 
-pub fn get_request(index: i32) -> String {
-    format!("GET {STORE} {index} key\n")
+pub fn get_request(route: &Route) -> String {
+    format!("GET {STORE} {} key\n", route.shard())
 }
 
 #[derive(Default)]
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     async fn read(&self, router: &mut Router, index: i32) {
-        if self.check_read(index, router.send(index, &get_request(index))).await.is_none() {
+        if self.check_read(index, router.send(index, get_request)).await.is_none() {
             self.counts.failed_requests.fetch_add(1, SeqCst);
         }
     }
@@ -158,7 +158,8 @@ impl Shared {
         let register = &self.registers[index as usize];
         let version = register.sent.fetch_add(1, SeqCst) + 1;
 
-        let response = router.send(index, &format!("PUT {STORE} {index} key {version}\n")).await;
+        let request = |route: &Route| format!("PUT {STORE} {} key {version}\n", route.shard());
+        let response = router.send(index, request).await;
         if response.is_some_and(|response| response == "OK") {
             register.seen.fetch_max(version, SeqCst);
             self.counts.writes.fetch_add(1, SeqCst);
@@ -208,7 +209,7 @@ impl Load {
         let mut clients = Vec::new();
         for route in self.routes.all().into_iter().filter(|route| route.address == address) {
             let mut router = Router::new(&self.routes);
-            router.send_once(address, &get_request(route.index)).await?;
+            router.send_once(address, &get_request(&route)).await?;
             clients.push((route, router));
         }
         Ok(clients)
@@ -220,7 +221,7 @@ impl Load {
         for (route, mut router) in clients {
             let shared = self.shared.clone();
             self.tasks.spawn(async move {
-                let request = get_request(route.index);
+                let request = get_request(&route);
                 let send = async {
                     timeout(REQUEST_TIMEOUT, router.send_once(&route.address, &request))
                         .await

@@ -186,7 +186,7 @@ async fn measure_pause(setup: Setup) -> Outcome {
             has_moved = Route::find(&cluster.routes.image(), STORE, shard)
                 .is_some_and(|it| it.epoch > before.epoch);
             let start = Instant::now();
-            router.send(shard, &get_request(shard)).await.context("a read has failed")?;
+            router.send(shard, get_request).await.context("a read has failed")?;
             longest = longest.max(start.elapsed());
         }
         pauses.push(longest);

@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -32,12 +32,16 @@ pub type LeaseClock = Arc<dyn Fn() -> MonoTime + Send + Sync>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotOwner {
-    /// The shard is not open on this worker, or its grant has ended.
+    /// The shard is not open on this worker, its grant has ended, or its topic is being deleted.
     #[error("the shard is not open on this worker")]
     NotOpen,
     /// The worker has not reached the controllers for almost a session. The shard may be valid here again later.
     #[error("the worker's lease has expired, so another worker may own the shard")]
     LeaseExpired,
+    /// The request was routed with another topic id or number of shards than this worker knows. The router or the worker
+    /// is behind, so the client has to compute the shard again.
+    #[error("the request was routed with another topic id or number of shards than the worker has")]
+    RouteMismatch,
 }
 
 /// A grant that its holder has given up.
@@ -65,6 +69,8 @@ struct GrantState {
     shard: PartitionId,
     epoch: LeaderEpoch,
     has_ended: AtomicBool,
+    /// The shards of the topic in the worker's newest metadata; 0 if it is being deleted.
+    shard_count: AtomicI32,
     lease: Arc<SharedLease>,
 }
 
@@ -108,6 +114,15 @@ impl Grant {
         if let Some(waker) = &releases.1 {
             waker.wake_by_ref();
         }
+    }
+
+    /// The number of shards that requests must have been routed with; 0 if the topic is being deleted.
+    pub(super) fn shard_count(&self) -> i32 {
+        self.0.shard_count.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_shard_count(&self, count: i32) {
+        self.0.shard_count.store(count, Ordering::Release);
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -156,9 +171,15 @@ impl Lease {
         self.now() < MonoTime(self.shared.deadline.load(Ordering::Acquire))
     }
 
-    pub(super) fn new_grant(&self, shard: PartitionId, epoch: LeaderEpoch) -> Grant {
+    pub(super) fn new_grant(
+        &self,
+        shard: PartitionId,
+        epoch: LeaderEpoch,
+        shard_count: i32,
+    ) -> Grant {
         let (has_ended, lease) = (AtomicBool::new(false), self.shared.clone());
-        Grant(Arc::new(GrantState { shard, epoch, has_ended, lease }))
+        let shard_count = AtomicI32::new(shard_count);
+        Grant(Arc::new(GrantState { shard, epoch, has_ended, shard_count, lease }))
     }
 
     /// The controller has renewed the lease for a heartbeat that was sent at `sent_at`.

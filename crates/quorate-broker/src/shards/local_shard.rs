@@ -141,6 +141,13 @@ impl LocalShard {
         }
     }
 
+    /// The topic has got more shards, or is being deleted.
+    pub(super) fn set_shard_count(&self, count: i32) {
+        if let Some(grant) = &self.grant {
+            grant.set_shard_count(count);
+        }
+    }
+
     /// The worker stops, and takes no further part in moves.
     pub(super) fn stop(&mut self) {
         self.set_duty(match (self.duty, &self.grant) {

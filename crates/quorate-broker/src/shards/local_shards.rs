@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_metadata::{Delta, ImageSection, MetadataImage, Partition, PartitionId};
 use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReport, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, Response};
-use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset, TopicId};
 
 use super::lease::Lease;
 use super::loads::MeasuredLoads;
@@ -111,10 +111,18 @@ impl LocalShards {
         let was_registered = self.session_timeout().is_some();
         (self.image, self.image_end) = (delta.after().clone(), end);
 
+        let newly_deleted = |topic: &TopicId| !delta.before().is_being_deleted(*topic);
+        let mut resized: BTreeSet<_> =
+            self.image.topics_being_deleted().filter(newly_deleted).collect();
+
         if was_registered != self.session_timeout().is_some() {
             self.update_all_shards();
         } else if was_registered && delta.has_changed(ImageSection::Topics) {
             for change in delta.partitions() {
+                if change.is_created() {
+                    resized.insert(change.key.topic);
+                }
+
                 let is_here = |shard: &&Partition| shard.has_replica(self.worker);
                 let after = change.after.as_ref().filter(is_here);
                 if after.or(change.before.as_ref().filter(is_here)).is_some() {
@@ -122,6 +130,8 @@ impl LocalShards {
                 }
             }
         }
+
+        resized.into_iter().for_each(|topic| self.update_shard_count(topic));
 
         // The grants that this image has taken have ended by now.
         self.apply_renewals();
@@ -303,6 +313,15 @@ impl LocalShards {
         self.schedule(id);
     }
 
+    /// Tells the request path the number of shards, which can change while they are open.
+    fn update_shard_count(&self, topic: TopicId) {
+        let count = served_shard_count(&self.image, topic);
+        let shards = self.shards.range(PartitionId::new(topic, 0)..);
+        for (_, shard) in shards.take_while(|(id, _)| id.topic == topic) {
+            shard.set_shard_count(count);
+        }
+    }
+
     fn apply_renewals(&mut self) {
         let Some(session_timeout) = self.session_timeout() else {
             return;
@@ -342,8 +361,9 @@ impl LocalShards {
         self.queue_of(step).running_count += 1;
 
         let shard = self.shards.get_mut(&id)?;
-        let (method, cancellation) =
-            shard.start_step(step, deadline, |epoch| self.lease.new_grant(id, epoch));
+        let new_grant =
+            |epoch| self.lease.new_grant(id, epoch, served_shard_count(&self.image, id.topic));
+        let (method, cancellation) = shard.start_step(step, deadline, new_grant);
         let shard = ShardInfo { id, topic: shard.topic.clone(), image: self.image.clone() };
         Some(ShardCall { shard, method, cancellation })
     }
@@ -418,6 +438,12 @@ impl fmt::Debug for LocalShards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LocalShards").field("shards", &self.shards).finish_non_exhaustive()
     }
+}
+
+/// The number of a topic's shards, or 0 if it is being deleted: a write would be acknowledged, and deleted next.
+fn served_shard_count(image: &MetadataImage, topic: TopicId) -> i32 {
+    let topic = image.topics().by_id(topic).filter(|_| !image.is_being_deleted(topic));
+    topic.map_or(0, |topic| topic.partition_count().try_into().unwrap_or(i32::MAX))
 }
 
 fn method_name(step: Step) -> &'static str {

@@ -18,6 +18,7 @@ mod local_shard;
 mod local_shards;
 mod owner;
 mod runner;
+mod shard_ref;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ pub(crate) use local_shards::LocalShards;
 pub use owner::{CloseReason, ShardError, ShardInfo, ShardOwner};
 use quorate_protocol::extensions::{WorkerLabel, WorkerRegistration};
 pub use runner::{OpenShard, ShardRunner};
+pub use shard_ref::{InvalidShardRef, ShardRef};
 
 /// The settings of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]

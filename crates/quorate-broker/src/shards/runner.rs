@@ -14,6 +14,7 @@ use quorate_types::{TopicId, catch_panic};
 use super::call::{Cancellation, Method};
 use super::{
     CloseReason, Grant, NotOwner, ShardCall, ShardCallResult, ShardError, ShardInfo, ShardOwner,
+    ShardRef,
 };
 
 /// The open shards by topic name and index. A lost shard can still be there beside one of a new topic with its name.
@@ -36,14 +37,36 @@ impl<O: ShardOwner> ShardRunner<O> {
         &self.owner
     }
 
-    /// A shard for one request.
+    /// The shard that a router has chosen, for one request.
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired.
-    pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
+    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had another topic id or
+    /// number of shards.
+    pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
+        let shard = self.shard_without_route_check(topic, routed.index)?;
+        if shard.0.topic != routed.topic_id || shard.grant().shard_count() != routed.shard_count {
+            return Err(NotOwner::RouteMismatch);
+        }
+        Ok(shard)
+    }
+
+    /// Like [`shard`](Self::shard), but it accepts a request from an outdated router.
+    ///
+    /// # Errors
+    /// If the shard is not open here, has begun to close, or the lease has expired.
+    pub fn shard_without_route_check(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
         let shards = self.shards.read();
         let mut found = shards.get(topic).and_then(|topic| topic.get(&index)).into_iter().flatten();
         let shard = found.find(|shard| !shard.grant().has_ended()).ok_or(NotOwner::NotOpen)?;
+
+        // The topic is being deleted, and the controller has not reached this shard yet.
+        if shard.grant().shard_count() == 0 {
+            return Err(NotOwner::NotOpen);
+        }
 
         shard.grant().check()?;
         Ok(shard.clone())

@@ -139,6 +139,21 @@ fn the_lease_counts_from_the_sending_and_is_a_tenth_shorter_than_the_session() {
 }
 
 #[test]
+fn an_open_shard_follows_the_number_of_shards_and_the_deletion_of_its_topic() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    assert_eq!(grant.shard_count(), 3);
+
+    worker.log.add_partition(1, 3, &[OTHER.0], &[OTHER.0]);
+    worker.publish();
+    assert_eq!(grant.shard_count(), 4);
+
+    worker.log.push_record(deleted_topic_record(topic_id(1)).into());
+    worker.publish();
+    assert_eq!(grant.shard_count(), 0);
+}
+
+#[test]
 fn a_renewal_does_not_revive_a_grant_that_was_taken_in_records_not_yet_applied() {
     let mut worker = Worker::new(8);
     let (lost, kept) = (worker.open(0), worker.open(1));

@@ -32,7 +32,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::format::format_directory;
-use super::observer_updates::UpdateSender;
+use super::observer_updates::{CommittedMetadata, UpdateSender};
 use super::run_blocking;
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
@@ -151,7 +151,7 @@ impl ObserverSpec {
         }
 
         let (sender, updates) = mpsc::channel(PENDING_UPDATES_MAX);
-        let sender = UpdateSender::start(sender, client, cluster_id, tokio);
+        let (sender, committed) = UpdateSender::start(sender, client, cluster_id, tokio);
         let on_event = move |event| match event {
             KafkaEvent::Published(new) => sender.lock().on_published(*new),
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
@@ -169,7 +169,7 @@ impl ObserverSpec {
         let worker = DiskWorker::for_observer(log);
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
-        Ok(Observer { updates, node: Some(node.map_err(StartError::from)?) })
+        Ok(Observer { updates, committed, node: Some(node.map_err(StartError::from)?) })
     }
 
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
@@ -408,6 +408,7 @@ impl MetadataUpdate {
 /// ```
 pub struct Observer {
     updates: mpsc::Receiver<MetadataUpdate>,
+    pub(super) committed: Arc<CommittedMetadata>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
 }

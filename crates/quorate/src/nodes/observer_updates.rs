@@ -3,7 +3,9 @@
 //! The first update waits until a leader is confirmed, and until the observer has what that leader has committed. The
 //! first leader that an observer reaches may be cut off, and lack changes that its successor has acknowledged.
 
+use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,7 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::MetadataUpdate;
+use super::metadata_watch::MetadataPublisher;
+use super::{LatestMetadata, MetadataUpdate};
 
 /// The pause after a leader could not be confirmed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,6 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The sending side of an observer's updates. The node owns it, so the channel closes when the node ends.
 pub(super) struct UpdateSender {
     sender: mpsc::Sender<MetadataUpdate>,
+    /// It also gets the images in which only the offset has changed.
+    publisher: MetadataPublisher,
     /// The image of the last update.
     sent: MetadataImage,
     /// The newest image, until it is sent.
@@ -39,28 +44,39 @@ impl UpdateSender {
         client: Client,
         cluster_id: String,
         tokio: &Handle,
-    ) -> Arc<Mutex<UpdateSender>> {
+    ) -> (Arc<Mutex<UpdateSender>>, Arc<CommittedMetadata>) {
+        let (publisher, latest) = LatestMetadata::channel();
+        let committed = Arc::new(CommittedMetadata {
+            client,
+            cluster_id,
+            latest,
+            started_confirmations: AtomicU64::new(0),
+            last_confirmation: tokio::sync::Mutex::new((0, Offset::ZERO)),
+        });
+
         let stop = CancellationToken::new();
         let updates = Arc::new(Mutex::new(UpdateSender {
             sender,
+            publisher,
             sent: MetadataImage::default(),
             pending: None,
             confirmed_end: None,
             _stop_confirmation: stop.clone().drop_guard(),
         }));
 
-        let weak = Arc::downgrade(&updates);
+        let (weak, confirmer) = (Arc::downgrade(&updates), committed.clone());
         tokio.spawn(async move {
-            let end = stop.run_until_cancelled(confirm_leader(&client, &cluster_id)).await;
+            let end = stop.run_until_cancelled(confirmer.confirm_end()).await;
             if let (Some(end), Some(updates)) = (end, weak.upgrade()) {
                 updates.lock().on_confirmed(end);
             }
         });
-        updates
+        (updates, committed)
     }
 
     /// Waits if too many updates are pending.
     pub(super) fn on_published(&mut self, metadata: PublishedMetadata) {
+        self.publisher.send_replace(Some(metadata.clone()));
         self.pending = Some(metadata);
         if let Some(update) = self.next_update() {
             // Nobody receives updates while the observer is being stopped.
@@ -91,13 +107,55 @@ impl UpdateSender {
     }
 }
 
-/// Retries without a time limit. Returns the end of what the leader has committed.
-async fn confirm_leader(client: &Client, cluster_id: &str) -> Offset {
-    loop {
-        match client.committed_metadata_end(cluster_id, Duration::ZERO).await {
-            Ok(end) => return end.offset,
-            Err(error) => tracing::warn!("observer: the first update waits: {error}"),
+/// Reads of an observer's metadata that miss no acknowledged change.
+pub(super) struct CommittedMetadata {
+    client: Client,
+    cluster_id: String,
+    latest: LatestMetadata,
+    started_confirmations: AtomicU64,
+    /// The number of the last complete confirmation, from 1, and its result. It is locked while one runs.
+    last_confirmation: tokio::sync::Mutex<(u64, Offset)>,
+}
+
+impl CommittedMetadata {
+    /// An image with every change that was acknowledged before the call; `None` if the observer has stopped. It waits for
+    /// the controllers without a time limit, and is cancel safe.
+    pub(super) async fn read(&self) -> Option<MetadataImage> {
+        let end = self.confirm_end().await;
+
+        let mut changes = self.latest.watch();
+        loop {
+            let metadata = changes.next().await?;
+            if metadata.end >= end {
+                return Some(metadata.image);
+            }
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+
+    /// The end of what a confirmed leader has committed.
+    ///
+    /// A confirmation connects to every controller, so all callers that wait share the next one. They cannot share the one
+    /// that runs, which may have begun before a change that they know of.
+    async fn confirm_end(&self) -> Offset {
+        let started_before = self.started_confirmations.load(Ordering::SeqCst);
+        let mut last = self.last_confirmation.lock().await;
+
+        while last.0 <= started_before {
+            let number = self.started_confirmations.fetch_add(1, Ordering::SeqCst) + 1;
+            match self.client.committed_metadata_end(&self.cluster_id, Duration::ZERO).await {
+                Ok(end) => *last = (number, end.offset),
+                Err(error) => {
+                    tracing::warn!("observer: waits for the newest metadata: {error}");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+        last.1
+    }
+}
+
+impl fmt::Debug for CommittedMetadata {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommittedMetadata").finish_non_exhaustive()
     }
 }

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_broker::shards::ShardRef;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, Partition, Topic};
-use quorate_types::{LeaderEpoch, NodeId};
+use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::observer_updates::CommittedMetadata;
 use super::{Observer, ObserverError, ObserverSpec};
 
-/// How long a shard that is not in the metadata is waited for. Its creation may have been acknowledged just now.
-const UNKNOWN_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a shard that is not in the metadata is waited for, before the controllers are asked. A new one mostly
+/// arrives within this time.
+const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a route that has failed is waited on. It stays the same if only the worker's lease or network is out.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -23,8 +26,12 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 pub struct Route {
     /// The shard's topic.
     pub topic: Arc<str>,
+    /// The id of that topic.
+    pub topic_id: TopicId,
     /// The shard's index.
     pub index: i32,
+    /// The number of shards that the topic has.
+    pub shard_count: i32,
     /// The owner.
     pub worker: NodeId,
     /// The [address](super::WorkerSpec::with_address) that the owner has advertised.
@@ -40,12 +47,19 @@ impl Route {
         Route::of(image, topic, index, &topic.partition(index)?)
     }
 
+    /// What a request brings to the worker, for [`WorkerHandle::shard`](super::WorkerHandle::shard).
+    pub fn shard(&self) -> ShardRef {
+        ShardRef { index: self.index, shard_count: self.shard_count, topic_id: self.topic_id }
+    }
+
     fn of(image: &MetadataImage, topic: Topic<'_>, index: i32, shard: &Partition) -> Option<Route> {
         let worker = ShardPhase::of(shard).serving_owner()?;
         let address = image.worker(worker)?.address.clone();
         Some(Route {
             topic: topic.name().clone(),
+            topic_id: topic.id(),
             index,
+            shard_count: shard_count(topic),
             worker,
             address,
             epoch: shard.leader_epoch,
@@ -57,8 +71,14 @@ impl Route {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
-    /// The topic does not exist, is replicated, is being deleted, or has fewer shards.
-    #[error("there is no shard {index} of a single-owner topic named {topic}")]
+    /// The topic does not exist, is replicated, or is being deleted.
+    #[error("there is no single-owner topic named {topic}")]
+    UnknownTopic {
+        /// The topic.
+        topic: String,
+    },
+    /// The topic has fewer shards.
+    #[error("the topic {topic} has no shard {index}")]
     UnknownShard {
         /// The topic.
         topic: String,
@@ -72,15 +92,16 @@ pub enum RouteError {
 
 /// The owners of all shards, kept up to date by an [`Observer`]. Clones share it, and the last one stops it.
 ///
-/// A route can be outdated at any time. The worker then refuses the request, so retry like this:
+/// A route can be outdated at any time. The worker then refuses the request. Retry with a new route, which can name
+/// another shard:
 ///
 /// ```no_run
-/// # use quorate::shards::{Route, RouteError, Routes};
-/// # async fn send(_: &Route) -> Option<String> { None }
-/// # async fn get(routes: &Routes) -> Result<String, RouteError> {
+/// # use quorate::shards::{RouteError, Routes, ShardRef};
+/// # async fn send(_: &str, _: ShardRef) -> Option<String> { None }
+/// # async fn get(routes: &Routes, hash_of_key: u64) -> Result<String, RouteError> {
 /// loop {
-///     let route = routes.owner("users", 3).await?;
-///     match send(&route).await {
+///     let route = routes.owner_of_hash("users", hash_of_key).await?;
+///     match send(&route.address, route.shard()).await {
 ///         Some(response) => return Ok(response),
 ///         None => routes.wait_before_retry(&route).await,
 ///     }
@@ -88,7 +109,10 @@ pub enum RouteError {
 /// # }
 /// ```
 #[derive(Debug, Clone)]
-pub struct Routes(watch::Receiver<MetadataImage>);
+pub struct Routes {
+    images: watch::Receiver<MetadataImage>,
+    committed: Arc<CommittedMetadata>,
+}
 
 impl Routes {
     /// Follows the controllers at these addresses: `host:port`, separated by commas. It returns when it has their
@@ -108,35 +132,76 @@ impl Routes {
         let mut observer = spec.start().await?;
         let first = observer.recv().await.transpose().map_err(crate::StartError::from)?;
 
-        let (sender, receiver) =
+        let committed = observer.committed.clone();
+        let (sender, images) =
             watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
         tokio::spawn(publish_updates(observer, sender));
-        Ok(Routes(receiver))
+        Ok(Routes { images, committed })
     }
 
-    /// The owner of a shard. It waits while the shard moves or has no owner, without a time limit, and is cancel safe.
+    /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,
+    /// in all their versions; the hashers of the standard library do not promise that.
+    ///
+    /// It waits while the shard moves or has no owner, without a time limit, and is cancel safe.
     ///
     /// # Errors
-    /// If there is still no such shard after a second.
-    pub async fn owner(&self, topic: &str, index: i32) -> Result<Route, RouteError> {
-        let exists = |image: &MetadataImage| {
-            served_topic(image, topic).is_some_and(|it| it.partition(index).is_some())
-        };
+    /// If there is no such topic. The controllers confirm that first, so a topic is found as soon as its creation is
+    /// acknowledged. That takes about half a second, and as long as no controller responds.
+    pub async fn owner_of_hash(&self, topic: &str, hash: u64) -> Result<Route, RouteError> {
+        self.owner_with(topic, |shard_count| (hash % shard_count as u64) as i32).await
+    }
 
-        let mut images = self.0.clone();
+    /// The owner of the shard with a fixed index. Do not compute the index from the number of shards, which can change
+    /// before this call; use [`owner_with`](Self::owner_with) for that.
+    ///
+    /// # Errors
+    /// As [`owner_with`](Self::owner_with).
+    pub async fn owner(&self, topic: &str, index: i32) -> Result<Route, RouteError> {
+        self.owner_with(topic, |_| index).await
+    }
+
+    /// Like [`owner_of_hash`](Self::owner_of_hash), with your own mapping. `choose_index` gets the number of shards, which
+    /// is at least 1. It is called again when the metadata changes.
+    ///
+    /// # Errors
+    /// Also if the topic has no shard with that index.
+    pub async fn owner_with(
+        &self,
+        topic: &str,
+        choose_index: impl Fn(i32) -> i32,
+    ) -> Result<Route, RouteError> {
+        let mut images = self.images.clone();
         loop {
             let image = images.borrow_and_update().clone();
             images.has_changed().map_err(|_| RouteError::Stopped)?;
-            if let Some(route) = Route::find(&image, topic, index) {
-                return Ok(route);
+
+            // The index and the route come from one image, so the route names the count that the index is based on.
+            if let Ok(index) = choose_shard(&image, topic, &choose_index) {
+                if let Some(route) = Route::find(&image, topic, index) {
+                    return Ok(route);
+                }
+            } else {
+                // This image may lag by any time, so it does not prove that the shard is missing.
+                let mut later_images = images.clone();
+                let appears = async {
+                    let has_shard =
+                        |image: &MetadataImage| choose_shard(image, topic, &choose_index).is_ok();
+                    let _ = later_images.wait_for(has_shard).await;
+                };
+                let committed = async {
+                    sleep(UNKNOWN_SHARD_DELAY).await;
+                    self.committed.read().await.ok_or(RouteError::Stopped)
+                };
+                tokio::select! {
+                    () = appears => {}
+                    image = committed => {
+                        choose_shard(&image?, topic, &choose_index)?;
+                    }
+                }
             }
 
             // The next round notices a closed channel.
-            if exists(&image) {
-                let _ = images.changed().await;
-            } else if timeout(UNKNOWN_SHARD_TIMEOUT, images.wait_for(exists)).await.is_err() {
-                return Err(RouteError::UnknownShard { topic: topic.to_owned(), index });
-            }
+            let _ = images.changed().await;
         }
     }
 
@@ -145,12 +210,7 @@ impl Routes {
         let has_changed = |image: &MetadataImage| {
             Route::find(image, &route.topic, route.index).as_ref() != Some(route)
         };
-        let _ = timeout(RETRY_DELAY_MAX, self.0.clone().wait_for(has_changed)).await;
-    }
-
-    /// The number of shards of a single-owner topic; `None` if there is no such topic.
-    pub fn shard_count(&self, topic: &str) -> Option<usize> {
-        served_topic(&self.0.borrow(), topic).map(Topic::partition_count)
+        let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
     }
 
     /// The routes of all shards that a worker serves now, by topic and index.
@@ -168,7 +228,7 @@ impl Routes {
 
     /// The newest metadata, for example to read a manager's tables.
     pub fn image(&self) -> MetadataImage {
-        self.0.borrow().clone()
+        self.images.borrow().clone()
     }
 }
 
@@ -187,6 +247,27 @@ async fn publish_updates(mut observer: Observer, sender: watch::Sender<MetadataI
     if let Err(error) = result.and(observer.shutdown().await) {
         tracing::error!("the routes no longer follow the controllers: {error}");
     }
+}
+
+/// The index that `choose_index` returns, if the image has that shard.
+fn choose_shard(
+    image: &MetadataImage,
+    name: &str,
+    choose_index: impl Fn(i32) -> i32,
+) -> Result<i32, RouteError> {
+    let Some(topic) = served_topic(image, name).filter(|topic| topic.partition_count() > 0) else {
+        return Err(RouteError::UnknownTopic { topic: name.to_owned() });
+    };
+
+    let index = choose_index(shard_count(topic));
+    match topic.partition(index) {
+        Some(_) => Ok(index),
+        None => Err(RouteError::UnknownShard { topic: name.to_owned(), index }),
+    }
+}
+
+fn shard_count(topic: Topic<'_>) -> i32 {
+    topic.partition_count().try_into().unwrap_or(i32::MAX)
 }
 
 fn served_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<Topic<'a>> {

@@ -16,6 +16,7 @@ mod lifecycle;
 mod manager;
 mod observer;
 mod operations;
+mod routes;
 mod shards;
 mod silent_servers;
 mod tls;

@@ -223,9 +223,10 @@ async fn a_shard_is_closed_only_when_its_last_request_has_ended() {
     let a = cluster.start_worker("a", Fault::None).await;
     cluster.open_topic(1).await;
 
-    let (request, handle) = (a.shard("t", 0).unwrap(), a.handle());
+    let (request, handle) = (a.shard_without_route_check("t", 0).unwrap(), a.handle());
     let leaving = tokio::spawn(a.leave());
-    wait_until("new requests are refused", || handle.shard("t", 0).is_err()).await;
+    wait_until("new requests are refused", || handle.shard_without_route_check("t", 0).is_err())
+        .await;
     sleep(Duration::from_millis(100)).await;
     assert_eq!(cluster.calls_for(0), ["a open"]);
     assert_eq!(request.grant().check(), Ok(()));
@@ -307,7 +308,7 @@ async fn an_open_that_fails_panics_or_hangs_costs_only_its_shard() {
         wait_until("the failure is recorded", || failure().is_some()).await;
         assert!(failure().unwrap().reason.starts_with("open has"), "{:?}", failure());
         cluster.wait_for_all_on("a", 2).await;
-        assert_eq!(a.shard("t", 1).unwrap_err(), NotOwner::NotOpen);
+        assert_eq!(a.shard_without_route_check("t", 1).unwrap_err(), NotOwner::NotOpen);
 
         let _b = cluster.start_worker("b", Fault::None).await;
         let route = timeout(PATIENCE, cluster.routes.owner("t", 1)).await.unwrap().unwrap();
@@ -322,7 +323,7 @@ async fn a_close_that_hangs_ends_its_grant_before_the_next_owner_opens() {
     cluster.open_topic(2).await;
     let _b = cluster.start_worker("b", Fault::None).await;
 
-    let grant = a.shard("t", 0).unwrap().grant().clone();
+    let grant = a.shard_without_route_check("t", 0).unwrap().grant().clone();
     let leaving = tokio::spawn(a.leave());
     cluster.wait_for_all_on("b", 2).await;
     assert_eq!(grant.check(), Err(NotOwner::NotOpen));
@@ -336,7 +337,7 @@ async fn a_released_shard_is_closed_as_lost_and_opens_on_another_worker() {
     cluster.open_topic(1).await;
     let _b = cluster.start_worker("b", Fault::None).await;
 
-    a.shard("t", 0).unwrap().grant().release("the disk is full");
+    a.shard_without_route_check("t", 0).unwrap().grant().release("the disk is full");
     cluster.wait_for_all_on("b", 1).await;
     assert_eq!(cluster.calls_for(0), ["a open", "a close Lost", "b open"]);
 }
@@ -361,7 +362,7 @@ async fn a_deleted_topic_is_removed_after_an_owner_has_deleted_each_shard() {
     assert!(cluster.routes.image().tables().is_empty());
 
     let unknown = cluster.routes.owner("t", 0).await;
-    assert!(matches!(unknown, Err(RouteError::UnknownShard { .. })));
+    assert!(matches!(unknown, Err(RouteError::UnknownTopic { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -377,7 +378,9 @@ async fn without_controllers_only_a_worker_without_a_lease_keeps_serving() {
     cluster.controller.shutdown().await.unwrap();
     sleep(SESSION).await;
 
-    let first = |worker: &Worker<()>| worker.shard("t", worker.open_shards()[0].1).map(|_| ());
+    let first = |worker: &Worker<()>| {
+        worker.shard_without_route_check("t", worker.open_shards()[0].1).map(|_| ())
+    };
     assert_eq!(first(&with_lease), Err(NotOwner::LeaseExpired));
     assert_eq!(first(&without_lease), Ok(()));
 }

@@ -68,12 +68,12 @@ pub struct SimulatedWorker<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> SimulatedWorker<O> {
-    /// A shard, for one request, as from a real worker.
+    /// A shard, for one request. The simulator has no routers, so there is no route to check.
     ///
     /// # Errors
     /// If it is not open here, has begun to close, or the lease has expired.
     pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
-        self.runner.shard(topic, index)
+        self.runner.shard_without_route_check(topic, index)
     }
 
     /// The owner that the worker was started with.

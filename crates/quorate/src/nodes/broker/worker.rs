@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_broker::shards::{
-    LeaseClock, NotOwner, OpenShard, ShardOwner, ShardRunner, WorkerConfig,
+    LeaseClock, NotOwner, OpenShard, ShardOwner, ShardRef, ShardRunner, WorkerConfig,
 };
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
@@ -297,12 +297,29 @@ pub struct WorkerHandle<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> WorkerHandle<O> {
-    /// A shard, for one request. After a read from it, [check its grant](crate::shards::Grant::check).
+    /// A shard, for one request. `routed` is what the client has sent: the [shard of its route](crate::shards::Route::shard).
+    /// After a read from the shard, [check its grant](crate::shards::Grant::check).
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired.
-    pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
-        self.runner.shard(topic, index)
+    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had another topic id or
+    /// number of shards than this worker.
+    pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
+        self.runner.shard(topic, routed)
+    }
+
+    /// A shard for the worker's own tasks, or for a protocol that has only a name and an index, such as Kafka's.
+    ///
+    /// **It accepts a request from an outdated router.** If clients map keys to shards, a write can then go to a shard in
+    /// which nobody looks for it. Use [`shard`](Self::shard) for those.
+    ///
+    /// # Errors
+    /// If the shard is not open here, has begun to close, or the lease has expired.
+    pub fn shard_without_route_check(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        self.runner.shard_without_route_check(topic, index)
     }
 
     /// The topic and the index of each shard that is open here, in order.
