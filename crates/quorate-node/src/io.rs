@@ -299,10 +299,11 @@ pub trait Node {
     /// Its metrics.
     type Metrics;
 
-    /// Accepts an input.
+    /// Accepts an input. Read `now` after you have taken the input: sessions start at that time, and leases rely on it
+    /// being later than the sending.
     fn handle(&mut self, now: Now, input: NodeInput);
 
-    /// Processes all inputs and expired timers.
+    /// Processes all inputs and expired timers. Read `now` after the last input.
     fn drive(&mut self, now: Now);
 
     /// The next event. Events of a round come before its outputs: when a response is sent, the change that it

@@ -1,4 +1,8 @@
 //! The event loop: the thread that owns a node, passes inputs and time to it, and executes its outputs.
+//!
+//! **The clock is read for each input, after the input was taken.** The thread can be paused between any two statements,
+//! so an earlier reading can be older than the sending of the input. A controller would start a session at that time, and
+//! the session would end before the lease that the worker counts from the sending.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +11,8 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now, is_urgent_request};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, is_urgent_request};
+use quorate_types::MonoTime;
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -79,12 +84,11 @@ impl<N: Node> EventLoop<N> {
             };
             let message = self.messages.recv_timeout(wait);
 
-            let now = self.clock.now();
-            self.loop_times.record_idle_time(wait_start, now.mono);
-            round_start = now.mono;
+            round_start = self.clock.mono();
+            self.loop_times.record_idle_time(wait_start, round_start);
             let result = match message {
-                Ok(message) => self.handle_inputs(now, Some(message)),
-                Err(RecvTimeoutError::Timeout) => self.handle_inputs(now, None),
+                Ok(message) => self.handle_inputs(round_start, Some(message)),
+                Err(RecvTimeoutError::Timeout) => self.handle_inputs(round_start, None),
                 Err(RecvTimeoutError::Disconnected) => Err(CrashRequested),
             };
             if let Err(CrashRequested) = result {
@@ -96,36 +100,30 @@ impl<N: Node> EventLoop<N> {
     /// Handles the inputs of one round.
     fn handle_inputs(
         &mut self,
-        start: Now,
+        start: MonoTime,
         mut first: Option<EventLoopMessage>,
     ) -> Result<(), CrashRequested> {
-        let mut now = start;
         for _ in 0..ROUND_INPUTS_MAX {
             while let Some(message) = first.take().or_else(|| self.messages.try_recv().ok()) {
-                self.handle_message(now, message)?;
+                self.handle_message(message)?;
             }
             let Some(input) = self.input_queue.pop() else {
                 break;
             };
-            self.handle_input(now, input);
-            now = self.clock.now();
-            if now.mono.since(start.mono) >= ROUND_TIME_MAX {
+            self.handle_input(input);
+            if self.clock.mono().since(start) >= ROUND_TIME_MAX {
                 break;
             }
         }
         Ok(())
     }
 
-    fn handle_message(
-        &mut self,
-        now: Now,
-        message: EventLoopMessage,
-    ) -> Result<(), CrashRequested> {
+    fn handle_message(&mut self, message: EventLoopMessage) -> Result<(), CrashRequested> {
         let input = match message {
             EventLoopMessage::Input(input) => input,
             EventLoopMessage::Frames { conn, frames } => {
                 for frame in frames {
-                    self.accept_input(now, NodeInput::Frame { conn, frame });
+                    self.accept_input(NodeInput::Frame { conn, frame });
                 }
                 return Ok(());
             }
@@ -140,6 +138,7 @@ impl<N: Node> EventLoop<N> {
             }
             EventLoopMessage::MetricsRequested => {
                 for response in self.metrics_requests.try_iter() {
+                    let now = self.clock.now();
                     let metrics = self.node.metrics(now, self.loop_times.metrics(now.mono));
                     // The caller may have stopped waiting.
                     let _ = response.send(metrics);
@@ -147,7 +146,7 @@ impl<N: Node> EventLoop<N> {
                 return Ok(());
             }
             EventLoopMessage::Message(message) => {
-                (self.deliver_message)(&mut self.node, now, message);
+                (self.deliver_message)(&mut self.node, self.clock.now(), message);
                 return Ok(());
             }
 
@@ -155,27 +154,27 @@ impl<N: Node> EventLoop<N> {
             EventLoopMessage::Crash => return Err(CrashRequested),
         };
 
-        self.accept_input(now, input);
+        self.accept_input(input);
         Ok(())
     }
 
     /// Queues an input of an accepted connection, and handles any other at once.
-    fn accept_input(&mut self, now: Now, input: NodeInput) {
+    fn accept_input(&mut self, input: NodeInput) {
         match input.conn() {
             Some(conn @ ConnId::Accepted(_)) => {
                 let is_urgent =
                     matches!(&input, NodeInput::Frame { frame, .. } if is_urgent_request(frame));
                 self.input_queue.push(conn, input, is_urgent);
             }
-            Some(ConnId::Outbound(_)) | None => self.handle_input(now, input),
+            Some(ConnId::Outbound(_)) | None => self.handle_input(input),
         }
     }
 
-    fn handle_input(&mut self, now: Now, input: NodeInput) {
+    fn handle_input(&mut self, input: NodeInput) {
         if let NodeInput::Closed { conn, .. } = &input {
             self.senders.remove(conn);
         }
-        self.node.handle(now, input);
+        self.node.handle(self.clock.now(), input);
     }
 
     /// Reports the events of the round and executes its outputs. Frames are sent last, so that the disk works meanwhile.

@@ -25,7 +25,8 @@ use quorate_types::{LeaderEpoch, MonoTime, Offset};
 /// The renewals that wait for the log. Each active controller adds at most one.
 const PENDING_RENEWALS_MAX: usize = 8;
 
-/// The clock of a lease. It must keep counting while the machine is suspended.
+/// The clock of a lease. It must keep counting while the machine is suspended. If it cannot be read, it returns the largest
+/// time, at which no lease is valid.
 pub type LeaseClock = Arc<dyn Fn() -> MonoTime + Send + Sync>;
 
 /// Why this worker must not serve a shard now. The client should look up the owner, and retry.
@@ -184,6 +185,11 @@ impl Lease {
 
     /// The controller has renewed the lease for a heartbeat that was sent at `sent_at`.
     pub(super) fn add_renewal(&mut self, sent_at: MonoTime, log_end: Offset) {
+        // The clock could not be read. A lease from that time would never end.
+        if sent_at == MonoTime(u64::MAX) {
+            return;
+        }
+
         if self.pending_renewals.len() == PENDING_RENEWALS_MAX {
             self.pending_renewals.pop_front();
         }

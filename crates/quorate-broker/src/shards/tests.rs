@@ -44,7 +44,7 @@ impl Worker {
 
         let clock_ms = Arc::new(AtomicU64::new(0));
         let clock = clock_ms.clone();
-        let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed) * 1000));
+        let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed).saturating_mul(1000)));
         let config = WorkerConfig { concurrent_calls_max: calls_max, ..WorkerConfig::default() };
         let mut shards = LocalShards::new(ME, config, clock);
         shards.on_registered(BrokerEpoch(log.broker_epoch(ME.0)));
@@ -56,7 +56,7 @@ impl Worker {
     }
 
     fn now(&self) -> MonoTime {
-        MonoTime(self.clock_ms.load(Ordering::Relaxed) * 1000)
+        MonoTime(self.clock_ms.load(Ordering::Relaxed).saturating_mul(1000))
     }
 
     fn pass_ms(&mut self, ms: u64) {
@@ -151,6 +151,17 @@ fn an_open_shard_follows_the_number_of_shards_and_the_deletion_of_its_topic() {
     worker.log.push_record(deleted_topic_record(topic_id(1)).into());
     worker.publish();
     assert_eq!(grant.shard_count(), 0);
+}
+
+#[test]
+fn a_heartbeat_that_was_sent_while_the_clock_could_not_be_read_renews_nothing() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.clock_ms.store(u64::MAX, Ordering::Relaxed);
+    worker.heartbeat(0);
+
+    worker.clock_ms.store(SESSION_MS, Ordering::Relaxed);
+    assert_eq!(grant.check(), Err(NotOwner::LeaseExpired));
 }
 
 #[test]
