@@ -70,7 +70,6 @@ fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError
     // The client has retried its request.
     if let Some(topic) = tx.image().topics().by_name(name)
         && topic.partition_count() == shards as usize
-        && !tx.image().is_being_deleted(topic.id())
     {
         return Ok(());
     }

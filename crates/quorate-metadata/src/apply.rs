@@ -134,7 +134,7 @@ impl MetadataImage {
     }
 
     /// The configuration and the table entries of the topic are removed too.
-    fn remove_topic(&mut self, id: TopicId) -> Result<(), InvalidRecordKind> {
+    pub(crate) fn remove_topic(&mut self, id: TopicId) -> Result<(), InvalidRecordKind> {
         let name = self.topics.remove_topic(id)?;
         self.configs.remove_topic(name);
         self.tables.remove_topic(id);

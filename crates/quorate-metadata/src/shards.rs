@@ -309,6 +309,15 @@ impl MetadataImage {
         self.tables().entries(DELETED_TOPICS).filter_map(|(_, value)| value.topic)
     }
 
+    /// Removes the topics that are being deleted, with their configurations and entries, as if their workers were done.
+    #[doc(hidden)]
+    pub fn remove_topics_being_deleted(&mut self) {
+        for topic in Vec::from_iter(self.topics_being_deleted()) {
+            // The mark is an entry of the topic, so the topic exists.
+            let _ = self.remove_topic(topic);
+        }
+    }
+
     /// How long a new active controller gives no shard to a worker. It is set from a disaster recovery until the
     /// leases from before it have ended.
     pub fn recovery_lease_wait(&self) -> Option<Duration> {

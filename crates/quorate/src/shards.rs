@@ -77,6 +77,7 @@ const CREATE_TIMEOUT_MS: i32 = 30_000;
 #[non_exhaustive]
 pub enum CreateTopicError {
     /// The controller has refused it. `TOPIC_ALREADY_EXISTS` can also follow an attempt whose response was lost.
+    /// `REASSIGNMENT_IN_PROGRESS` means that a topic of that name is still being deleted; retry later.
     #[error("{0}")]
     Refused(ApiError),
     /// The login failed, or no active controller responded in time. The topic may have been created.

@@ -218,11 +218,13 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
     }
 
     if let Some(topic) = image.topics().by_name(name) {
-        let message = if topic.is_single_owner() && image.is_being_deleted(topic.id()) {
-            format!("Topic '{name}' is being deleted; retry when its workers have done that.")
-        } else {
-            format!("Topic '{name}' already exists.")
-        };
+        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic is about to vanish.
+        if image.is_being_deleted(topic.id()) {
+            let message =
+                format!("Topic '{name}' is being deleted; retry when its workers have done that.");
+            return Err(ApiError::new(ErrorCode::ReassignmentInProgress, message));
+        }
+        let message = format!("Topic '{name}' already exists.");
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
     }
 

@@ -256,8 +256,12 @@ fn check_resource_exists(
     voters: &[NodeId],
     resource: &ConfigResource,
 ) -> Result<(), ApiError> {
+    // A change of a topic that is being deleted would be acknowledged, and vanish with it.
+    let has_topic =
+        |name| image.topics().by_name(name).is_some_and(|it| !image.is_being_deleted(it.id()));
+
     match resource.kind {
-        ConfigKind::TOPIC if image.topics().by_name(&resource.name).is_none() => {
+        ConfigKind::TOPIC if !has_topic(&resource.name) => {
             let message = format!("The topic '{}' does not exist.", resource.name);
             Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message))
         }

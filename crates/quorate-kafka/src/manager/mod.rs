@@ -67,6 +67,7 @@ mod dispatch;
 #[cfg(feature = "test-util")]
 mod harness;
 mod leader_state;
+mod manager_view;
 mod messages;
 mod tx;
 

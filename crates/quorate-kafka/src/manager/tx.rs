@@ -16,11 +16,12 @@ use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_protocol::records::TableEntryRecord;
+use quorate_protocol::records::{TableEntryRecord, VersionedRecord};
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
+use super::manager_view::ManagerView;
 use crate::authorizer::Principal;
 use crate::configs::{ConfigChange, ResourceExistence, check_config_changes};
 use crate::controller::{KafkaController, Proposal};
@@ -70,7 +71,7 @@ impl TopicSpec {
 /// limit, all of them are dropped, whatever the manager returns.
 pub struct Tx<'a> {
     controller: &'a KafkaController,
-    proposal: Proposal<'a>,
+    view: ManagerView<'a>,
     principal: Option<&'a Principal>,
     /// The size of the entries so far, including one that was refused for it.
     entry_bytes: usize,
@@ -83,12 +84,22 @@ impl<'a> Tx<'a> {
         proposal: &'a mut Proposal<'_>,
         principal: Option<&'a Principal>,
     ) -> Tx<'a> {
-        Tx { controller, proposal: proposal.reborrow(), principal, entry_bytes: 0 }
+        Tx { controller, view: ManagerView::new(proposal.reborrow()), principal, entry_bytes: 0 }
     }
 
     /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you change.
+    ///
+    /// A deleted topic is absent at once, with its configuration and its entries, also while workers still delete its
+    /// shards. So whatever a request finds here is not about to vanish.
     pub fn image(&self) -> &MetadataImage {
-        self.proposal.state()
+        self.view.image()
+    }
+
+    /// The metadata as workers and observers see it: with the single-owner topics that
+    /// [are being deleted](MetadataImage::is_being_deleted). Use it to report the progress of a deletion, and not to
+    /// recognize a retry.
+    pub fn image_with_deleted_topics(&self) -> &MetadataImage {
+        self.view.proposal().state()
     }
 
     /// The client that has sent the request; `None` in a tick.
@@ -98,22 +109,22 @@ impl<'a> Tx<'a> {
 
     /// The monotonic time. It means nothing on another controller, so keep it only in the leader state.
     pub fn now(&self) -> MonoTime {
-        self.proposal.now()
+        self.view.proposal().now()
     }
 
     /// The time of this controller's clock, which can jump.
     pub fn wall_time(&self) -> WallTime {
-        self.proposal.wall_time()
+        self.view.proposal().wall_time()
     }
 
     /// When this controller became active. The leader state knows nothing of the time before.
     pub fn active_since(&self) -> MonoTime {
-        self.proposal.soft_state().user_state.active_since
+        self.view.proposal().soft_state().user_state.active_since
     }
 
     /// A random generator, which a simulation can replay. It is not for secrets.
     pub fn rng(&mut self) -> &mut Rng {
-        self.proposal.rng()
+        self.view.proposal_without_records().rng()
     }
 
     /// A value in the memory of the active controller, such as the loads that workers report. There is one of each
@@ -121,13 +132,13 @@ impl<'a> Tx<'a> {
     ///
     /// Its changes stay even if the request fails or panics. So change it after everything that can fail.
     pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
-        self.proposal.soft_state_mut().user_state.value()
+        self.view.proposal_without_records().soft_state_mut().user_state.value()
     }
 
     /// How many more records fit in the batch. An entry, a topic, a configuration and a partition take one each, and
     /// `min.insync.replicas` takes two.
     pub fn remaining_records(&self) -> usize {
-        self.proposal.remaining_batch_records()
+        self.view.proposal().remaining_batch_records()
     }
 }
 
@@ -217,7 +228,11 @@ impl Tx<'_> {
         self.entry_bytes += record.table.len() + record.key.len() + value_bytes;
         self.check_entry_bytes()?;
 
-        self.proposal.push(version_0_record(record)).map_err(|halt| to_api_error(halt.into()))
+        self.push(version_0_record(record))
+    }
+
+    fn push(&mut self, record: VersionedRecord) -> Result<(), ApiError> {
+        self.view.change(|proposal| proposal.push(record)).map_err(|halt| to_api_error(halt.into()))
     }
 
     /// Fails from the first entry on that has exceeded the limit.
@@ -240,17 +255,20 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
+    /// `REASSIGNMENT_IN_PROGRESS` while workers still delete an earlier topic of that name.
     /// Also if the name, a number, a configuration or the placer's result is invalid, or a policy rejects the topic.
     pub fn create_topic(
         &mut self,
         topic: &TopicSpec,
         placer: &dyn ReplicaPlacer,
     ) -> Result<TopicId, ApiError> {
-        check_new_topic_name(self.image(), &topic.0.name)?;
-        let (plan, _) = topics::plan_topic(self.controller, &mut self.proposal, &topic.0, placer)?;
+        check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
-        let written = self.controller.replication().write_topic(&mut self.proposal, plan);
-        written.map_err(|halt| to_api_error(halt.into()))
+        self.view.change(|proposal| {
+            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0, placer)?;
+            let written = self.controller.replication().write_topic(proposal, plan);
+            written.map_err(|halt| to_api_error(halt.into()))
+        })
     }
 
     /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
@@ -274,7 +292,9 @@ impl Tx<'_> {
             ..Default::default()
         };
         let replication = self.controller.replication();
-        replication.create_partitions(&mut self.proposal, &request, placer).map_err(to_api_error)
+        self.view
+            .change(|proposal| replication.create_partitions(proposal, &request, placer))
+            .map_err(to_api_error)
     }
 
     /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if the topic has that
@@ -296,7 +316,9 @@ impl Tx<'_> {
         check_config_changes(self.controller, self.image(), &resource, &changes, existence)?;
 
         let replication = self.controller.replication();
-        replication.set_topic_config(&mut self.proposal, topic, key, value).map_err(to_api_error)
+        self.view
+            .change(|proposal| replication.set_topic_config(proposal, topic, key, value))
+            .map_err(to_api_error)
     }
 
     /// Starts to move a partition to `replicas`. The others are removed when the new ones are in sync.
@@ -316,7 +338,9 @@ impl Tx<'_> {
             ..Default::default()
         };
         let replication = self.controller.replication();
-        replication.reassign_partition(&mut self.proposal, topic, &target).map_err(to_api_error)
+        self.view
+            .change(|proposal| replication.reassign_partition(proposal, topic, &target))
+            .map_err(to_api_error)
     }
 
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
@@ -341,8 +365,9 @@ impl Tx<'_> {
 
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
-    /// A single-owner topic stays, [marked](MetadataImage::is_being_deleted), until its owners have deleted its shards.
-    /// A further call gives up on those that are set aside or have failed five times, and leaves their data behind.
+    /// The manager no longer sees it. But a single-owner topic keeps its name, and [stays](Self::image_with_deleted_topics)
+    /// for its workers, until they have deleted its shards. A further call gives up on those that are set aside or have
+    /// failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.
@@ -351,18 +376,16 @@ impl Tx<'_> {
             return Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled));
         }
 
-        let id = self.topic(topic)?.id();
+        let id = find_topic(self.image_with_deleted_topics(), topic)?.id();
         if let Some(protected) = &self.controller.config().protected_topics {
             protected.check_deletion(topic)?;
         }
-        self.controller.replication().delete_topic(&mut self.proposal, id).map_err(to_api_error)
+        let replication = self.controller.replication();
+        self.view.change(|proposal| replication.delete_topic(proposal, id)).map_err(to_api_error)
     }
 
     fn topic(&self, name: &str) -> Result<Topic<'_>, ApiError> {
-        self.image().topics().by_name(name).ok_or_else(|| {
-            let message = format!("The topic '{name}' does not exist.");
-            ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
-        })
+        find_topic(self.image(), name)
     }
 }
 
@@ -433,9 +456,9 @@ impl Tx<'_> {
     /// # Errors
     /// If it still has replicas or shards.
     pub fn unregister_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
-        self.controller
-            .cluster()
-            .unregister_drained_broker(&mut self.proposal, id)
+        let cluster = self.controller.cluster();
+        self.view
+            .change(|proposal| cluster.unregister_drained_broker(proposal, id))
             .map_err(to_api_error)
     }
 
@@ -474,9 +497,7 @@ impl Tx<'_> {
         let (changes, existence) =
             ([(key.to_owned(), change)].into(), ResourceExistence::NotChecked);
         check_config_changes(self.controller, self.image(), resource, &changes, existence)?;
-        self.proposal
-            .push(config_record(resource, key, value))
-            .map_err(|halt| to_api_error(halt.into()))
+        self.push(config_record(resource, key, value))
     }
 }
 
@@ -484,6 +505,13 @@ impl fmt::Debug for Tx<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tx").field("principal", &self.principal).finish_non_exhaustive()
     }
+}
+
+fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Topic<'a>, ApiError> {
+    image.topics().by_name(name).ok_or_else(|| {
+        let message = format!("The topic '{name}' does not exist.");
+        ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
+    })
 }
 
 /// The error for the manager. A proposal that has failed remembers why, and the engine reports that reason.

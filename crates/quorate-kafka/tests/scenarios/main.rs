@@ -11,6 +11,7 @@ mod cluster;
 mod configs;
 mod conformance;
 mod crashed_brokers;
+mod deleted_topics;
 mod early_heartbeats;
 mod elections;
 mod features;

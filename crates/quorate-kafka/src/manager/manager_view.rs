@@ -1,0 +1,64 @@
+//! The metadata as a manager sees it: without the topics that are being deleted.
+//!
+//! A single-owner topic and its entries stay in the metadata until its workers have deleted its shards. A manager that saw
+//! them would take a new create of that name for a retry, and acknowledge a topic that is about to vanish.
+
+use std::sync::OnceLock;
+
+use quorate_engine::ReplicatedState;
+use quorate_metadata::{MetadataImage, MetadataStateMachine};
+
+use crate::controller::Proposal;
+
+/// A proposal, and a copy of its state without the topics that are being deleted.
+pub(super) struct ManagerView<'a> {
+    proposal: Proposal<'a>,
+    /// It is made at the first read that has something to hide, which takes time for each shard of those topics. From then
+    /// on it gets the same records as the proposal.
+    copy: OnceLock<MetadataImage>,
+}
+
+impl<'a> ManagerView<'a> {
+    pub(super) fn new(proposal: Proposal<'a>) -> ManagerView<'a> {
+        ManagerView { proposal, copy: OnceLock::new() }
+    }
+
+    /// The metadata without the topics that are being deleted.
+    pub(super) fn image(&self) -> &MetadataImage {
+        let state = self.proposal.state();
+        if state.topics_being_deleted().next().is_none() {
+            return state;
+        }
+
+        self.copy.get_or_init(|| {
+            let mut copy = state.clone();
+            copy.remove_topics_being_deleted();
+            copy
+        })
+    }
+
+    pub(super) fn proposal(&self) -> &Proposal<'a> {
+        &self.proposal
+    }
+
+    /// For the random generator and the soft state. Records are pushed in [`change`](Self::change).
+    pub(super) fn proposal_without_records(&mut self) -> &mut Proposal<'a> {
+        &mut self.proposal
+    }
+
+    /// Lets `push_records` change the proposal, and applies its records to the copy.
+    pub(super) fn change<T>(&mut self, push_records: impl FnOnce(&mut Proposal<'a>) -> T) -> T {
+        let (start, mut offset) = (self.proposal.records().len(), self.proposal.next_offset());
+        let result = push_records(&mut self.proposal);
+
+        if let Some(copy) = self.copy.get_mut() {
+            for record in &self.proposal.records()[start..] {
+                // The proposal has accepted the record, so it fails here only if it is about a hidden topic.
+                let _ = MetadataStateMachine::apply(copy, record, offset);
+                offset = offset + 1;
+            }
+            copy.remove_topics_being_deleted();
+        }
+        result
+    }
+}
