@@ -10,7 +10,7 @@ use quorate_protocol::records::{
     Listener, MetadataRecord, PartitionRecord, RegisterBrokerRecord, RegisterControllerRecord,
     RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
 };
-use quorate_types::{BrokerEpoch, DirectoryId, NodeId, TopicId, Uuid};
+use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, TopicId, Uuid};
 
 /// A record of a type that has only version 0.
 #[doc(hidden)]
@@ -58,6 +58,7 @@ pub(crate) fn partition_record(
     partition: &NewPartition,
     topic: TopicId,
     index: i32,
+    leader_epoch: LeaderEpoch,
     version: MetadataVersion,
 ) -> VersionedRecord {
     let directories =
@@ -69,7 +70,7 @@ pub(crate) fn partition_record(
         isr: partition.isr.clone(),
         leader: partition.leader,
         leader_recovery_state: partition.leader_recovery.to_wire(),
-        leader_epoch: 0,
+        leader_epoch: leader_epoch.0,
         partition_epoch: 0,
         directories,
         ..Default::default()

@@ -4,7 +4,7 @@
 //!
 //! | Counter | If a value were used again |
 //! |---|---|
-//! | leader epoch | Replicas would take different records for the same, and clients would ignore the leader. |
+//! | leader epoch | Replicas would take different records for the same, and clients would ignore the leader. A shard's storage would accept an old owner. |
 //! | partition epoch | Brokers would ignore changes of the partition. |
 //! | producer id | The records of a new producer would be dropped as duplicates. |
 //! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
@@ -183,13 +183,26 @@ impl ImageRecovery<'_> {
                 other.map_or((0, 0), |other| (other.leader_epoch.0, other.partition_epoch.0));
 
             let (margin, min) = (self.plan.margins.epochs, RecoveryMargins::MIN.epochs);
-            partition.leader_epoch =
-                raise(partition.leader_epoch, margin)?.max(raise(leader_epoch, min)?);
+            partition.leader_epoch = match self.shard_epoch_min(id_of(&partition).topic) {
+                Some(epoch_min) => raise(partition.leader_epoch, min)?.max(epoch_min),
+                None => raise(partition.leader_epoch, margin)?,
+            };
+            partition.leader_epoch = partition.leader_epoch.max(raise(leader_epoch, min)?);
             partition.partition_epoch =
                 raise(partition.partition_epoch, margin)?.max(raise(partition_epoch, min)?);
             self.apply(partition)?;
         }
         Ok(())
+    }
+
+    /// The smallest leader epoch for the shards of a single-owner topic in the chosen source: the new epoch of the quorum.
+    ///
+    /// That epoch follows the clock. With a margin over the source, a recovery from an older backup could stay below an
+    /// earlier recovery from a newer one. The topics that only a replaced recovery has keep small epochs, by which
+    /// [`is_new_topic`] knows them.
+    fn shard_epoch_min(&self, topic: TopicId) -> Option<i32> {
+        let topic = self.source.topics().by_id(topic)?;
+        topic.is_single_owner().then_some(self.plan.point.start.epoch.0)
     }
 
     fn raise_producer_ids(&mut self, replaced: Option<&MetadataImage>) -> Result<(), CodecError> {
@@ -212,9 +225,10 @@ impl ImageRecovery<'_> {
         let image = self.image.clone();
         let version = image.features().metadata_version();
 
-        let mut wait = image.recovery_lease_wait();
+        // The lost records may have added the first worker and the first topic too.
+        let may_have_leases = image.features().has_tables();
+        let mut wait = image.recovery_lease_wait().or(may_have_leases.then_some(Duration::ZERO));
         for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
-            wait = wait.or(Some(Duration::ZERO));
             for (index, _) in topic.partitions() {
                 self.apply(
                     ShardPhase::Unowned.to_record(PartitionId::new(topic.id(), index), version),
@@ -325,7 +339,8 @@ impl ImageRecovery<'_> {
         }
         let versions = [self.source, replaced, &self.image].map(|it| it.topics().partition(id));
         let [Some(own), Some(other), Some(raised)] = versions else {
-            let leader_epoch = raise(partition.leader_epoch, RecoveryMargins::MIN.epochs)?;
+            let leader_epoch = raise(partition.leader_epoch, RecoveryMargins::MIN.epochs)?
+                .max(self.shard_epoch_min(id.topic).unwrap_or(0));
             let partition_epoch = raise(partition.partition_epoch, RecoveryMargins::MIN.epochs)?;
             return self.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition });
         };

@@ -6,7 +6,7 @@ use quorate_engine::Proposal;
 use quorate_metadata::MetadataImage;
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
-use quorate_types::{ErrorCode, TopicId};
+use quorate_types::{ErrorCode, LeaderEpoch, TopicId};
 
 use super::ReplicationControlManager;
 use super::active_brokers::ActiveBrokers;
@@ -25,6 +25,8 @@ struct AddedPartitions {
     /// That of the topic's first partition.
     replication_factor: usize,
     is_single_owner: bool,
+    /// The epoch at which each of them starts.
+    leader_epoch: LeaderEpoch,
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -73,7 +75,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let version = proposal.image().features().metadata_version();
         for (index, partition) in (added.start..).zip(&partitions) {
-            proposal.push_metadata(partition_record(partition, added.topic, index, version))?;
+            let record =
+                partition_record(partition, added.topic, index, added.leader_epoch, version);
+            proposal.push_metadata(record)?;
         }
         Ok(())
     }
@@ -136,7 +140,14 @@ fn added_partitions(
     }
     check_partition_count(count)?;
 
+    // The records that a disaster recovery has lost may have added these partitions already, and users fence their storage
+    // with the epochs. The recovery has raised the first partition beyond all lost epochs. A cluster without a manager or
+    // shards writes Kafka's records.
+    let leader_epoch =
+        if image.features().has_tables() { first.leader_epoch } else { LeaderEpoch(0) };
+
     Ok(AddedPartitions {
+        leader_epoch,
         topic: topic.id(),
         start,
         count,

@@ -8,7 +8,7 @@ use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
 use quorate_metadata::{ConfigResource, Features, MetadataImage, check_topic_name};
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::{ErrorCode, NodeId, TopicId};
+use quorate_types::{ErrorCode, LeaderEpoch, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::active_brokers::ActiveBrokers;
@@ -138,7 +138,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let version = proposal.image().features().metadata_version();
         for (index, partition) in (0..).zip(&plan.partitions) {
-            proposal.push_metadata(partition_record(partition, id, index, version))?;
+            let record = partition_record(partition, id, index, LeaderEpoch(0), version);
+            proposal.push_metadata(record)?;
         }
         Ok(id)
     }

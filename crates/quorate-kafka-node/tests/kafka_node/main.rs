@@ -19,6 +19,7 @@ mod metrics;
 mod node_permissions;
 mod peer_contacts;
 mod recordings;
+mod recovered_shards;
 mod recovery;
 mod request_limits;
 mod shutdown;
