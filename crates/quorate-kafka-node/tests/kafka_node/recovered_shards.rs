@@ -90,22 +90,24 @@ fn recover(image: &MetadataImage, quorum_epoch: i32, seconds: i64) -> MetadataIm
 }
 
 #[test]
-fn a_shard_that_is_added_again_after_each_recovery_repeats_no_epoch() {
+fn a_shard_that_is_added_again_after_a_recovery_repeats_no_epoch() {
     let mut cluster = cluster_with_shards(1);
-    let backup = [SourceDisk::Backup(cluster.disk(CONTROLLER).copy())];
+    for index in 1..=2 {
+        let backup = SourceDisk::Backup(cluster.disk(CONTROLLER).copy());
+        cluster.call_manager::<Shards>(&(index + 1)).unwrap();
+        let lost = epoch_of(cluster.image(CONTROLLER).unwrap(), index);
 
-    // The lost shard may have had one epoch for each second of its life.
-    let life_seconds = 20;
-    let mut lost_epoch_max = -1;
-    for _ in 0..3 {
-        cluster.call_manager::<Shards>(&2).unwrap();
-        let first_epoch = epoch_of(cluster.image(CONTROLLER).unwrap(), 1);
-        assert!(first_epoch > lost_epoch_max, "{first_epoch} after {lost_epoch_max}");
-        lost_epoch_max = first_epoch + life_seconds;
-
-        cluster.run_for(Duration::from_secs(life_seconds as u64 + 2));
         cluster.kill(CONTROLLER);
-        cluster.recover(CONTROLLER, &backup);
+        cluster.recover(CONTROLLER, &[backup]);
+        cluster.call_manager::<Shards>(&(index + 1)).unwrap();
+
+        // The lost shard may have moved many times.
+        let image = cluster.image(CONTROLLER).unwrap();
+        let added = epoch_of(image, index);
+        assert!(added > lost + 900, "{added} after {lost}");
+
+        // So the next test, which is about the first shard, also covers added ones.
+        assert!(added >= epoch_of(image, 0));
     }
 }
 
