@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate::metadata::MetadataImage;
+use quorate::metadata::shards::RESERVED_TABLE_PREFIX;
 use quorate::settings::ControllerSettings;
 use quorate::storage::{RepairNote, file_names};
 use quorate::types::{Address, NodeId, WallTime};
@@ -196,6 +197,9 @@ pub fn owner_of_files_text(directory: &Path) -> String {
 
 /// What the controller of a rehearsal has.
 pub fn rehearsal_text(source: &SurvivingLog, image: &MetadataImage) -> String {
+    // The recovery itself writes to the controller's own tables.
+    let entries =
+        image.tables().iter().filter(|(key, _)| !key.table.starts_with(RESERVED_TABLE_PREFIX));
     format!(
         "A controller was recovered in memory from {}, and has committed. Nothing was written.\n\
          Cluster {}: {} brokers, {} topics, {} partitions, {} table entries.",
@@ -204,7 +208,7 @@ pub fn rehearsal_text(source: &SurvivingLog, image: &MetadataImage) -> String {
         image.brokers().count(),
         image.topics().len(),
         image.topics().partition_count(),
-        image.tables().len()
+        entries.count()
     )
 }
 
