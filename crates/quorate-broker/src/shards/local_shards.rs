@@ -119,10 +119,18 @@ impl LocalShards {
         let was_registered = self.session_timeout().is_some();
         (self.image, self.image_end) = (delta.after().clone(), end);
 
+        let newly_deleted = |topic: &TopicId| !delta.before().is_being_deleted(*topic);
+        let mut resized: BTreeSet<_> =
+            self.image.topics_being_deleted().filter(newly_deleted).collect();
+
         if was_registered != self.session_timeout().is_some() {
             self.update_all_shards();
         } else if was_registered && delta.has_changed(ImageSection::Topics) {
             for change in delta.partitions() {
+                if change.is_created() {
+                    resized.insert(change.key.topic);
+                }
+
                 let is_here = |shard: &&Partition| shard.has_replica(self.worker);
                 let after = change.after.as_ref().filter(is_here);
                 if after.or(change.before.as_ref().filter(is_here)).is_some() {
@@ -130,6 +138,8 @@ impl LocalShards {
                 }
             }
         }
+
+        resized.into_iter().for_each(|topic| self.update_shard_count(topic));
 
         // The grants that this image has taken have ended by now.
         self.apply_renewals();
@@ -317,6 +327,15 @@ impl LocalShards {
         self.schedule(id);
     }
 
+    /// Tells the request path the number of shards, which can change while they are open.
+    fn update_shard_count(&self, topic: TopicId) {
+        let count = served_shard_count(&self.image, topic);
+        let shards = self.shards.range(PartitionId::new(topic, 0)..);
+        for (_, shard) in shards.take_while(|(id, _)| id.topic == topic) {
+            shard.set_shard_count(count);
+        }
+    }
+
     fn apply_renewals(&mut self) {
         let Some(session_timeout) = self.session_timeout() else {
             return;
@@ -372,8 +391,9 @@ impl LocalShards {
 
         let shard = self.shards.get_mut(&id)?;
         let started_at = self.lease.now();
-        let (method, cancellation) = shard
-            .start_step(step, lane, started_at, deadline, |epoch| self.lease.new_grant(id, epoch));
+        let new_grant =
+            |epoch| self.lease.new_grant(id, epoch, served_shard_count(&self.image, id.topic));
+        let (method, cancellation) = shard.start_step(step, lane, started_at, deadline, new_grant);
         let shard = ShardInfo { id, topic: shard.topic.clone(), image: self.image.clone() };
         Some(ShardCall { shard, method, cancellation })
     }
@@ -506,6 +526,12 @@ impl fmt::Debug for LocalShards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LocalShards").field("shards", &self.shards).finish_non_exhaustive()
     }
+}
+
+/// The number of a topic's shards, or 0 if it is being deleted: a write would be acknowledged, and deleted next.
+fn served_shard_count(image: &MetadataImage, topic: TopicId) -> i32 {
+    let topic = image.topics().by_id(topic).filter(|_| !image.is_being_deleted(topic));
+    topic.map_or(0, |topic| topic.partition_count().try_into().unwrap_or(i32::MAX))
 }
 
 fn method_name(step: Step) -> &'static str {

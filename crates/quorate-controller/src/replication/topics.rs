@@ -8,7 +8,7 @@ use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
 use quorate_metadata::{ConfigResource, Features, MetadataImage, check_topic_name};
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::{ErrorCode, NodeId, TopicId};
+use quorate_types::{ErrorCode, LeaderEpoch, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::active_brokers::ActiveBrokers;
@@ -138,7 +138,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let version = proposal.image().features().metadata_version();
         for (index, partition) in (0..).zip(&plan.partitions) {
-            proposal.push_metadata(partition_record(partition, id, index, version))?;
+            let record = partition_record(partition, id, index, LeaderEpoch(0), version);
+            proposal.push_metadata(record)?;
         }
         Ok(id)
     }
@@ -218,11 +219,13 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
     }
 
     if let Some(topic) = image.topics().by_name(name) {
-        let message = if topic.is_single_owner() && image.is_being_deleted(topic.id()) {
-            format!("Topic '{name}' is being deleted; retry when its workers have done that.")
-        } else {
-            format!("Topic '{name}' already exists.")
-        };
+        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic is about to vanish.
+        if image.is_being_deleted(topic.id()) {
+            let message =
+                format!("Topic '{name}' is being deleted; retry when its workers have done that.");
+            return Err(ApiError::new(ErrorCode::ReassignmentInProgress, message));
+        }
+        let message = format!("Topic '{name}' already exists.");
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
     }
 
