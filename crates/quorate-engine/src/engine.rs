@@ -232,7 +232,23 @@ impl<C: CommandHandler> Engine<C> {
 
     /// The next output.
     pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
-        self.outputs.pop_front()
+        let output = self.outputs.pop_front();
+        if output.is_none() {
+            self.pending_responses.dropped.clear();
+        }
+        output
+    }
+
+    /// The response that a command would have got in place of [`CommandError::OutcomeUnknown`], unless it was paused.
+    /// It says what the command has changed if its records are committed, so it is for an audit, and not for the client.
+    /// Call this before the next [`poll`](Self::poll).
+    pub fn take_dropped_response(&mut self, id: CommandId) -> Option<C::Response> {
+        self.pending_responses.dropped.remove(&id)
+    }
+
+    /// The responses that wait until their records are stable, oldest first.
+    pub fn pending_responses(&self) -> impl Iterator<Item = (CommandId, &C::Response)> {
+        self.pending_responses.iter()
     }
 
     /// When to call [`process`](Self::process) at the latest; a time in the past means at once. Every input

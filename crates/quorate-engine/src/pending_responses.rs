@@ -5,7 +5,7 @@
 //! - A response that was made inside a transaction waits for the end of the transaction, whose offset is
 //!   not known before it is appended.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_types::Offset;
 
@@ -27,11 +27,13 @@ pub(crate) struct PendingResponse<R> {
 pub(crate) struct PendingResponses<R> {
     responses: VecDeque<PendingResponse<R>>,
     bytes: usize,
+    /// The responses that were removed before they were ready, until the engine's caller has had its chance to take them.
+    pub dropped: BTreeMap<CommandId, R>,
 }
 
 impl<R> PendingResponses<R> {
     pub fn new() -> PendingResponses<R> {
-        PendingResponses { responses: VecDeque::new(), bytes: 0 }
+        PendingResponses { responses: VecDeque::new(), bytes: 0, dropped: BTreeMap::new() }
     }
 
     /// Adds a response that depends on everything before `wait_for` and was made in the open `transaction`.
@@ -95,7 +97,17 @@ impl<R> PendingResponses<R> {
 
     fn take_from(&mut self, first: usize) -> Vec<CommandId> {
         self.bytes -= self.responses.range(first..).map(|pending| pending.bytes).sum::<usize>();
-        self.responses.drain(first..).map(|pending| pending.id).collect()
+
+        let mut ids = Vec::new();
+        for PendingResponse { id, response, .. } in self.responses.drain(first..) {
+            self.dropped.insert(id, response);
+            ids.push(id);
+        }
+        ids
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (CommandId, &R)> {
+        self.responses.iter().map(|pending| (pending.id, &pending.response))
     }
 
     /// The total size of the responses.

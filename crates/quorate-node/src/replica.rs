@@ -126,6 +126,13 @@ pub enum ReplicaEvent<C: CommandHandler> {
         /// The controller's response, or why there is none.
         result: Result<C::Response, CommandError>,
     },
+    /// The next event tells this command that its outcome is unknown; see [`Engine::take_dropped_response`].
+    ResponseDropped {
+        /// The command.
+        id: CommandId,
+        /// What it would have got if its records had been committed.
+        response: C::Response,
+    },
     /// The stable state has changed.
     Published {
         /// The new state.
@@ -465,6 +472,10 @@ impl<C: Codec> Replica<C> {
                     continue;
                 }
                 EngineOutput::Response { id, result } => {
+                    if let Some(response) = self.engine.take_dropped_response(id) {
+                        self.events.push_back(ReplicaEvent::ResponseDropped { id, response });
+                    }
+
                     let stable_end = self.engine.stable_end();
                     let begin_read = || self.quorum.begin_linearizable_read(now);
                     let responses = &mut self.unconfirmed_responses;

@@ -349,7 +349,7 @@ impl<S: StateMachine> ServiceMember<S> {
                     self.report_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
 
-                ReplicaEvent::HighWatermark(_) => {}
+                ReplicaEvent::HighWatermark(_) | ReplicaEvent::ResponseDropped { .. } => {}
                 ReplicaEvent::Active { epoch } => self.report_event(NodeEvent::Active { epoch }),
                 ReplicaEvent::Inactive => self.report_event(NodeEvent::Inactive),
                 ReplicaEvent::SnapshotLoaded(id) => {

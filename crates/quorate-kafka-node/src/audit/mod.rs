@@ -139,6 +139,8 @@ pub struct AuditEvent {
     /// The request without its header; empty if it is not administrative. It contains secrets.
     body: Bytes,
     is_validation: bool,
+    /// Whether the changes in the response may or may not be committed.
+    is_uncommitted: bool,
     /// The number of entries in a request that alters quotas.
     quota_entries: usize,
     /// The metadata when the request arrived, if the request names topics by id or tokens by their secret.
@@ -191,6 +193,7 @@ impl AuditEvent {
             version: 0,
             body: Bytes::new(),
             is_validation: false,
+            is_uncommitted: false,
             quota_entries: 0,
             metadata: None,
             token_key: None,
@@ -230,6 +233,11 @@ impl AuditEvent {
             }
             _ => {}
         }
+    }
+
+    /// Makes the result of each change in the response unknown. Call it before [`set_outcome`](Self::set_outcome).
+    pub(crate) fn set_uncommitted(&mut self) {
+        self.is_uncommitted = true;
     }
 
     /// Sets the outcome. Returns whether there is anything to report.
@@ -355,7 +363,10 @@ impl AuditEvent {
     fn result_of(&self, code: ErrorCode) -> Option<AuditResult> {
         let result = match self.outcome {
             RequestOutcome::Responded(_) | RequestOutcome::Listed => {
-                AuditResult::from_error_code(code)?
+                match AuditResult::from_error_code(code)? {
+                    AuditResult::Succeeded if self.is_uncommitted => AuditResult::Unknown,
+                    result => result,
+                }
             }
             RequestOutcome::Denied { error, .. } => AuditResult::Denied(error),
             RequestOutcome::Failed(error) => AuditResult::Failed(error),

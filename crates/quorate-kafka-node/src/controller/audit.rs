@@ -1,11 +1,14 @@
 //! Follows each administrative request from its arrival to its outcome, and reports it as an [`AuditEvent`].
 //!
 //! The outcome does not depend on the client's connection, so it is reported also if the client has disconnected.
+//!
+//! An unknown result counts as a change, and changes have no rate limit. So it must not stand in for a denial: if a
+//! response is never sent, its rejections are still reported as such, and only its changes as unknown.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::CommandError;
+use quorate_engine::{CommandError, CommandId};
 use quorate_kafka::authorizer::required_cluster_operation;
 use quorate_kafka::{RequestContext, command_api_error};
 use quorate_node::accepted_connections::ResponseSlot;
@@ -25,6 +28,8 @@ pub(super) struct PendingAudits {
     waiting_for_response: BTreeMap<ResponseSlot, PendingAudit>,
     /// Requests that were acknowledged before their commit, with the end of their records.
     waiting_for_commit: Vec<(Offset, Box<AuditEvent>, Response)>,
+    /// Whether the node has stopped, and the remaining requests have yet to be reported.
+    pub(super) is_abandoning: bool,
 }
 
 #[derive(Debug)]
@@ -128,6 +133,17 @@ impl ControllerNode {
         }
     }
 
+    /// Reports a command whose response is not sent, because its records may or may not be committed.
+    pub(super) fn audit_uncommitted_response(&mut self, id: CommandId, response: Response) {
+        let Some(to) = self.pending_commands.get(&id).map(|pending| pending.to.clone()) else {
+            return;
+        };
+        if let Some(pending) = self.audits.waiting_for_response.get_mut(&to.slot()) {
+            pending.event.set_uncommitted();
+            self.finish_audit(&to, RequestOutcome::Responded(response));
+        }
+    }
+
     /// Reports a request to which Raft has responded.
     pub(super) fn audit_quorum_response(&mut self, to: &Responder, response: Response) {
         let Some(PendingAudit { event, is_acknowledged_early, .. }) = self.take_audit(to) else {
@@ -172,8 +188,19 @@ impl ControllerNode {
     /// The node stops, so it will not learn the outcome of the pending requests.
     pub(super) fn audit_abandoned_requests(&mut self) {
         self.audit_uncommitted_requests();
+
+        let responses = self.replica.engine.pending_responses();
+        for (id, response) in Vec::from_iter(responses.map(|(id, it)| (id, it.clone()))) {
+            self.audit_uncommitted_response(id, response.into());
+        }
+
+        // The APIs that check each resource take one step, so without a pending response they have appended nothing.
         for pending in std::mem::take(&mut self.audits.waiting_for_response).into_values() {
-            self.report_audit(pending.event, RequestOutcome::Unknown);
+            let outcome = match pending.restricted_bytes {
+                Some(_) => RequestOutcome::Failed(ErrorCode::NotController),
+                None => RequestOutcome::Unknown,
+            };
+            self.report_audit(pending.event, outcome);
         }
     }
 

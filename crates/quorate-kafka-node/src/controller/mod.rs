@@ -265,6 +265,10 @@ impl ControllerNode {
                     self.respond_to_command(now, id, result)
                 }
 
+                ReplicaEvent::ResponseDropped { id, response } => {
+                    self.audit_uncommitted_response(id, response.into())
+                }
+
                 ReplicaEvent::Published { state, end } => self.publish_image(now, state, end),
                 ReplicaEvent::HighWatermark(offset) => {
                     self.complete_kraft_version_upgrades(offset);
@@ -303,10 +307,15 @@ impl ControllerNode {
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
                 ReplicaEvent::Fatal(reason) => self.stop_with_fault(reason),
                 ReplicaEvent::Stopped => {
-                    self.audit_abandoned_requests();
+                    self.audits.is_abandoning = true;
                     self.outputs.push_back(NodeOutput::Stopped { fault: None })
                 }
             }
+        }
+
+        // The events behind a stop can have the outcomes of requests.
+        if std::mem::take(&mut self.audits.is_abandoning) {
+            self.audit_abandoned_requests();
         }
     }
 
@@ -332,7 +341,7 @@ impl ControllerNode {
 
     fn stop_with_fault(&mut self, reason: NodeFailure) {
         self.is_stopping = true;
-        self.audit_abandoned_requests();
+        self.audits.is_abandoning = true;
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
 

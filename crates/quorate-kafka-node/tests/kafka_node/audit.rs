@@ -19,7 +19,7 @@ use crate::authorization::{acl, cluster_that_allows, create_acls, forward};
 use crate::fixtures::*;
 
 const SECRET: &str = "hush";
-const HOST: [u8; 4] = [10, 0, 0, 7];
+pub const HOST: [u8; 4] = [10, 0, 0, 7];
 
 /// A value of a struct whose other fields have their defaults.
 macro_rules! new {
@@ -37,7 +37,7 @@ impl RawManager for EchoManager {
 }
 
 /// Three controllers with all features, and two brokers. The test and `admin` are super users.
-fn audited_cluster() -> (TestCluster, NodeId) {
+pub fn audited_cluster() -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::formatted(3, 2);
     for id in (1..=3).map(controller) {
         cluster.config(id).controller_factory = Box::new(|mut settings| {
@@ -93,7 +93,7 @@ fn delete_by_id(id: Uuid) -> Request {
     new!(DeleteTopicsRequest { topics, timeout_ms: 30_000 }).into()
 }
 
-fn set_config(kind: i8, name: &str, key: &str) -> IncrementalAlterConfigsRequest {
+pub fn set_config(kind: i8, name: &str, key: &str) -> IncrementalAlterConfigsRequest {
     use incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
     let configs = vec![new!(AlterableConfig { name: key.into(), value: Some(SECRET.into()) })];
     let resource =

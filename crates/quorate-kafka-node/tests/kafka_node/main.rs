@@ -1,6 +1,7 @@
 //! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
 
 mod audit;
+mod audit_floods;
 mod authorization;
 mod broker_requests;
 mod controller_requests;

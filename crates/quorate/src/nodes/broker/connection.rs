@@ -76,10 +76,11 @@ impl ClientConnection {
         match request.encode_response(response) {
             Ok(frame) => self.respond_with_frame(frame).await,
             Err(error) => {
-                let (node, api, version) = (self.broker.node, request.api(), request.version());
-                tracing::error!(
-                    "broker {node}: the response to {api} version {version} cannot be encoded: {error}"
-                );
+                // A client can repeat the request without end, also one that is denied.
+                let (api, version) = (request.api(), request.version());
+                let text =
+                    format!("the response to {api} version {version} cannot be encoded: {error}");
+                self.broker.connection_log.log(EventKind::Fault, text);
                 self.state = None;
             }
         }

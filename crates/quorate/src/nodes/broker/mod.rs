@@ -13,7 +13,7 @@
 
 mod cluster_id;
 mod connection;
-mod connection_log;
+pub(super) mod connection_log;
 mod handle;
 mod hosted_node;
 mod listeners;

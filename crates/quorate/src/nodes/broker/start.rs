@@ -224,7 +224,7 @@ impl BrokerSpec {
         runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
         let worker = DiskWorker::for_observer(parts.log);
         let sockets = Sockets { listeners: Vec::new(), outbound_tls: self.controller_security.tls };
-        let on_event = self.event_handler.before(log_broker_events(self.node));
+        let on_event = self.event_handler.before(log_broker_events(self.node, self.clock));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;
@@ -282,7 +282,7 @@ impl BrokerSpec {
         let (name, worker) =
             (format!("broker-{}", self.node), DiskWorker::for_observer(opened.log));
         let runtime = RuntimeConfig { tokio, clock: self.clock, limits: self.limits };
-        let on_event = self.event_handler.before(log_broker_events(self.node));
+        let on_event = self.event_handler.before(log_broker_events(self.node, self.clock));
         Ok(RunningNode::start(&name, node, worker, sockets, &runtime, on_event)?)
     }
 
