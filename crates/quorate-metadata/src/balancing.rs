@@ -3,6 +3,8 @@
 //! All of them are dynamic configurations of brokers, so they are in the log and work with Kafka's own brokers too. Set
 //! them with IncrementalAlterConfigs. Those brokers describe unknown keys as sensitive, so read them from an image.
 //!
+//! What a broker or worker registers for itself has keys of its own, so that it never replaces what an operator has set.
+//!
 //! A controller refuses invalid values. The readers here skip one that another controller has accepted.
 
 use std::collections::BTreeMap;
@@ -14,14 +16,32 @@ use quorate_types::NodeId;
 
 use crate::{ConfigKind, ConfigResource, MetadataImage};
 
-/// The labels of one broker, such as `zone=a,disk=ssd`.
+/// The labels that an operator gives one broker, such as `zone=a,disk=ssd`.
 pub const LABELS_CONFIG: &str = "quorate.labels";
 /// The share of one broker, relative to the others.
 pub const WEIGHT_CONFIG: &str = "quorate.weight";
 /// The [`BrokerMark`] of one broker: `drain` or `demote`.
 pub const MARK_CONFIG: &str = "quorate.mark";
-/// The keys that belong to one broker. They are removed when an operator unregisters it.
-pub const BROKER_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
+/// The keys that operators set for one broker. They outlive its registration, unless an operator removes that.
+pub const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
+
+/// The labels in the last registration of a broker. The controller sets this key.
+pub const REGISTERED_LABELS_CONFIG: &str = "quorate.registered.labels";
+/// The weight in the last registration of a broker. The controller sets this key.
+pub const REGISTERED_WEIGHT_CONFIG: &str = "quorate.registered.weight";
+/// Since when a worker with a drawn id is not registered, in milliseconds since 1970. The controller sets this key, and
+/// removes all keys of the worker a day later.
+pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
+
+/// All keys that belong to one broker. They are removed when an operator unregisters it.
+pub const BROKER_CONFIGS: [&str; 6] = [
+    LABELS_CONFIG,
+    WEIGHT_CONFIG,
+    MARK_CONFIG,
+    REGISTERED_LABELS_CONFIG,
+    REGISTERED_WEIGHT_CONFIG,
+    UNREGISTERED_SINCE_CONFIG,
+];
 
 /// The keys of the [`BalancerSettings`] begin with this. They are set for all brokers.
 pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
@@ -76,9 +96,9 @@ impl fmt::Display for BrokerMark {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerSettings {
-    /// Those of a worker's registration, and over them those of [`LABELS_CONFIG`].
+    /// Those of its registration, and over them those of [`LABELS_CONFIG`].
     pub labels: BTreeMap<String, String>,
-    /// From 1 to 1,000,000; by default [`DEFAULT_WEIGHT`].
+    /// From 1 to 1,000,000: that of [`WEIGHT_CONFIG`], or else that of its registration, or else [`DEFAULT_WEIGHT`].
     pub weight: u32,
     /// Its mark.
     pub mark: Option<BrokerMark>,
@@ -176,20 +196,28 @@ impl BalancerSettings {
 impl MetadataImage {
     /// The labels, the weight and the mark of a broker or worker, which need not be registered.
     pub fn broker_settings(&self, id: NodeId) -> BrokerSettings {
-        let labels = self.worker(id).map(|worker| worker.labels.clone()).unwrap_or_default();
-        let mut settings = BrokerSettings { labels, weight: DEFAULT_WEIGHT, mark: None };
+        let resource = broker_resource(id);
+        let config = |key| self.configs().get(&resource, key);
 
-        for (key, value) in self.configs().entries(&broker_resource(id)) {
-            match key {
-                LABELS_CONFIG => settings.labels.extend(parse_labels(value).unwrap_or_default()),
-                WEIGHT_CONFIG => {
-                    settings.weight = parse_number(value, WEIGHTS).unwrap_or(DEFAULT_WEIGHT);
-                }
-                MARK_CONFIG => settings.mark = BrokerMark::from_name(value),
-                _ => {}
-            }
+        // The values of an operator come last, so they win.
+        let mut labels = self.worker(id).map(|worker| worker.labels.clone()).unwrap_or_default();
+        let mut weight = DEFAULT_WEIGHT;
+        for (labels_key, weight_key) in
+            [(REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG), (LABELS_CONFIG, WEIGHT_CONFIG)]
+        {
+            labels.extend(
+                config(labels_key).and_then(|it| parse_labels(it).ok()).unwrap_or_default(),
+            );
+            weight =
+                config(weight_key).and_then(|it| parse_number(it, WEIGHTS).ok()).unwrap_or(weight);
         }
-        settings
+        BrokerSettings { labels, weight, mark: config(MARK_CONFIG).and_then(BrokerMark::from_name) }
+    }
+
+    /// Whether an operator has set labels, a weight or a mark for this id, which need not be registered.
+    pub fn has_operator_settings(&self, id: NodeId) -> bool {
+        let resource = broker_resource(id);
+        OPERATOR_CONFIGS.iter().any(|key| self.configs().get(&resource, key).is_some())
     }
 
     /// The mark of a broker or worker.
@@ -260,8 +288,8 @@ fn check_value(broker: Option<NodeId>, key: &str, value: &str) -> Result<(), Str
         _ if broker.is_none() && BROKER_CONFIGS.contains(&key) => {
             Err("set it for one broker, not for all".to_owned())
         }
-        LABELS_CONFIG => parse_label_list(value).map(|_| ()),
-        WEIGHT_CONFIG => parse_number(value, WEIGHTS).map(|_| ()),
+        LABELS_CONFIG | REGISTERED_LABELS_CONFIG => parse_label_list(value).map(|_| ()),
+        WEIGHT_CONFIG | REGISTERED_WEIGHT_CONFIG => parse_number(value, WEIGHTS).map(|_| ()),
         MARK_CONFIG if BrokerMark::from_name(value).is_none() => {
             Err("expected drain or demote; delete the key to restore the broker".to_owned())
         }

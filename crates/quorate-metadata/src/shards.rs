@@ -31,6 +31,9 @@ use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, Partition
 /// cannot change.
 pub const SINGLE_OWNER_CONFIG: &str = "quorate.single.owner";
 
+/// Workers draw their ids from here on, far from those that people choose.
+pub const FIRST_DRAWN_ID: NodeId = NodeId(1 << 30);
+
 /// The names of quorate's own tables begin with this. A manager cannot write them.
 pub const RESERVED_TABLE_PREFIX: &str = "quorate:";
 
@@ -174,7 +177,7 @@ impl ShardPhase {
 pub struct WorkerInfo {
     /// Where clients reach it, in the form that it has chosen; empty for nowhere.
     pub address: String,
-    /// Its labels.
+    /// The labels that it claims. [`MetadataImage::broker_settings`] has the valid ones, with those of operators.
     pub labels: BTreeMap<String, String>,
     /// The length of its session. Every controller honours it, whatever its own setting is.
     pub session_timeout: Duration,

@@ -27,9 +27,9 @@ pub struct LifecycleConfig {
     pub features: BTreeMap<String, VersionRange>,
     /// `broker.rack`
     pub rack: Option<String>,
-    /// The labels for placers. If there are any, each registration replaces `quorate.labels` with them.
+    /// The labels for placers. Those in `quorate.labels` take precedence.
     pub labels: BTreeMap<String, String>,
-    /// The weight for placers. If there is one, each registration replaces `quorate.weight` with it.
+    /// The weight for placers. `quorate.weight` takes precedence.
     pub weight: Option<u32>,
     /// The log directories that were online at the start.
     pub directories: Vec<DirectoryId>,

@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, broker_resource, check_config};
+use quorate_metadata::balancing::check_config;
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
 use super::ClusterControlManager;
+use super::broker_settings::{push_registered_settings, registered_configs};
 use super::listeners::check_listener;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
-use crate::records::{RegistrationRecordFields, config_record, register_broker_record};
+use crate::records::{RegistrationRecordFields, register_broker_record};
 use crate::replication::IsrRemovalReason;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
@@ -94,13 +95,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let metadata_version = proposal.image().features().metadata_version();
         let broker_epoch = fields.epoch.0;
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
-
-        let resource = broker_resource(id);
-        for (key, value) in own_configs(request) {
-            if proposal.image().configs().get(&resource, key) != Some(&value) {
-                proposal.push_metadata(config_record(&resource, key, Some(&value)))?;
-            }
-        }
+        push_registered_settings(proposal, request)?;
         Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })
     }
 
@@ -145,22 +140,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let protocol = listener.security_protocol;
             check_listener(&listener.name, &listener.host, listener.port, protocol)?;
         }
-        for (key, value) in own_configs(request) {
+        for (key, value) in registered_configs(request) {
+            let Some(value) = value else { continue };
             check_config(Some(id), key, &value).map_err(|error| {
                 ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))
             })?;
         }
         check_supported_features(image, request, kraft_version)
     }
-}
-
-/// The labels and the weight that a broker sets for itself, as dynamic configurations.
-fn own_configs(
-    request: &BrokerRegistrationRequest,
-) -> impl Iterator<Item = (&'static str, String)> {
-    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
-    let weight = (own.weight != 0).then(|| (WEIGHT_CONFIG, own.weight.to_string()));
-    own.labels.map(|labels| (LABELS_CONFIG, labels)).into_iter().chain(weight)
 }
 
 fn check_worker(

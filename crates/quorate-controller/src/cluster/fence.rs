@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::balancing::{BROKER_CONFIGS, broker_resource};
 use quorate_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
+use super::broker_settings::{push_settings_removal, push_unregistration};
 use super::worker_maintenance::find_overdue_workers;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::error::{ApiError, ItemError};
-use crate::records::{config_record, fence_broker_record, unregister_broker_record};
+use crate::records::fence_broker_record;
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
 
 /// The progress of fencing a broker whose session has expired.
@@ -86,7 +86,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 
     /// Handles UnregisterBroker: removes the registration in steps, whether the broker is alive or
-    /// not. A worker whose lease may still be valid is refused.
+    /// not. A worker whose lease may still be valid is refused. Its labels, weight and mark are removed too, also those of
+    /// a worker that has left: the next broker with that id may be another machine.
     pub fn handle_unregister_broker(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -95,7 +96,13 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.allow_split();
 
         let id = NodeId(request.broker_id);
+        let done =
+            UnregisterBrokerResponse { error_message: Some(String::new()), ..Default::default() };
         let Some(epoch) = proposal.image().broker(id).map(|broker| broker.epoch) else {
+            if proposal.image().has_operator_settings(id) {
+                push_settings_removal(proposal, id)?;
+                return Ok(done);
+            }
             return Ok(UnregisterBrokerResponse {
                 error_code: ErrorCode::BrokerIdNotRegistered,
                 error_message: Some(format!("Broker ID {id} is not currently registered")),
@@ -124,11 +131,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
 
         push_unregistration(proposal, id, epoch)?;
-        Ok(UnregisterBrokerResponse { error_message: Some(String::new()), ..Default::default() })
+        push_settings_removal(proposal, id)?;
+        Ok(done)
     }
 
-    /// Removes the registration of a broker or worker that has no replicas or shards, so that it takes one step. Does
-    /// nothing if it is not registered.
+    /// Removes the registration of a broker or worker that has no replicas or shards, so that it takes one step. Its
+    /// labels, weight and mark are removed too, also if it is not registered.
     ///
     /// # Errors
     /// If it still has some.
@@ -138,7 +146,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         id: NodeId,
     ) -> Result<(), ItemError> {
         let Some(epoch) = proposal.image().broker(id).map(|broker| broker.epoch) else {
-            return Ok(());
+            return Ok(push_settings_removal(proposal, id)?);
         };
 
         let replicas = proposal.image().topics().broker_counts(id).replicas;
@@ -147,26 +155,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 format!("Broker {id} still has {replicas} replica(s) or shard(s); drain it first.");
             return Err(ApiError::new(ErrorCode::InvalidRequest, message).into());
         }
-        Ok(push_unregistration(proposal, id, epoch)?)
+        push_unregistration(proposal, id, epoch)?;
+        Ok(push_settings_removal(proposal, id)?)
     }
-}
-
-/// Removes a registration with its labels, weight and mark. The next broker with that id may be another machine.
-pub(crate) fn push_unregistration<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-    id: NodeId,
-    epoch: BrokerEpoch,
-) -> Result<(), EarlyReturn> {
-    // The registration goes first, so that no state has a draining broker without its mark.
-    proposal.push_metadata(unregister_broker_record(id, epoch))?;
-
-    let resource = broker_resource(id);
-    for key in BROKER_CONFIGS {
-        if proposal.image().configs().get(&resource, key).is_some() {
-            proposal.push_metadata(config_record(&resource, key, None))?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether the broker is a worker that may serve a shard from its memory now.

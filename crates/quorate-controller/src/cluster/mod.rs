@@ -76,13 +76,13 @@
 
 mod broker_heartbeat;
 mod broker_registration;
+mod broker_settings;
 mod controller_registration;
 mod fence;
 mod listeners;
 mod worker_heartbeat;
 mod worker_maintenance;
 
-pub(crate) use self::fence::push_unregistration;
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
 

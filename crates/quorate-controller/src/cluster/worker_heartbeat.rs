@@ -21,11 +21,12 @@ use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
+use super::ClusterControlManager;
 use super::broker_heartbeat::has_same_registration;
-use super::{ClusterControlManager, push_unregistration};
+use super::broker_settings::push_unregistration;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::heartbeat::has_applied_registration;
-use crate::records::{controlled_shutdown_record, unfence_broker_record, unregister_broker_record};
+use crate::records::{controlled_shutdown_record, unfence_broker_record};
 use crate::replication::IsrRemovalCursor;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
@@ -110,12 +111,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Ok(false);
         }
 
-        // A worker with an id of its own returns, and keeps what operators have set for it.
-        if proposal.image().worker(id).is_some_and(|worker| worker.is_ephemeral) {
-            push_unregistration(proposal, id, epoch)?;
-        } else {
-            proposal.push_metadata(unregister_broker_record(id, epoch))?;
-        }
+        push_unregistration(proposal, id, epoch)?;
         Ok(true)
     }
 }

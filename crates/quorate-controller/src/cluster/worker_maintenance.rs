@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::recovery_lease_wait_record;
 
-use super::{ClusterControlManager, push_unregistration};
+use super::ClusterControlManager;
+use super::broker_settings::{expire_settings, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
 
@@ -14,7 +15,8 @@ const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// The periodic task of a controller with single-owner topics, in steps. It removes workers with a drawn id that are
-    /// gone, gives unowned shards to workers, and completes the deletion of topics. Returns the delay of the next run.
+    /// gone, and later their settings. It gives unowned shards to workers, and completes the deletion of topics. Returns
+    /// the delay of the next run.
     pub fn run_shard_maintenance(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -24,6 +26,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         find_overdue_workers(proposal);
         end_recovery_lease_wait(proposal)?;
         remove_absent_workers(proposal)?;
+        expire_settings(proposal)?;
         self.replication.maintain_shards(proposal)
     }
 }

@@ -267,7 +267,9 @@ fn check_resource_exists(
             let config = controller.config();
             let is_controller =
                 id == config.node_id || voters.contains(&id) || image.controller(id).is_some();
-            if is_controller || image.broker(id).is_some() {
+
+            // The settings of a worker that has left apply when it returns, so an operator must be able to change them.
+            if is_controller || image.broker(id).is_some() || image.has_operator_settings(id) {
                 return Ok(());
             }
 

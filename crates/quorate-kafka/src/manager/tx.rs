@@ -368,9 +368,10 @@ impl Tx<'_> {
 
 /// Brokers and workers. To list them, use [`brokers`](MetadataImage::brokers),
 /// [`broker_settings`](MetadataImage::broker_settings) and [`drain_progress`](MetadataImage::drain_progress) of the
-/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing.
+/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing. A
+/// worker that has left counts as registered as long as it has a label, a weight or a mark of an operator.
 impl Tx<'_> {
-    /// Sets a label, or removes it if there is no value. A label from a worker's registration can only be overridden.
+    /// Sets a label, or removes it if there is no value. A label from a registration can only be overridden.
     ///
     /// # Errors
     /// If the broker is not registered, or the name or the value is empty or contains `,` or `=`.
@@ -427,8 +428,8 @@ impl Tx<'_> {
         self.set_broker_config(id, MARK_CONFIG, None)
     }
 
-    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. It does
-    /// nothing if the broker is not registered.
+    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. If
+    /// the broker is not registered, it removes only the settings that are left.
     ///
     /// # Errors
     /// If it still has replicas or shards.
@@ -453,7 +454,7 @@ impl Tx<'_> {
         key: &str,
         value: Option<&str>,
     ) -> Result<(), ApiError> {
-        if self.image().broker(id).is_none() {
+        if self.image().broker(id).is_none() && !self.image().has_operator_settings(id) {
             let message = format!("Broker {id} is not registered.");
             return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
         }

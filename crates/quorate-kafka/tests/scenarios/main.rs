@@ -21,6 +21,7 @@ mod manager;
 mod marks;
 mod multi_step_operations;
 mod mutation_quota;
+mod operator_settings;
 mod placement;
 mod placement_rules;
 mod plugins;

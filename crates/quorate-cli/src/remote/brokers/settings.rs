@@ -27,7 +27,7 @@ pub struct Label {
     /// The labels to set, such as disk=ssd.
     #[arg(value_name = "NAME=VALUE", group = "changes")]
     labels: Vec<String>,
-    /// The labels to remove. A worker keeps those with which it has registered.
+    /// The labels to remove. It keeps those with which it has registered.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', group = "changes")]
     remove: Vec<String>,
     /// Its share of the replicas, leaders or shards. Others have 100 unless it is set.

@@ -212,14 +212,13 @@ impl BrokerSpec {
 
     /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain `,` or `=`.
     ///
-    /// Each start replaces the labels that operators have set for this broker. Kafka's own controllers ignore labels.
+    /// An operator's label of the same name wins. Kafka's own controllers ignore labels.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> BrokerSpec {
         self.labels.insert(name.into(), value.into());
         self
     }
 
-    /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to 1,000,000. Each start replaces
-    /// the weight that operators have set.
+    /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> BrokerSpec {
         self.weight = Some(weight);
         self

@@ -10,6 +10,7 @@ use quorate_broker::shards::{
 };
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
+use quorate_metadata::shards::FIRST_DRAWN_ID;
 use quorate_protocol::codec::Message;
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_runtime::{
@@ -24,9 +25,6 @@ use super::socket_thread::SocketThread;
 use super::start::{NodeParts, failed_start, wait_until_started};
 use super::{BrokerHandle, BrokerSpec, RunningBroker};
 use crate::nodes::{MetadataWatch, run_blocking};
-
-/// Drawn ids begin here, far from those that people choose.
-const FIRST_DRAWN_ID: i32 = 1 << 30;
 
 /// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover, and leaves time to
 /// close the shards before Docker kills the process after ten seconds.
@@ -52,7 +50,7 @@ impl WorkerSpec {
     /// # Errors
     /// If an address is invalid or repeated.
     pub fn new(controllers: &str) -> Result<WorkerSpec, StartError> {
-        let id = FIRST_DRAWN_ID + os_seeded_rng().index(FIRST_DRAWN_ID as usize - 1) as i32;
+        let id = FIRST_DRAWN_ID.0 + os_seeded_rng().index(FIRST_DRAWN_ID.0 as usize - 1) as i32;
         let broker =
             BrokerSpec::new(NodeId(id), "", controllers)?.with_shutdown_timeout(LEAVE_TIMEOUT);
 
@@ -67,21 +65,22 @@ impl WorkerSpec {
         self
     }
 
-    /// Adds a label, which placers see, and a manager in [`MetadataImage::worker`](quorate_metadata::MetadataImage::worker). The
-    /// address and the labels have at most 8 KiB together.
+    /// Adds a label, which placers see, and a manager in [`broker_settings`](quorate_metadata::MetadataImage::broker_settings).
+    /// An operator's label of the same name wins. The address and the labels have at most 8 KiB together.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
         self.config.labels.insert(name.into(), value.into());
         self
     }
 
-    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000.
+    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
         self.broker = self.broker.with_weight(weight);
         self
     }
 
     /// Sets the id, in place of a random one. A new process with the same id waits for the session of the previous one,
-    /// and the registration of a dead one stays until it is unregistered.
+    /// and the registration of a dead one stays until it is unregistered. Choose an id below 2³⁰: what operators set for
+    /// a larger one is removed a day after the worker has left, as for a drawn id.
     pub fn with_id(mut self, id: NodeId) -> WorkerSpec {
         (self.broker.node, self.config.is_ephemeral) = (id, false);
         self

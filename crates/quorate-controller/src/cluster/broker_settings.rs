@@ -1,0 +1,130 @@
+//! How long the labels, the weight and the mark of a broker or worker stay.
+//!
+//! | Event | What it has registered | What an operator has set |
+//! |---|---|---|
+//! | it registers | is replaced | stays |
+//! | a worker leaves, or is removed as absent | is removed | stays |
+//! | a drawn id has not been registered for a day | | is removed |
+//! | an operator unregisters it | is removed | is removed |
+//!
+//! # Rules
+//!
+//! - **Nothing that a worker sends removes what an operator has set.** It could shed a label that keeps shards from it.
+//! - **The id decides whether the settings expire,** not the worker's claim to have drawn it. An ACL can bind a worker to
+//!   its id, and such a worker must not get rid of its settings by staying away.
+//! - **The start of an absence is in the log.** With a timer of the active controller, frequent failovers would keep the
+//!   settings of all past workers for ever.
+
+use std::time::Duration;
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::ConfigKind;
+use quorate_metadata::balancing::{
+    BROKER_CONFIGS, REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG, UNREGISTERED_SINCE_CONFIG,
+    broker_resource,
+};
+use quorate_metadata::shards::FIRST_DRAWN_ID;
+use quorate_protocol::extensions::{BrokerLabels, Extension};
+use quorate_protocol::messages::BrokerRegistrationRequest;
+use quorate_types::{BrokerEpoch, NodeId};
+
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::records::{config_record, unregister_broker_record};
+
+/// How long the settings of a drawn id outlive its registration. Its worker may only be cut off.
+const DRAWN_ID_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// The labels and the weight that a broker sets for itself, as dynamic configurations.
+pub(super) fn registered_configs(
+    request: &BrokerRegistrationRequest,
+) -> [(&'static str, Option<String>); 2] {
+    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
+    let weight = (own.weight != 0).then(|| own.weight.to_string());
+    [(REGISTERED_LABELS_CONFIG, own.labels), (REGISTERED_WEIGHT_CONFIG, weight)]
+}
+
+/// Stores the labels and the weight of a registration, and ends the absence of its id.
+pub(super) fn push_registered_settings<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerRegistrationRequest,
+) -> Result<(), EarlyReturn> {
+    let id = NodeId(request.broker_id);
+    for (key, value) in registered_configs(request) {
+        push_config(proposal, id, key, value.as_deref())?;
+    }
+    push_config(proposal, id, UNREGISTERED_SINCE_CONFIG, None)
+}
+
+/// Removes a registration with the labels and the weight that it has brought.
+pub(super) fn push_unregistration<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<(), EarlyReturn> {
+    proposal.push_metadata(unregister_broker_record(id, epoch))?;
+    push_config(proposal, id, REGISTERED_LABELS_CONFIG, None)?;
+    push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)
+}
+
+/// Removes all settings of an id. The registration must be gone, so that no state has a draining broker without its mark.
+pub(super) fn push_settings_removal<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: NodeId,
+) -> Result<(), EarlyReturn> {
+    BROKER_CONFIGS.into_iter().try_for_each(|key| push_config(proposal, id, key, None))
+}
+
+/// Records since when the drawn ids with settings are not registered, and removes the settings that have expired.
+pub(super) fn expire_settings<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+) -> Result<(), EarlyReturn> {
+    let image = proposal.image();
+    let mut absent = Vec::new();
+    for resource in image.configs().resources_of(ConfigKind::BROKER) {
+        let id = NodeId(resource.name.parse().unwrap_or(-1));
+        let config = |key| image.configs().get(resource, key);
+        if id >= FIRST_DRAWN_ID
+            && image.broker(id).is_none()
+            && BROKER_CONFIGS.into_iter().any(|key| config(key).is_some())
+            && *resource == broker_resource(id)
+        {
+            absent.push((
+                id,
+                config(UNREGISTERED_SINCE_CONFIG).and_then(|ms| ms.parse::<i64>().ok()),
+            ));
+        }
+    }
+
+    let now_ms = proposal.wall_time().0;
+    for (id, since_ms) in absent {
+        // The next run does the rest. The shards must not wait for it, nor the batch become too large.
+        if proposal.is_budget_spent() {
+            break;
+        }
+
+        match since_ms.and_then(|since_ms| now_ms.checked_sub(since_ms)) {
+            Some(ms) if ms >= DRAWN_ID_RETENTION.as_millis() as i64 => {
+                push_settings_removal(proposal, id)?;
+            }
+            Some(_) => {}
+            None => {
+                push_config(proposal, id, UNREGISTERED_SINCE_CONFIG, Some(&now_ms.to_string()))?
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Sets or removes a configuration of a broker, unless that changes nothing.
+fn push_config<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: NodeId,
+    key: &str,
+    value: Option<&str>,
+) -> Result<(), EarlyReturn> {
+    let resource = broker_resource(id);
+    if proposal.image().configs().get(&resource, key) == value {
+        return Ok(());
+    }
+    proposal.push_metadata(config_record(&resource, key, value))
+}
